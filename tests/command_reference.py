@@ -168,7 +168,7 @@ def _kubernetes_fields() -> Iterator[str]:
     yield "What each field of a [manifest](kubernetes.md) does on a swarm. The first row that fits counts.\n"
     yield "* **applied**: it has its effect.\n* **harmless**: it has none, and one line of `deploy` lists all such fields."
     yield "* **warned**: it has none, and a warning says what follows.\n* **refused**: it is an error, and nothing changes."
-    yield "* **refused if new**: the same, but only a warning if the swarm has the workload's service already.\n"
+    yield "* **refused if new**: the same, unless the service [already runs that way](compose.md#gaps-in-protection).\n"
     titles = {name: section.title for section in verdicts.sections() for name in section.types}
     for section in verdicts.sections():
         yield f"## {section.title}\n\n| field | verdict | on a swarm |\n| --- | --- | --- |"

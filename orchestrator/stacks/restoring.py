@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Sequence
 from copy import deepcopy
 from pathlib import PurePosixPath
 
-from swarm.basics.names import PROJECT_PATHS_LABEL
+from swarm.basics.names import GAPS_LABEL, PROJECT_PATHS_LABEL
 from swarm.specs.https.guards import Prefix, RouteTable, changed_guards, has_guards_of, prefix_of, with_guards_of
 from swarm.specs.https.routes import match_labels
 from swarm.specs.scheduling.modes import is_job
@@ -32,8 +32,9 @@ def restored_stack(target: Stack, history: Sequence[Stack], current: CurrentObje
     for spec in stack.services:
         if spec.name in running:  # another value would replace tasks, and start scheduled jobs
             spec.task.force_update = running[spec.name].task.force_update
-            if paths := running[spec.name].labels.get(PROJECT_PATHS_LABEL):  # the releases of earlier versions lack it
-                spec.labels.setdefault(PROJECT_PATHS_LABEL, paths)
+            for label in (PROJECT_PATHS_LABEL, GAPS_LABEL):  # the releases of earlier versions lack these records
+                if record := running[spec.name].labels.get(label):
+                    spec.labels.setdefault(label, record)
     for network in stack.networks:
         if stored := current.by_name("network").get(network.name):
             network.attachable = stored.spec.attachable  # standalone containers may use it by now

@@ -39,7 +39,6 @@ def read_installed(managers: Callable[[], Caller[ControlStub]], stack: str) -> I
         return service is None or bool(service.spec.autoscale.max_replicas)
 
     return Installed(
-        has_service=lambda name: find("service", name) is not None,
         has_secret=lambda name: find("secret", name) is not None,
         config=config,
         may_autoscale=may_autoscale,

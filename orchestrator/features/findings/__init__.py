@@ -33,6 +33,7 @@ from orchestrator.features.findings.routes.proxies import proxy_findings, record
 from orchestrator.features.findings.routes.sites import site_findings
 from orchestrator.features.findings.routes.traffic import traffic_findings
 from orchestrator.features.findings.stacks.clones import clone_findings, without_alerts_of_clones
+from orchestrator.features.findings.stacks.gaps import gap_findings
 from orchestrator.features.findings.stacks.releases import release_findings
 from orchestrator.features.findings.stacks.sources import source_findings
 from orchestrator.features.findings.stacks.unfinished import unfinished_findings
@@ -103,6 +104,7 @@ def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Cal
         "comparisons of copies": lambda: comparison_findings(snapshot, now, observed.own_faults),
         "anonymous volumes": lambda: anonymous_volume_findings(snapshot),
         "mounts of projects": lambda: project_file_findings(snapshot),
+        "gaps in protection": lambda: gap_findings(snapshot),
         "backups": lambda: backup_findings(snapshot, now),
         "backup sets": lambda: set_findings(snapshot),
         "reading backups back": lambda: read_back_findings(snapshot, now),

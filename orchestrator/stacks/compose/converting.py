@@ -12,7 +12,7 @@ from typing import Any
 from swarm.basics.errors import InvalidArgument, MissingInput
 from swarm.basics.names import PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.specs.containers.cdi import is_device_name
-from swarm.specs.https.routes import LABEL, is_route_label, route_secrets, show_route
+from swarm.specs.https.routes import route_secrets, show_route
 from swarm.specs.networking.networks import RESERVED, set_options
 from swarm.specs.networking.options import overlay_warnings
 from swarm.specs.scheduling.modes import most_replicas
@@ -29,11 +29,14 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.compose.builds import build_only_secrets, builds_of, image_of
 from orchestrator.stacks.compose.encrypted import DataKey, Decrypter
+from orchestrator.stacks.compose.extensions import check_extensions
 from orchestrator.stacks.compose.finishing import dependencies, network_partner
+from orchestrator.stacks.compose.gaps import settle_gaps
 from orchestrator.stacks.compose.keys import IPV4_ONLY, MODEL, PRE_STOP, SERVICE
 from orchestrator.stacks.compose.loading import Project
 from orchestrator.stacks.compose.mounts import Mounts
 from orchestrator.stacks.compose.nodes import Node, Problems, plain
+from orchestrator.stacks.compose.openings import find_openings
 from orchestrator.stacks.compose.policy import policy_of
 from orchestrator.stacks.compose.pre_start import with_steps
 from orchestrator.stacks.compose.project_files import Deployed, Files, ProjectFiles
@@ -72,10 +75,7 @@ def converted(
     """Raises InvalidArgument, which lists everything that the swarm cannot do. Without `builds`, it does not warn of them."""
     model, stack = project.model, Stack(project.name, project.directory, has_manifests=project.has_manifests)
     environment = {**project.variables, **environment}
-    is_valid = not problems.errors
-    _report_unsupported(model, MODEL, problems)
-    if not is_valid:
-        problems.check()
+    _check_keys(model, problems)
 
     def names(kind: str, key: str) -> str:
         return str(model.get(kind)[key]["name"])
@@ -124,6 +124,7 @@ def converted(
     stack.services = [
         each for key, spec in ordered.items() for each in with_steps(key, spec, project, convert, problems)
     ]
+    settle_gaps(ordered, deployed, problems)
     problems.check()
     stack.volumes = [each for volume in stack.volumes for each in _for_each_slot(volume, stack.services)]
     stack.uncounted = {spec.name for key, spec in ordered.items() if not _states_replicas(services[key])}
@@ -133,6 +134,16 @@ def converted(
     stack.variables = environment
     _reserve_addresses(stack)
     return stack
+
+
+def _check_keys(model: Node, problems: Problems) -> None:
+    """Raises InvalidArgument if the files could not be read."""
+    is_valid = not problems.errors
+    _report_unsupported(model, MODEL, problems)
+    if not is_valid:
+        problems.check()
+    check_extensions(model, problems)
+    find_openings(model, problems)
 
 
 def _own_commands(model: Node) -> Iterator[Node]:
@@ -353,8 +364,6 @@ class _Service:
         spec.shares_task_id = bool(node.get("x-shares-task-id"))
         self._add_clone_form(spec)
         self._name_route_secrets(spec)
-        if any(map(is_route_label, spec.task.container.labels)):
-            self._problems.warn(node.value["labels"], f"{LABEL} has no effect here; write it under deploy.labels")
         spec.labels.update({STACK_LABEL: self._project.name, IMAGE: image, **self._mounted.labels(spec.name)})
         spec.task.container.labels[STACK_LABEL] = self._project.name
         if len(self._problems.errors) == before:

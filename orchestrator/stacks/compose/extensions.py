@@ -1,7 +1,10 @@
-"""Warns of the `x-` keys that seem to mean one of the swarm's own. Compose ignores all `x-` keys that it does not know.
+"""Finds the `x-` keys that seem to mean one of the swarm's own. Compose ignores all `x-` keys that it does not know.
 
-The swarm's keys and their places come from the table in `keys`. A key is a near miss if it has nearly the name of one, nearly
-the name of one of its fields, or only its fields. At the top of a file, a key that holds a YAML anchor is the user's own.
+The swarm's keys and their places come from the table in `keys`. A key is a near miss if it has nearly the name of one, or of
+one of its fields. That is a gap, or an error if it has guards.
+
+A key with another name and only the fields of one gets a warning.
+A key that holds a YAML anchor is the user's own, unless it has guards, or stands where a service or volume lacks the right key.
 """
 
 from __future__ import annotations
@@ -13,11 +16,22 @@ from functools import cache
 from typing import NamedTuple
 
 from orchestrator.stacks.compose.keys import MODEL
-from orchestrator.stacks.compose.nodes import Node, Problems, plain
+from orchestrator.stacks.compose.nodes import Gap, Node, Problems, plain
 from orchestrator.stacks.compose.shapes import Items, Record, Shape, Table
 
-NEAR, NEAR_HERE = 0.85, 0.7  # how similar a name must be to a key, and to one that belongs in its place
+NEAR, NEAR_HERE = 0.85, 0.75  # how similar a name must be to a key, and to one that belongs in its place
 _GUARD = re.compile(r"\b(basic[-_]auth|allow)(=|':)")  # in the short or long syntax of a route
+_NO_EFFECT = "this would have no effect (if the key is your own, give it another name)"
+# What a service loses if one of these keys gets a typing error. Backups, copies and the release policy stay without their keys.
+_FIELDS = {
+    "x-domains": "routes",
+    "x-schedule": "schedule",
+    "x-timeout": "job_timeout",
+    "x-autoscale": "autoscale",
+    "x-ordered": "ordered",
+    "x-clone": "clone",
+    "x-readiness": "task.container.readiness",
+}
 
 
 class _Key(NamedTuple):
@@ -40,53 +54,99 @@ class _Key(NamedTuple):
         return f"under {'.'.join(self.path[1:])}"
 
 
-def check_extensions(node: Node, shape: Shape, problems: Problems) -> None:
-    """`node` has its long form. A near miss with the guards of a route is an error, because a path could be open."""
-    if isinstance(shape, Table | Items):
-        for child in node.value.values() if isinstance(node.value, dict) else node.value or ():
-            check_extensions(child, shape.item, problems)
-    if not (isinstance(shape, Record) and isinstance(node.value, dict)):
-        return
-    for key, child in node.value.items():
-        if key in shape.fields:
-            check_extensions(child, shape.fields[key], problems)
-        elif not (shape is MODEL and child.has_anchor) and (advice := _advice(key.lower(), child, shape)):
-            if shape is not MODEL and _GUARD.search(str(plain(child))):
-                problems.error(child, f"its guards would be ignored: {advice}")
+def check_extensions(model: Node, problems: Problems) -> None:
+    for path, record, parent, name in _foreign_keys(model, MODEL, ()):
+        node = parent.value[name]
+        near = _near(name.lower(), node, record)
+        is_here = bool(near) and near[0].record is record
+        has_guards = bool(path and _GUARD.search(str(plain(node))))
+        stands_in = bool(path) and is_here and near[0].name not in parent.value
+        if node.has_anchor and not (has_guards or stands_in):
+            continue
+        if near:
+            advice = f"do you mean {near[0].name}?" if is_here else _where(near)
+            if has_guards:
+                problems.error(node, f"its guards would be ignored: {advice}")
             else:
-                problems.warn(child, f"ignored: {advice}")
+                gap = Gap(node, f"{_NO_EFFECT}: {advice}", None, field=_FIELDS.get(near[0].name, ""))
+                problems.gaps.append(_narrowed(gap, path, model))
+        elif alike := _with_fields_of(node):
+            problems.warn(node, f"ignored: {_where(alike)}")
 
 
-def _advice(name: str, node: Node, record: Record) -> str:
+def _foreign_keys(
+    node: Node, shape: Shape, path: tuple[str, ...]
+) -> Iterator[tuple[tuple[str, ...], Record, Node, str]]:
+    """Each with the path, shape and node of its mapping."""
+    children = node.value.items() if isinstance(node.value, dict) else ()
+    if isinstance(shape, Table | Items):
+        for name, child in children or (("", child) for child in node.value or ()):
+            yield from _foreign_keys(child, shape.item, (*path, name))
+    elif isinstance(shape, Record):
+        for name, child in children:
+            if name in shape.fields:
+                yield from _foreign_keys(child, shape.fields[name], (*path, name))
+            else:
+                yield path, shape, node, name
+
+
+def _narrowed(gap: Gap, path: tuple[str, ...], model: Node) -> Gap:
+    """Limits the gap to the service or the volume that has the key."""
+    match path:
+        case ("services", service, *_):
+            return gap._replace(services={service})
+        case ("volumes", volume, *_):
+            services = model.get("services").items()
+            users = {key for key, each in services for one in each.get("volumes", ()) if one.get("source") == volume}
+            return gap._replace(services=users, volume=model.get("volumes")[volume]["name"]) if users else gap
+    return gap
+
+
+def _near(name: str, node: Node, record: Record) -> list[_Key]:
     """Empty unless it is a near miss."""
-    own = [key for key in _keys() if key.name.startswith("x-")]
-    here = [key for key in own if key.record is record]
-    stem, given = name.removeprefix("x-"), set(node.value) if isinstance(node.value, dict) else set()
+    here = [key for key in _own() if key.record is record]
+    stem = name.removeprefix("x-")
     fields = [] if stem in _compose_names() else [key for key in _fields() if key.name not in _compose_names()]
-    near = (
-        _nearest(name, here, NEAR)
-        or _nearest(name, own, NEAR)
-        or _nearest(stem, fields, NEAR)
-        or _nearest(name, here, NEAR_HERE)
+    return (
+        _nearest(name, node, here, NEAR)
+        or _nearest(name, node, _own(), NEAR)
+        or _nearest(name, node, fields, NEAR)
+        or _nearest(name, node, here, NEAR_HERE)
     )
-    if near and near[0] in here:
-        return f"do you mean {near[0].name}?"
-    if not near and given - _compose_names():
-        near = [key for key in own if isinstance(key.shape, Record) and given <= key.shape.fields.keys()][:1]
-    return f"write {near[0].name} {' or '.join(dict.fromkeys(key.place for key in near))}" if near else ""
 
 
-def _nearest(name: str, keys: list[_Key], cutoff: float) -> list[_Key]:
-    """The keys with the most similar name. A longer name such as `x-release-policy` is similar enough."""
+def _nearest(name: str, node: Node, keys: list[_Key], cutoff: float) -> list[_Key]:
+    """The keys with the most similar name. A longer name such as `x-release-policy` counts if its value fits."""
 
     def similarity(key: _Key) -> float:
-        ratio = SequenceMatcher(None, name, key.name).ratio()
-        return (
-            max(ratio, cutoff) if name.startswith((f"{key.name}-", f"{key.name}_")) and key.name[:2] == "x-" else ratio
-        )
+        stem, wanted = name.removeprefix("x-"), key.name.removeprefix("x-")
+        ratio = max(SequenceMatcher(None, stem, each).ratio() for each in (wanted, re.sub("ies$", "y", wanted)))
+        is_longer = name.startswith((f"{key.name}-", f"{key.name}_"))
+        return max(ratio, cutoff) if is_longer and _fits(node, key.shape) else ratio
 
     best = max(keys, key=similarity, default=None)
     return [key for key in keys if key.name == best.name] if best and similarity(best) >= cutoff else []
+
+
+def _fits(node: Node, shape: Shape) -> bool:
+    if not isinstance(shape, Record):
+        return True
+    return not shape.fields.keys().isdisjoint(node.value) if isinstance(node.value, dict) else bool(shape.short)
+
+
+def _with_fields_of(node: Node) -> list[_Key]:
+    given = set(node.value) if isinstance(node.value, dict) else set()
+    records = (key for key in _own() if isinstance(key.shape, Record) and given <= key.shape.fields.keys())
+    return list(records)[:1] if given - _compose_names() else []
+
+
+def _where(keys: list[_Key]) -> str:
+    return f"write {keys[0].name} {' or '.join(dict.fromkeys(key.place for key in keys))}"
+
+
+@cache
+def _own() -> list[_Key]:
+    return [key for key in _keys() if key.name.startswith("x-")]
 
 
 @cache

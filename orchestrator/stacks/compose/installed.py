@@ -10,7 +10,6 @@ from dataclasses import dataclass
 class Installed:
     """The functions take full names, and may ask the swarm. The default is an empty swarm."""
 
-    has_service: Callable[[str], bool] = lambda name: False
     has_secret: Callable[[str], bool] = lambda name: False
     config: Callable[[str], bytes | None] = lambda name: None
     may_autoscale: Callable[[str], bool] = lambda name: True  # the service is new, or autoscales already

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import ChainMap
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 
 from swarm.basics.errors import InvalidArgument, ResourceExhausted
 from swarm.specs.syntax.env_files import entries
@@ -106,23 +107,24 @@ def interpolated_tree(tree: Node, variables: Mapping[str, str], problems: Proble
         if isinstance(node.value, str) and "$" in node.value:
             with problems.at(node):
                 made = _filled_in(node, variables, problems)
-                length += len(made)
+                length += len(made.value)
                 if length > MAX_VALUES:
                     raise ResourceExhausted(
                         f"{node.file}:{node.line}: with their variables, the values of this file are longer than "
                         f"{MAX_VALUES >> 20} MiB; put long texts into files"
                     )
-                return node.with_value(made)
+                return made
         return node
 
     return filled(tree)
 
 
-def _filled_in(node: Node, variables: Mapping[str, str], problems: Problems) -> str:
-    def warn(name: str) -> None:
+def _filled_in(node: Node, variables: Mapping[str, str], problems: Problems) -> Node:
+    unset: list[str] = []
+    text = interpolated(node.value, variables, unset.append)
+    for name in unset:
         problems.warn(node, f"the variable {name} is not set; it is blank")
-
-    return interpolated(node.value, variables, warn)
+    return replace(node, value=text, unset=tuple(unset))
 
 
 def environment_file(text: str, file: str, variables: Mapping[str, str], problems: Problems) -> dict[str, str | None]:
@@ -137,5 +139,5 @@ def environment_file(text: str, file: str, variables: Mapping[str, str], problem
         else:
             place = Node(value.template, file, line, key)
             with problems.at(place):
-                found[key] = earlier[key] = _filled_in(place, known, problems)
+                found[key] = earlier[key] = _filled_in(place, known, problems).value
     return found

@@ -17,7 +17,6 @@ from pathlib import Path
 from swarm.basics.errors import InvalidArgument, NotFound
 
 from orchestrator.stacks.compose.encrypted import EncryptedValues
-from orchestrator.stacks.compose.extensions import check_extensions
 from orchestrator.stacks.compose.finishing import finished
 from orchestrator.stacks.compose.installed import Installed
 from orchestrator.stacks.compose.interpolation import environment_file, interpolated, interpolated_tree
@@ -188,7 +187,6 @@ class _Loader:
         for document in filterfalse(is_manifest, self._documents(path)):
             with self._problems.at(document):
                 found.append(MODEL.read(interpolated_tree(document, variables, self._problems), context))
-                check_extensions(found[-1], MODEL, self._problems)
         return found
 
     def _included(

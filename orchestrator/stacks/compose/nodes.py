@@ -6,10 +6,10 @@ Scalars stay text: what a value means depends on its key (`shapes`). So `no`, `2
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, NamedTuple
 
 import yaml
 from swarm.basics.errors import InvalidArgument, MissingInput
@@ -34,6 +34,7 @@ class Node:
     tag: str = ""  # RESET or OVERRIDE
     has_anchor: bool = False  # the file defines a YAML anchor in this value
     has_lines: bool = False  # the words of this command were written on several lines
+    unset: tuple[str, ...] = ()  # the variables of this value that are not set
 
     @property
     def place(self) -> str:
@@ -62,14 +63,35 @@ def plain(node: Node) -> Any:
     return node.value
 
 
+class Entrance(NamedTuple):
+    """A route or a published port through which everybody reaches a service."""
+
+    target: int
+    protocol: str = "tcp"
+    published: int = 0
+    route: str = ""  # its domain and path
+
+
+class Gap(NamedTuple):
+    """A protection that the files ask for, and that the swarm would not give. `gaps` decides whether that is an error."""
+
+    node: Node
+    message: str  # what would happen, and what to write instead
+    services: Collection[str] | None  # the keys of those that would lack it; None: the whole stack
+    opens: Callable[[Entrance], bool] | None = None  # if set, the gap consists of these entrances
+    field: str = ""  # the path in a spec; a service that has this field and would lose it does not run with the gap
+    volume: str = ""  # the name of the one that would lack it
+
+
 @dataclass
 class Problems:
     """Collects all errors and warnings about the files, so that users can correct them together."""
 
     errors: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    gaps: list[Gap] = field(default_factory=list)
     harmless: set[str] = field(default_factory=set)  # the names of fields and kinds that have no effect
-    needs_inputs: bool = True  # False: a `MissingInput` is only a warning
+    needs_inputs: bool = True  # False: a `MissingInput` or a gap is only a warning
     _places: dict[str, list[tuple[int, str]]] = field(
         default_factory=dict
     )  # by message: positions in `warnings`, and lines

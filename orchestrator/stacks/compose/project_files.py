@@ -14,7 +14,7 @@ from __future__ import annotations
 import gzip
 import os.path
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256
 from pathlib import Path
@@ -68,10 +68,16 @@ class Deployed:
     # Whether an earlier release created the service of this name. Without a swarm to ask, any may be that old.
     is_older: Callable[[str], bool] = lambda service: True
 
+    def has_run_with(self, service: str, entry: str, record: Callable[[types.ServiceSpec], Iterable[str]]) -> bool:
+        """Whether a service may already run with what is refused for new ones. Earlier releases kept no `record` of that."""
+        recorded = [each for spec in self.services if spec.name == service for each in record(spec)]
+        return entry in recorded if recorded else self.is_older(service)
+
     def runs_without(self, service: str, target: str) -> bool:
-        """Whether a service may have its image's files in place of a writable mount. Earlier releases did not record that."""
-        recorded = [path for spec in self.services if spec.name == service for path in project_paths(spec)]
-        has_run_so = Path(target) in map(Path, recorded) if recorded else self.is_older(service)
+        """Whether a service may have its image's files in place of a writable mount."""
+        has_run_so = self.has_run_with(
+            service, str(Path(target)), lambda spec: map(str, map(Path, project_paths(spec)))
+        )
         return has_run_so and not self.mount(service, target).target
 
     def mount(self, service: str, target: str) -> types.Mount:

@@ -448,4 +448,4 @@ def without_tags(node: Node) -> Node:
         value = {key: without_tags(child) for key, child in value.items() if child.tag != RESET}
     elif isinstance(value, list):
         value = [without_tags(child) for child in value if child.tag != RESET]
-    return Node(value, node.file, node.line, node.key, has_lines=node.has_lines)
+    return replace(node, value=value, tag="")

@@ -57,7 +57,8 @@ def port(text: str) -> Mapping[str, Any]:
     if match is None:
         raise InvalidArgument(f"{text!r} is not a port; write [[ADDRESS:]PUBLISHED:]TARGET[/udp]")
     found = {"target": match["target"], "published": match["published"], "protocol": match["protocol"]}
-    return {key: value for key, value in {**found, "host_ip": (match["ip"] or "").strip("[]")}.items() if value}
+    address = {} if match["ip"] is None else {"host_ip": match["ip"].strip("[]")}
+    return {key: value for key, value in found.items() if value} | address
 
 
 def port_key(node: Node) -> Any:

@@ -54,6 +54,7 @@ HOOK_WEIGHT_LABEL = "swarm.hook-weight"  # the hooks of a phase run in ascending
 FRESH_LABEL = "swarm.fresh"  # on a volume; "true": a cache, so tasks may start with an empty one on another node
 # On a service; the targets, joined by colons, at which it has its image's files in place of a writable mount of the project.
 PROJECT_PATHS_LABEL = "swarm.project-paths"
+GAPS_LABEL = "swarm.gaps"  # on a service; the keys of its files that ask for a protection which it lacks
 DIFFERING_LABEL = "swarm.differing-files"  # on a volume with a copy's versions of files that a comparison has repaired
 SLOTS_LABEL = "swarm.each-slot"  # on the volume of one slot; the name with the placeholder, which the files declare
 OWNER_LABEL = "swarm.owner"  # on a volume; UID[:GID] that its files get when it is created

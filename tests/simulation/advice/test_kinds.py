@@ -19,7 +19,7 @@ NOT_RUN = {
         node:cloned plugin:plugin-failed service:job-failed service:no-node service:not-ready service:restarting
         service:server-errors service:stalled service:starting volume:copy-in-use""",
     "it has no command: users wait, or repair their program, image or files": """
-        certificate:ca-rotation image:image-lost image:image-one-holder service:not-listening
+        certificate:ca-rotation stack:ignored-protection image:image-lost image:image-one-holder service:not-listening
         service:unreachable service:untrusted-image stack:not-removed stack:restoring volume:others-ahead
         service:writes-to-image service:runs-ahead volume:backups-ahead swarm:just-started swarm:not-checked""",
     "it acts on a host, its network or its version": """

@@ -102,8 +102,7 @@ def read_without_swarm(options: FileFlags, name: str) -> Project:
 
     Raises what `deploy` would raise in every swarm and on every machine. `deploy` never names a stack after its
     directory, so that name must cause no error."""
-    # Only a swarm knows whether a workload is new, so what is refused for new ones is a warning here.
-    workspace = _workspace(lambda stack: Installed(has_service=lambda name: True))
+    workspace = _workspace(lambda stack: Installed())
     # Whether the directory's name fits depends on the files: it becomes a part of the names of objects and images.
     with suppress(SwarmError):
         project = _checked(options, name, workspace, problems := Problems(needs_inputs=False))

@@ -85,7 +85,7 @@ def _identity(container: Field, pod: Pod) -> Keys:
     non_root = pod.security(container, "runAsNonRoot").flag()
     if non_root and user and not user.number():
         message = "runAsNonRoot forbids the user 0; name another one, or set runAsNonRoot: false for this container"
-        pod.document.refuse_if_new([pod.key], user, message)
+        user.gap(message, {pod.key})
     return {
         "x-non-root": non_root and not user,  # only the node knows the image's user
         "user": ":".join(str(each.number()) for each in (user, group) if user and each),

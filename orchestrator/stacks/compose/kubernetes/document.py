@@ -8,7 +8,6 @@ from __future__ import annotations
 import base64
 import hashlib
 import re
-from collections.abc import Iterable
 from typing import Any
 
 from swarm.basics.errors import InvalidArgument
@@ -39,13 +38,6 @@ class Document:
 
     def has_service(self, key: str) -> bool:
         return key in self._sections["services"]
-
-    def refuse_if_new(self, services: Iterable[str], at: Field, message: str) -> None:
-        """For a lost guard or lost data. If one of these services exists, it must stay deployable, so that is a warning."""
-        if any(self.installed.has_service(f"{self.stack}_{key}") for key in services):
-            at.warn(f"ignored, and an error for a new workload: {message}")
-        else:
-            at.refuse(message)
 
     def add(self, section: str, key: str, at: Field, keys: Keys) -> str:
         """Returns the key. The caller may still change `keys`."""

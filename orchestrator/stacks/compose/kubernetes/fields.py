@@ -10,7 +10,7 @@ from __future__ import annotations
 import difflib
 import math
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from decimal import Decimal
 from typing import Any, TypeVar
@@ -18,12 +18,11 @@ from typing import Any, TypeVar
 from swarm.basics.errors import InvalidArgument
 
 from orchestrator.stacks.compose.kubernetes.verdicts import Place, Verdict, names_below
-from orchestrator.stacks.compose.nodes import Node, Problems, plain
+from orchestrator.stacks.compose.nodes import Entrance, Gap, Node, Problems, plain
 from orchestrator.stacks.compose.shapes import TRUTHS
 from orchestrator.stacks.compose.syntaxes import from_base64
 
 T = TypeVar("T")
-Report = Callable[["Field", str], None]
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 _QUANTITY = re.compile(r"((?:[0-9]{1,20}\.?[0-9]{0,20}|\.[0-9]{1,20})(?:[eE][-+]?[0-9]{1,2})?)([KMGTPE]i|[mkMGTPE]?)")
@@ -172,41 +171,48 @@ class Field:
         self.accept()
         self._problems.error(self.put(None), message)
 
+    def gap(
+        self, message: str, services: Collection[str] | None, opens: Callable[[Entrance], bool] | None = None
+    ) -> None:
+        """Without the field, these services would lose a protection or data."""
+        self.accept()
+        self._problems.gaps.append(Gap(self.put(None), message, services, opens))
+
     def pass_over(self, name: str) -> None:
         """The field has no effect, and that does no harm. `name` stands for all such fields in one line."""
         self.accept()
         self._problems.harmless.add(name)
 
     def report_unread(
-        self, place: Place, refuse_if_new: Report, inherited: Verdict | None = None, advice: str = ""
+        self, place: Place, services: Collection[str] | None, inherited: Verdict | None = None, advice: str = ""
     ) -> None:
         """Gives each part that nobody has read its verdict. It goes only as deep as the reader or the table does."""
         if self._is_read or _is_empty(self._node):
             return
         verdict, known = place.verdict(self.peek()) or inherited, names_below(place)
         if isinstance(self._node.value, str) or not (known or self._is_touched()):
-            self._report(verdict, advice, refuse_if_new)
+            self._report(verdict, advice, services)
         elif isinstance(self._node.value, list):
             for entry in self.entries():
-                entry.report_unread(place, refuse_if_new, verdict)
+                entry.report_unread(place, services, verdict)
         else:
             known |= set(map(str, self._children))
             missed = sorted(known - self._node.value.keys())
             for name, child in self.pairs().items():
                 near = [] if name in known else difflib.get_close_matches(name, missed, 1, cutoff=0.85)
-                child.report_unread(
-                    place.child(name), refuse_if_new, verdict, f"; do you mean {near[0]}?" if near else ""
-                )
+                child.report_unread(place.child(name), services, verdict, f"do you mean {near[0]}?" if near else "")
 
-    def _report(self, verdict: Verdict | None, advice: str, refuse_if_new: Report) -> None:
-        if verdict is None:
-            self.warn(f"ignored{advice or ': the swarm does not know this field here'}")
+    def _report(self, verdict: Verdict | None, advice: str, services: Collection[str] | None) -> None:
+        if verdict is None and advice:
+            self.gap(f"this field would have no effect; {advice}", services)
+        elif verdict is None:
+            self.warn("ignored: the swarm does not know this field here")
         elif verdict.word == "harmless":
             self.pass_over(verdict.field.rpartition("*.")[2].removesuffix(".max*"))
         elif verdict.word == "warned":
             self.warn(f"ignored: {verdict.text}")
         elif verdict.word == "refused if new":
-            refuse_if_new(self, verdict.text)
+            self.gap(verdict.text, services)
         elif verdict.word == "refused":
             self.refuse(verdict.text)
 

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from functools import partial
 
-from orchestrator.stacks.compose.kubernetes.document import Document
 from orchestrator.stacks.compose.kubernetes.fields import Field
 from orchestrator.stacks.compose.kubernetes.verdicts import Place
 from orchestrator.stacks.compose.nodes import Node, Problems
@@ -96,8 +94,9 @@ class Objects:
 
     def __init__(self, documents: Iterable[Node], problems: Problems) -> None:
         self._by_name: dict[tuple[str, str], Object] = {}
+        self._ignored: list[Object] = []
         for node in _flattened(documents):
-            if (found := _object(node, problems)) is None:
+            if (found := _object(node, problems, self._ignored)) is None:
                 continue
             if earlier := self._by_name.get((found.kind, found.name)):
                 if len({earlier.namespace, found.namespace} - {""}) > 1:
@@ -110,6 +109,10 @@ class Objects:
     def all(self, *kinds: str) -> list[Object]:
         return [each for kind in kinds for each in self._by_name.values() if each.kind == kind]
 
+    def ignored(self, *kinds: str) -> list[Object]:
+        """Those that are not translated."""
+        return [each for each in self._ignored if each.kind in kinds]
+
     def namespace_of(self, found: Object) -> str:
         return found.namespace or self.namespace
 
@@ -118,7 +121,7 @@ class Objects:
             found.is_used = True
         return found
 
-    def report_unread(self, document: Document) -> None:
+    def report_unread(self) -> None:
         for each in self._by_name.values():
             if each.kind == "PersistentVolume" and not each.is_used:
                 each.root.warn("ignored: claims get empty volumes, unless volumeName binds them to a path or to NFS")
@@ -126,7 +129,7 @@ class Objects:
                 each.root.warn("ignored: its target is no workload with replicas in these files")
             elif each.kind in USED_BY_OTHERS and not each.is_used:
                 each.root.pass_over(f"unused {each.kind}s")
-            each.root.report_unread(Place(each.kind), partial(document.refuse_if_new, each.services))
+            each.root.report_unread(Place(each.kind), each.services or None)
 
 
 def _flattened(documents: Iterable[Node]) -> Iterator[Node]:
@@ -135,7 +138,7 @@ def _flattened(documents: Iterable[Node]) -> Iterator[Node]:
         yield from _flattened(items.value) if items and isinstance(items.value, list) else (node,)
 
 
-def _object(node: Node, problems: Problems) -> Object | None:
+def _object(node: Node, problems: Problems, ignored: list[Object]) -> Object | None:
     head = Field(node, problems)
     kind, group = head["kind"].required().text(), head["apiVersion"].required().text().rpartition("/")[0]
     key = "generateName" if head["metadata"]["generateName"] and not head["metadata"]["name"] else "name"
@@ -143,6 +146,7 @@ def _object(node: Node, problems: Problems) -> Object | None:
     if kind not in _TRANSLATED or group not in _GROUPS:
         if kind:
             _report_kind(root, kind, group)
+            ignored.append(Object(kind, head["metadata"][key].text(), root))
         return None
     metadata = root["metadata"]
     found = Object(kind, metadata[key].name() if key == "name" else metadata[key].text().rstrip("-"), root)

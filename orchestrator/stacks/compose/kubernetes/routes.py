@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from itertools import product
+from typing import NamedTuple
 
 from swarm.basics.errors import InvalidArgument
+from swarm.specs.https.guards import prefix_of
 from swarm.specs.https.routes import parse_route
 
 from orchestrator.stacks.compose.kubernetes.fields import Field
+from orchestrator.stacks.compose.kubernetes.internal import internal_gateways, internal_ingress
 from orchestrator.stacks.compose.kubernetes.objects import Object, Objects
 from orchestrator.stacks.compose.kubernetes.pods import Pod
 from orchestrator.stacks.compose.kubernetes.services import first_of, selected, target_port
 from orchestrator.stacks.compose.kubernetes.sources import TLS_KEYS
+from orchestrator.stacks.compose.nodes import Entrance
 from orchestrator.stacks.compose.syntaxes import joined
 
 _NGINX = "nginx.ingress.kubernetes.io/"
@@ -21,38 +26,63 @@ _GUARD = re.compile(r"[/.]o?auth\b|source-range|middlewares|(allow|deny|white|bl
 _UNGUARDED = "without it the site may be open to all; leave it out, and guard the route in a Compose file (x-domains)"
 _ANY_REST = re.compile(r"(\(/\|\$\)|/\??)?(\(\.[*+]\)|\.?\*)$")  # as in /api(/|$)(.*)
 _NO_HOST = "ignored: a route needs a host name"
+_PUBLIC = (
+    "this keeps clients out, but the route would be open to all; "
+    "leave it out if the route may be public, or guard the route in a Compose file (x-domains)"
+)
+
+
+class _Rule(NamedTuple):
+    pod: Pod
+    entrance: Entrance
+    path_type: Field
+
+    @property
+    def is_exact(self) -> bool:
+        return self.path_type.text() == "Exact"
+
+    def covers(self, other: _Rule) -> bool:
+        """Whether it leads all paths below the other's to the same port."""
+        is_above = f"{other.entrance.route}/".startswith(f"{self.entrance.route}/")
+        return is_above and not self.is_exact and (self.pod, self.entrance.target) == (other.pod, other.entrance.target)
+
+    def must_be_closed(self, mark: Field, message: str) -> None:
+        mark.gap(message, {self.pod.key}, self.entrance.__eq__)
 
 
 class Routes:
     def __init__(self, objects: Objects, pods: Sequence[Pod]) -> None:
         self._objects, self._pods = objects, pods
         self._known: dict[str, tuple[Pod, list[str]]] = {}  # by domain and path
+        self._rules: list[_Rule] = []
 
     def add_ingress(self, ingress: Object) -> None:
         options, rewrite = _options(ingress.annotations), ingress.annotations[f"{_NGINX}rewrite-target"]
         secrets = {host: each for each in ingress.spec["tls"].entries() for host in each["hosts"].texts()}
-        if chosen := ingress.spec["ingressClassName"] or ingress.annotations["kubernetes.io/ingress.class"]:
-            chosen.warn("ignored: the swarm's proxies serve all routes, to all clients")
+        first = len(self._rules)
         for rule in ingress.spec["rules"].entries():
             if not (host := rule["host"].text()):
                 rule.warn(_NO_HOST)
                 continue
             for entry in rule["http"]["paths"].entries():
                 path, backend = _ANY_REST.sub("", entry["path"].text()), entry["backend"]
-                _check_prefix(entry["pathType"])
+                entry["pathType"].accept()
                 port = (
                     backend["service"]["port"]["number"] or backend["service"]["port"]["name"] or backend["servicePort"]
                 )
                 if found := self._target(backend["serviceName"] or backend["service"]["name"], port):
                     own = _certificate(secrets[host], found[0]) if host in secrets else []
-                    self._add(entry, host, path, found, [*options, *own, *_stripping(rewrite, path)])
+                    words = [*options, *own, *_stripping(rewrite, path)]
+                    self._add(entry, host, path, found, words, path_type=entry["pathType"])
+        self._close(first, list(internal_ingress(ingress)))
 
     def add_http_route(self, route: Object) -> None:
         if not (hosts := route.spec["hostnames"].texts()):
             route.root.warn(_NO_HOST)
             return
         if route.spec["parentRefs"]:
-            route.spec["parentRefs"].warn("ignored: the swarm's proxies serve all routes, to all clients")
+            route.spec["parentRefs"].pass_over("parentRefs")
+        first = len(self._rules)
         for rule in route.spec["rules"].entries():
             backends = [each for each in rule["backendRefs"].entries() if each["weight"].peek() != "0"]
             if backends and (found := self._target(backends[0]["name"], backends[0]["port"])):
@@ -60,6 +90,20 @@ class Routes:
                 backends[0]["namespace"].accept()
                 backends[0]["weight"].accept()
                 self._add_rule(rule, hosts, found, [*rule["filters"].entries(), *backends[0]["filters"].entries()])
+        self._close(first, internal_gateways(route, self._objects))
+
+    def check_exact_paths(self) -> None:
+        """Call this after all routes are added. A route also matches the paths below its own."""
+        for rule in self._rules:
+            if rule.is_exact and not any(other.covers(rule) for other in self._rules):
+                rule.must_be_closed(
+                    rule.path_type, "the paths below this one would be open too; write a prefix if they may be public"
+                )
+
+    def _close(self, first: int, marks: Sequence[Field]) -> None:
+        """`marks` say that the rules from this position on are not for everybody."""
+        for rule, mark in product(self._rules[first:], marks):
+            rule.must_be_closed(mark, _PUBLIC)
 
     def _add_rule(self, rule: Field, hosts: list[str], target: tuple[Pod, int], filters: list[Field]) -> None:
         strips = False
@@ -73,10 +117,10 @@ class Routes:
             if match["headers"] or match["queryParams"] or match["method"]:
                 match.warn("ignored: a route matches only the host and the path")
                 continue
-            _check_prefix(match["path"]["type"])
             path = _ANY_REST.sub("", match["path"]["value"].text())
             for host in hosts:
-                self._add(match, host, path, target, ["strip-path"] if strips and path.strip("/") else [])
+                options = ["strip-path"] if strips and path.strip("/") else []
+                self._add(match, host, path, target, options, path_type=match["path"]["type"])
 
     def _target(self, name: Field, port: Field) -> tuple[Pod, int] | None:
         """The workload behind a port of a Service, and its own port."""
@@ -91,12 +135,15 @@ class Routes:
         port.refuse(f"the Service {service.name} has no port {wanted[:80]!r}")
         return None
 
-    def _add(self, at: Field, host: str, path: str, target: tuple[Pod, int], options: list[str]) -> None:
+    def _add(
+        self, at: Field, host: str, path: str, target: tuple[Pod, int], options: list[str], *, path_type: Field
+    ) -> None:
         (pod, port), name = target, f"{host}/{path.strip('/')}".rstrip("/")
         words = [joined({"name": name, "port": port}).removeprefix("name="), *options]
         pod.document.count(at, sum(map(len, words)))
         try:
-            parse_route(",".join(words), "the route")
+            route = parse_route(",".join(words), "the route")
+            self._rules.append(_Rule(pod, Entrance(port, route=str(prefix_of(route))), path_type))
         except InvalidArgument as error:  # the Compose key has the routes of all rules, and the place of only one
             at.refuse(str(error))
         if name not in self._known:
@@ -104,11 +151,6 @@ class Routes:
             pod.service.setdefault("x-domains", at.put([])).value.append(",".join(words))
         elif self._known[name] != (pod, words):
             at.refuse(f"another rule has {name[:80]} already; leave one out")
-
-
-def _check_prefix(kind: Field) -> None:
-    if kind.text() == "Exact":
-        kind.warn("the route also matches the paths below this one")
 
 
 def _options(annotations: Field) -> list[str]:

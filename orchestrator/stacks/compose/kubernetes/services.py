@@ -8,10 +8,16 @@ from swarm.specs.services import MAX_ALIASES
 
 from orchestrator.stacks.compose.kubernetes.document import Keys
 from orchestrator.stacks.compose.kubernetes.fields import Field
+from orchestrator.stacks.compose.kubernetes.internal import internal_balancer
 from orchestrator.stacks.compose.kubernetes.objects import Object, Objects
 from orchestrator.stacks.compose.kubernetes.pods import PROTOCOLS, Pod
+from orchestrator.stacks.compose.nodes import Entrance
 
 _POD_NAME = "statefulset.kubernetes.io/pod-name"
+_PUBLIC = (
+    "this load balancer is internal, but its port would be open to all; "
+    "write type: ClusterIP, or leave this out if the port may be public"
+)
 
 
 def selected(service: Object, pods: Sequence[Pod]) -> list[Pod]:
@@ -112,6 +118,7 @@ def _publish(service: Object, pod: Pod, taken: set[tuple[int, str]]) -> None:
         guard.accept()
         if guard.peek() not in ("0.0.0.0/0", ["0.0.0.0/0"]):
             guard.refuse("the port would be open to all; leave this out, and use a firewall")
+    entrances = set()
     for port in spec["ports"].entries():
         if not target_port(port, pod):
             continue
@@ -123,6 +130,9 @@ def _publish(service: Object, pod: Pod, taken: set[tuple[int, str]]) -> None:
         taken.add((published, protocol))
         keys = {"target": target_port(port, pod), "published": published or None, "protocol": protocol}
         pod.service["ports"].append(port.put(keys))
+        entrances.add(Entrance(target_port(port, pod), protocol, published))
+    for mark in internal_balancer(service):
+        mark.gap(_PUBLIC, {pod.key}, entrances.__contains__)
 
 
 def _attachment(pod: Pod, services: list[Object]) -> Keys:

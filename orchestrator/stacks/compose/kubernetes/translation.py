@@ -11,6 +11,7 @@ from orchestrator.stacks.compose.kubernetes.document import Document
 from orchestrator.stacks.compose.kubernetes.objects import DEPLOYING_HOOKS, WORKLOADS, Objects
 from orchestrator.stacks.compose.kubernetes.placement import keep_apart
 from orchestrator.stacks.compose.kubernetes.pods import Pod
+from orchestrator.stacks.compose.kubernetes.policies import check_ignored
 from orchestrator.stacks.compose.kubernetes.routes import Routes
 from orchestrator.stacks.compose.kubernetes.service_variables import ServiceVariables
 from orchestrator.stacks.compose.kubernetes.services import add_services
@@ -42,7 +43,9 @@ def translated(manifests: Sequence[Node], stack: str, installed: Installed, prob
     for route in objects.all("HTTPRoute"):
         routes.add_http_route(route)
     add_services(objects, pods)
-    objects.report_unread(document)
+    routes.check_exact_paths()
+    check_ignored(objects, pods)
+    objects.report_unread()
     problems.check()
     return document.as_node()
 

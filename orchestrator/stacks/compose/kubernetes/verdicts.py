@@ -5,7 +5,7 @@ and may have wildcards and `=VALUE`. The first row that matches counts, and also
 
 * applied: the translation reads the field, so the row only documents it. With a value: the swarm behaves so anyway.
 * harmless, warned, refused: the text says what follows.
-* refused if new: the workload could run, but would lose a guard or data. For a service that exists, this is a warning.
+* refused if new: the workload could run, but would lose a guard or data. That is a gap, which `gaps` decides.
 * see: the text names the type of the field.
 """
 

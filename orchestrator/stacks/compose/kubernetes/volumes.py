@@ -111,9 +111,10 @@ class Mounts:
         else:
             claim.services.add(self._pod.key)
             volume = self._bound_volume(claim)
-            if volume and (stored := self._of_storage(volume.spec, name)):
+            if volume:
                 volume.is_used = True
                 volume.services.add(self._pod.key)
+            if volume and (stored := self._of_storage(volume.spec, name)):
                 self._follow_affinity(volume.spec["nodeAffinity"], stored)
                 return stored
         return self._persistent(document.add("volumes", name, reference, {}))

@@ -554,18 +554,10 @@ def test_a_volume_may_have_scheduled_backups() -> None:
     assert stack(text % "to: /backups, keep: {daily: 3}").volumes[0].backups.keep_daily == 3
 
 
-@pytest.mark.parametrize(
-    ("key", "warning"),
-    [
-        ("x-copy: 1", "mean x-copies?"),
-        ("x-backup: {to: /b}", "mean x-backups?"),
-        ("x-copies: {count: 1, failover: 1s}", "28s"),
-    ],
-)
-def test_keys_of_volumes_that_will_not_work_as_meant_are_named(key: str, warning: str) -> None:
-    problems = Problems()
-    stack("services: {db: {image: x, volumes: ['rows:/rows']}}\nvolumes:\n rows:\n  x-owner: ann\n  " + key, problems)
-    assert warning in str(problems.warnings) and "x-owner" not in str(problems.warnings)
+def test_a_failover_that_cannot_be_so_fast_gets_a_warning() -> None:
+    volumes = "volumes: {rows: {x-owner: ann, x-copies: {count: 1, failover: 1s}}}"
+    service("volumes: ['rows:/rows']", volumes, problems := Problems())
+    assert ["28s" in warning for warning in problems.warnings] == [True]
 
 
 @pytest.mark.parametrize(
@@ -615,8 +607,12 @@ def test_an_option_that_yaml_split_from_its_route_is_refused(option: str) -> Non
         ("init: true", "x-rehearse: true", "write rehearse under x-release"),
         ("init: true", "x-allow_egress: [all]", "write allow-egress under x-release"),
         ("init: true", "x-release-policy: {checks: {web: smoke}}", "do you mean x-release?"),
-        ("init: true", "x-pipeline: {rehearse: true}", "write x-release at the top"),
-        ("init: true", "x-release: {x-rehearse: true}", "write rehearse under x-release"),
+        ("x-domian: [a.test]", "", "do you mean x-domains?"),
+        ("x-domain: &anchor [a.test]", "", "do you mean x-domains?"),
+        ("init: true", "volumes: {rows: {x-copy: 1}}", "do you mean x-copies?"),
+        ("init: true", "volumes: {rows: {x-backup: {to: /b}}}", "do you mean x-backups?"),
+        ("labels: {swarm.domain: a.test}", "", "write it under deploy.labels"),
+        ("init: true", "x-release: {x-rehearse: true}", "do you mean rehearse?"),
         ("init: true", "x-contxt: production", "do you mean x-context?"),
         ("init: true", "x-copies: 1", "write x-copies in a volume of the top-level volumes"),
         ("x-release-policy: {rehearse: true}", "", "write x-release at the top"),
@@ -624,15 +620,31 @@ def test_an_option_that_yaml_split_from_its_route_is_refused(option: str) -> Non
         ("x-ordered: true", "", "write x-ordered under deploy"),
         ("init: true", "secrets: {key: {content: a, x-sop: true}}", "do you mean x-sops?"),
         ("init: true", "x-list: &list [a]\nx-rehearse: *list", "write rehearse under x-release"),
-        ("x-environment: {A: b}\nx-secrets: [a]\nx-limits: {cpus: 1}", "x-casaos: {main: web}", ""),
-        ("init: true", "x-release-defaults: &r\n  rehearse: true\nx-checks:\n  web: &web smoke", ""),
-        ("x-common: 1\nx-logging: 1\nx-options: 1\nx-ports: 1", "x-domains: &domains [a.test]", ""),
     ],
 )
-def test_a_misspelt_or_misplaced_extension_gets_a_warning(keys: str, others: str, advice: str) -> None:
-    problems = Problems()
-    service(keys, others, problems)
-    assert [advice in warning for warning in problems.warnings] == [True] * bool(advice)
+def test_a_misspelt_or_misplaced_extension_is_refused(keys: str, others: str, advice: str) -> None:
+    with pytest.raises(InvalidArgument, match=re.escape(advice)):
+        service(keys, others)
+
+
+@pytest.mark.parametrize(
+    ("keys", "others"),
+    [
+        ("x-environment: {A: b}\nx-secrets: [a]\nx-limits: {cpus: 1}", "x-casaos: {main: web}"),
+        ("init: true", "x-release-defaults: &r\n  rehearse: true\nx-checks:\n  web: &web smoke"),
+        ("x-common: 1\nx-logging: 1\nx-options: 1\nx-ports: 1", "x-domains: &domains [a.test]"),
+        ("x-owner: a\nx-zone: a\nx-readme: a\nx-clone-url: a", "x-container: a\nx-release-notes: a"),
+        ("x-backup: &backup {to: /b}\nx-domain: &domain a.test\nx-domains: [*domain]", "x-copy: &copy 1"),
+    ],
+)
+def test_the_users_own_extensions_are_accepted(keys: str, others: str) -> None:
+    service(keys, others, problems := Problems())
+    assert not problems.warnings
+
+
+def test_a_key_with_another_name_and_the_fields_of_an_extension_gets_a_warning() -> None:
+    service("init: true", "x-pipeline: {rehearse: true}", problems := Problems())
+    assert problems.warnings == ["a.yaml:5: x-pipeline: ignored: write x-release at the top of the file"]
 
 
 def test_every_node_has_dockers_socket() -> None:

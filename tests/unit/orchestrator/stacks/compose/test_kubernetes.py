@@ -131,7 +131,6 @@ def test_a_suspended_job_has_no_tasks() -> None:
 CLAIM = "volumes: [{name: v, persistentVolumeClaim: {claimName: o}}]"
 MOUNT = "volumeMounts: [{name: v, mountPath: /v}]"
 WARNINGS = {
-    "a.yaml:4: Pod p: containers[0].comand: ignored; do you mean command?": pod("comand: [a]"),
     "spec.shareProcessNamespace: ignored: the containers do not see": pod(spec="shareProcessNamespace: true"),
     "emptyDir.medium: ignored: the files are on": pod(MOUNT, "volumes: [{name: v, emptyDir: {medium: HugePages}}]"),
     "preStop.httpGet: ignored: hooks know no HTTPS": pod("lifecycle: {preStop: {httpGet: {port: 1, scheme: HTTPS}}}"),
@@ -150,6 +149,7 @@ WARNINGS = {
 }
 DOUBLING = ", ".join(["{name: A, value: $(A)$(A)}"] * 40)
 ERRORS = {
+    "comand: this field would have no effect; do you mean command": pod("comand: [a]"),
     "needs the operator of postgresql.cnpg.io": other("Cluster", "postgresql.cnpg.io/v1"),
     "runAsUser: runAsNonRoot forbids": pod("securityContext: {runAsUser: 0}", "securityContext: {runAsNonRoot: true}"),
     "spec.hostUsers: root in the container": pod(spec="hostUsers: false"),

@@ -14,39 +14,18 @@ from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.project_files import Files
 from orchestrator.stacks.model import Stack
 from tests.unit.orchestrator.stacks.compose.test_converting import stack
-from tests.unit.orchestrator.stacks.compose.test_kubernetes import CLAIM, MOUNT, other, pod
-from tests.unit.orchestrator.stacks.compose.test_kubernetes_defaults import local_volume
-
-LOSSES = {
-    "hostUsers": pod(spec="hostUsers: false"),
-    "runtimeClassName": pod(spec="runtimeClassName: gvisor"),
-    "resourceClaims": pod(spec="resourceClaims: [{name: a}]"),
-    "seccompProfile.type": pod("securityContext: {seccompProfile: {type: Localhost}}"),
-    "runAsUser": pod("securityContext: {runAsUser: 0}", "securityContext: {runAsNonRoot: true}"),
-    "dataSource": pod(MOUNT, CLAIM) + other("PersistentVolumeClaim", fields="spec: {dataSource: {name: a}}"),
-    "nodeAffinity": local_volume("w1, w2"),
-}
+from tests.unit.orchestrator.stacks.compose.test_kubernetes import MOUNT, other, pod
 
 
 def redeployed(text: str, before: Stack) -> tuple[Stack, str]:
     """The stack and the warnings."""
     installed = Installed(
-        {spec.name for spec in before.services}.__contains__,
         {spec.name for spec in before.secrets}.__contains__,
         {spec.name: spec.data for spec in before.configs}.get,
     )
     problems, workspace = Problems(), Workspace(Path("/p"), {}, {"/p/a": text}.get, installed=lambda name: installed)
     made = converted(load(["a"], workspace, problems, name="s"), {}, Files(bytes), problems)
     return made, "\n".join(problems.warnings)
-
-
-@pytest.mark.parametrize("field", LOSSES)
-def test_a_lost_guard_stops_only_a_new_workload(field: str) -> None:
-    made, warnings = redeployed(LOSSES[field], stack(pod()))
-    assert [spec.name for spec in made.services] == ["s_p"]
-    assert "ignored, and an error for a new workload: " in warnings
-    with pytest.raises(InvalidArgument):
-        redeployed(LOSSES[field], stack(pod().replace("name: p", "name: another")))
 
 
 def test_what_cannot_run_stays_an_error() -> None:

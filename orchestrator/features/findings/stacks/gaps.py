@@ -1,0 +1,32 @@
+"""Protections that the files of a stack ask for, and that its services run without."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.basics.names import CLONE_LABEL, STACK_LABEL, some_of
+from swarm.specs.gaps import gaps_of
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.core.store import Snapshot
+from orchestrator.features.findings.finding import finding
+
+
+def gap_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    by_stack: dict[str, set[str]] = {}
+    for service in snapshot.services:
+        labels = service.spec.labels
+        if (
+            (gaps := gaps_of(service.spec))
+            and STACK_LABEL in labels
+            and not (service.removing or CLONE_LABEL in labels)
+        ):
+            by_stack.setdefault(labels[STACK_LABEL], set()).update(gaps)
+    for stack, names in sorted(by_stack.items()):
+        yield finding(
+            "stack",
+            stack,
+            "ignored-protection",
+            f"runs without what its files ask for at {some_of(sorted(names))}",
+            "correct the files as the warnings of their deployment say, and deploy them again",
+        )
