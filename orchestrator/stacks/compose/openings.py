@@ -1,7 +1,10 @@
-"""Finds the gaps through which Compose files would open a port or a path that they mean to keep closed."""
+"""Finds the gaps through which Compose files would open a port, a path or a network that they mean to keep closed."""
 
 from __future__ import annotations
 
+from difflib import get_close_matches
+
+from swarm.network.mesh import ENCRYPTED_OPTION
 from swarm.specs.https.routes import LABEL, is_route_label
 from swarm.specs.networking.options import HOST_BINDING, ICC, MASQUERADE
 
@@ -30,6 +33,8 @@ def find_openings(model: Node, problems: Problems) -> None:
                 problems.gaps.append(Gap(node, message, users, lambda entrance: not entrance.route))
             elif option in _ISOLATION and not TRUTHS.get(str(node.value).lower(), True) and not network.get("internal"):
                 problems.gaps.append(Gap(node, _ISOLATION[option], users))
+            elif option != ENCRYPTED_OPTION and get_close_matches(option.lower(), [ENCRYPTED_OPTION], cutoff=0.8):
+                problems.gaps.append(Gap(node, f"this would have no effect: do you mean {ENCRYPTED_OPTION}?", users))
 
 
 def _blank_address(service: str, port: Node) -> list[Gap]:

@@ -24,7 +24,7 @@ from orchestrator.client.target import Target
 from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.installed import Installed
 from orchestrator.stacks.compose.loading import Project, Workspace, load
-from orchestrator.stacks.compose.nodes import Problems
+from orchestrator.stacks.compose.nodes import Gap, Problems
 from orchestrator.stacks.execution import refuse
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.offline import offline_refusals, offline_warnings
@@ -156,7 +156,8 @@ def _check_context(project: Project, target: Target, problems: Problems) -> None
     if not any(names):
         problems.error(node, "is empty; write the name of a context")
     elif not all(isinstance(name, str) and contexts.is_name(name) for name in names):
-        problems.warn(node, "ignored: it does not name a context")  # it may hold a YAML anchor
+        if not node.has_anchor:
+            problems.gaps.append(Gap(node, "this would have no effect; write the name of a context, or a list", None))
     elif target.context_name not in names:
         used = target.host or (f"the lab {target.lab}" if target.lab else f"the context {target.context_name}")
         problems.error(

@@ -150,6 +150,7 @@ LOSSES = {
         pod() + manifest("Schedule", "schedule: '@daily'"),
         local_volume("w1, w2"),
         compose("x-domain: a.test"),
+        compose("", "networks: {default: {driver_opts: {encrypt: true}}}"),
         compose("", "x-relase: {rehearse: true}"),
         compose("", BRIDGE % "enable_icc: 'false'"),
     ],

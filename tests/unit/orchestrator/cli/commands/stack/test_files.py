@@ -24,7 +24,8 @@ WEB = "services: {web: {image: x}}\n"
         ("x-context: live", "deploy s", 2, "talks to the context staging; run it with `swarmctl --context live`"),
         ("x-context: live", "diff s", 2, "compose.yaml:2: x-context: the stack belongs in the context live"),
         ("x-context: ${UNSET_CONTEXT}", "deploy s", 2, "is empty"),
-        ("x-context: &build {context: .}", "diff s", 0, "ignored: it does not name a context"),
+        ("x-context: &build {context: .}", "diff s", 0, "New service s_web"),
+        ("x-context: live, staging", "deploy s", 2, "write the name of a context, or a list"),
     ],
 )
 def test_the_files_name_the_stack_and_its_context(
