@@ -38,7 +38,7 @@ class RuleFlags(NewFlags):
     ] = None
     source_repository: Annotated[
         list[str] | None,
-        typer.Option("--source-repository", metavar="URL", help="Repository that a keyless signer's CI job ran for"),
+        typer.Option("--source-repository", metavar="URL", help="Repository that the signer's CI job ran for, or '*'"),
     ] = None
     source_ref: Annotated[
         list[str] | None, typer.Option("--source-ref", metavar="REF", help="Its branch or tag, as refs/heads/main")
@@ -65,7 +65,7 @@ def add(
         keys=map(_public_key, options.key or ()),
         issuer=options.issuer,
         identities=options.identity,
-        source_repositories=options.source_repository,
+        source_repositories=_source_repositories(options),
         source_refs=options.source_ref,
         trusted_root="" if options.trusted_root is None else _read(options.trusted_root, "--trusted-root"),
         warn=options.warn,
@@ -79,11 +79,17 @@ def add(
             ) from error
         RULES.change(session(context).control(), name, lambda stored: stored.CopyFrom(spec))
     output.line(name)
-    if not spec.source_repositories and any("://" in each for each in spec.identities):
-        output.note(
-            "Warning: if the identity is a reusable workflow, every repository that calls it can sign; "
-            "--source-repository and --source-ref say which may"
+
+
+def _source_repositories(options: RuleFlags) -> list[str]:
+    """Empty for any source. Raises InvalidArgument if the identity may be a CI job, and the user has not chosen."""
+    named = options.source_repository or []
+    if not named and any("://" in each for each in options.identity or ()):
+        raise InvalidArgument(
+            "--identity: if that is a reusable workflow, every repository that calls it could sign; "
+            "name yours with --source-repository URL, or give --source-repository '*'"
         )
+    return [] if "*" in named else named
 
 
 def _read(path: str, flag: str) -> str:

@@ -109,9 +109,12 @@ def test_no_request_skips_an_enforced_rule_and_nothing_that_runs_stops(swarm: Sw
     assert [service.spec.task.container.image for service in swarm.api.snapshot.services] == ["app:2"]
 
 
-def test_a_keyless_rule_names_its_sources_or_causes_a_warning(swarm: Swarm) -> None:
+def test_a_keyless_rule_for_a_workflow_names_its_sources(swarm: Swarm) -> None:
     keyless = "trust add --replace app --issuer https://issuer.test --identity https://forge.test/acme/*"
-    assert "reusable workflow" in swarm.run(keyless)
+    assert "reusable workflow" in swarm.run(keyless, InvalidArgument.exit_code)
+    assert not list(swarm.api.snapshot.table(kinds.TRUST_RULE))
+    swarm.run(f"{keyless} --source-repository *")
+    assert [list(rule.spec.source_repositories) for rule in swarm.api.snapshot.table(kinds.TRUST_RULE)] == [[]]
     assert "write its URL" in swarm.run(f"{keyless} --source-repository acme/shop", InvalidArgument.exit_code)
     assert "Warning" not in swarm.run(f"{keyless} --source-repository https://forge.test/acme/shop --source-ref main")
     (rule,) = swarm.api.snapshot.table(kinds.TRUST_RULE)
