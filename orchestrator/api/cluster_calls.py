@@ -22,7 +22,7 @@ from orchestrator.api.site_calls import (
     check_acme_change,
     check_address_change,
     check_console_change,
-    check_proxies_remain,
+    check_proxy_constraints,
     constraint_warnings,
 )
 from orchestrator.core.identity import rotation, unlock_key
@@ -99,7 +99,7 @@ class ClusterCalls(Calls):
             check_encryption_change(snapshot, before, cluster.spec)
             for named in remember_names(cluster, snapshot.nodes):
                 check_unambiguous(named)
-            check_proxies_remain(snapshot, cluster)
+            check_proxy_constraints(snapshot, cluster)
             cluster.meta.version = request.version
             return [Update(unlock_key.renewed(cluster))]
 

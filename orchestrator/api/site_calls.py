@@ -18,7 +18,7 @@ from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteProblem
 from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.route_list import list_routes
 from orchestrator.core.identity.membership import require_cluster
-from orchestrator.core.queries.proxies import proxy_nodes
+from orchestrator.core.queries.proxies import has_possible_impostor, proxy_nodes
 from orchestrator.core.services.routes import check_routes
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.hidden import without_hidden
@@ -47,8 +47,14 @@ def check_address_change(snapshot: Snapshot, old: ProxySpec, new: ProxySpec) -> 
         raise NotFound(f'proxy.address_secret: there is no secret "{secret}"; `swarmctl secret create` makes one')
 
 
-def check_proxies_remain(snapshot: Snapshot, new: types_pb2.Cluster) -> None:
-    """Raises FailedPrecondition if the constraints of `new` would take all sites offline."""
+def check_proxy_constraints(snapshot: Snapshot, new: types_pb2.Cluster) -> None:
+    """Raises FailedPrecondition if the constraints of `new` let a worker choose itself, or take all sites offline."""
+    before = set(map(parse_constraint, require_cluster(snapshot).spec.proxy.constraints))
+    added = [text for text in forgeable_constraints(new) if parse_constraint(text) not in before]
+    if added and has_possible_impostor(snapshot, new):
+        raise FailedPrecondition(
+            f"proxy.constraints: {FORGEABLE.format(added[0])}; choose the nodes by node.labels, node.id or node.role"
+        )
     if proxy_nodes(snapshot) and not any(is_proxy_node(new, node) for node in snapshot.nodes):
         constraints = " and ".join(new.spec.proxy.constraints or DEFAULT_CONSTRAINTS)
         raise FailedPrecondition(
@@ -58,16 +64,12 @@ def check_proxies_remain(snapshot: Snapshot, new: types_pb2.Cluster) -> None:
 
 
 def constraint_warnings(snapshot: Snapshot, old: ProxySpec) -> Iterator[str]:
-    """Warns of each new constraint of the proxies that relies on a host's word or names no node."""
+    """Warns of each new constraint of the proxies that names no node."""
     cluster = require_cluster(snapshot)
-    constraints = cluster.spec.proxy.constraints
-    forgeable, before = forgeable_constraints(cluster), set(map(parse_constraint, old.constraints))
-    for text in constraints:
-        if (constraint := parse_constraint(text)) in before:
-            continue
-        if text in forgeable:
-            yield f"{FORGEABLE.format(text)}; only administrators can change node.labels, node.id and node.role"
-        elif (named := remembered(cluster, constraint)) is not None and not named.node_ids:
+    before = set(map(parse_constraint, old.constraints))
+    for text in cluster.spec.proxy.constraints:
+        named = remembered(cluster, constraint := parse_constraint(text))
+        if constraint not in before and named is not None and not named.node_ids:
             yield f"{text}: no node has that name; it will mean the next node that joins under it"
 
 

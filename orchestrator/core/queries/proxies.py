@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from swarm.specs.https.proxies import is_proxy_node
-from swarm.v1.types_pb2 import Node
+from swarm.specs.https.proxies import forgeable_constraints, is_proxy_node, meets
+from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, Cluster, Node
 
 from orchestrator.core.queries.routes import all_routed
 from orchestrator.core.store.snapshot import Snapshot
@@ -14,3 +14,11 @@ def proxy_nodes(snapshot: Snapshot) -> list[Node]:
     if snapshot.cluster is None or not all_routed(snapshot):
         return []
     return [node for node in snapshot.nodes if is_proxy_node(snapshot.cluster, node)]
+
+
+def has_possible_impostor(snapshot: Snapshot, cluster: Cluster) -> bool:
+    """Whether only its own reports keep a worker from being a proxy."""
+    forgeable = forgeable_constraints(cluster)
+    others = [text for text in cluster.spec.proxy.constraints if text not in forgeable]
+    workers = (node for node in snapshot.nodes if node.role != NODE_ROLE_MANAGER and not is_proxy_node(cluster, node))
+    return bool(forgeable) and any(all(meets(cluster, text, node) for text in others) for node in workers)

@@ -13,17 +13,16 @@ from swarm.specs.https.proxies import (
     FORGEABLE,
     forgeable_constraints,
     is_proxy_node,
-    meets,
     public_addresses,
     remembered,
 )
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
-from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_STATE_DOWN, Cluster
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Cluster
 
 from orchestrator.core.queries.advice import reference, references
-from orchestrator.core.queries.proxies import proxy_nodes
+from orchestrator.core.queries.proxies import has_possible_impostor, proxy_nodes
 from orchestrator.core.queries.routes import all_routed, closed_logins
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
@@ -47,11 +46,8 @@ def proxy_findings(snapshot: Snapshot) -> Iterator[Finding]:
 
 def _forgeable(snapshot: Snapshot, cluster: Cluster) -> Iterator[Finding]:
     """A note if only its own reports keep a worker from being a proxy."""
-    if not (forgeable := forgeable_constraints(cluster)):
-        return
-    others = [text for text in cluster.spec.proxy.constraints if text not in forgeable]
-    workers = (node for node in snapshot.nodes if node.role != NODE_ROLE_MANAGER and not is_proxy_node(cluster, node))
-    if any(all(meets(cluster, text, node) for text in others) for node in workers):
+    if has_possible_impostor(snapshot, cluster):
+        forgeable = forgeable_constraints(cluster)
         problem = f"Proxies are chosen by their own reports: {FORGEABLE.format(' and '.join(forgeable))}"
         label = swarmctl("node update --label-add KEY=VALUE NODE")
         replace = swarmctl("swarm update --proxy-constraint-rm {} --proxy-constraint node.labels.KEY==VALUE", forgeable)

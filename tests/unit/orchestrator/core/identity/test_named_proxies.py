@@ -207,10 +207,16 @@ async def test_none_of_two_successors_is_chosen() -> None:
 @pytest.mark.parametrize(
     "constraint", ["engine.labels.edge==1", "node.platform.arch==arm64", "node.platform.os==linux"]
 )
-async def test_other_keys_that_a_host_reports_get_a_warning(constraint: str) -> None:
-    swarm = await Swarm().begin("node.labels.edge==true")
-    (warning,) = await swarm.select(constraint)
-    assert warning.startswith(f"a host can claim to meet {constraint}, and then gets the keys of all sites")
+async def test_other_keys_that_a_host_reports_are_refused_unless_they_apply_already(constraint: str) -> None:
+    with pytest.raises(FailedPrecondition, match=f"a host can claim to meet {constraint}"):
+        await (await Swarm().begin()).select(constraint)
+    swarm = await Swarm().begin(constraint)
+    assert await swarm.select(constraint, "node.id!=x") == []
     assert constraint in swarm.notes()[0].problem
     assert await swarm.select(constraint, "node.role==manager", "node.labels.a!=b", "node.id!=x") == []
     assert not swarm.notes()
+
+
+async def test_a_reported_key_that_excludes_no_worker_is_accepted() -> None:
+    swarm = await Swarm().begin()
+    assert await swarm.select("engine.labels.edge!=no") == [] and swarm.proxies() == {"w1", "w2"}
