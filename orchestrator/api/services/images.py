@@ -2,8 +2,7 @@
 
 The spec stores the digest, so that all tasks of a revision run the same image even if its tag changes, and the platforms, so
 that tasks only go to nodes that can run it. If the image does not exist, the request fails. If the registry is unreachable,
-a new image only gets a warning, because the nodes may be able to reach it. But a request to look up a service's tag again
-fails: the service would keep its old version, although the tag may have moved.
+there is only a warning, because the nodes may be able to reach it.
 
 Docker Hub and GHCR refuse access to a repository that does not exist. So a refusal fails the request too, unless a service
 uses that image already, or a node can run it.
@@ -19,7 +18,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
 from typing import NamedTuple
 
-from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, NotFound, PermissionDenied, SwarmError
+from swarm.basics.errors import DeadlineExceeded, NotFound, PermissionDenied, SwarmError
 from swarm.basics.names import some_of
 from swarm.specs.images.platforms import runs_on, show_platforms
 from swarm.specs.images.references import parse_image_reference
@@ -41,7 +40,6 @@ _IF_ON_A_WORKER = (
     "; if it was built on a worker, an administrator publishes it with `swarmctl image push --node NODE {image}`"
 )
 _IF_LOADED = "; to send it to all nodes, run `swarmctl image load` on a manager's host, and deploy again"
-_IF_PINNED = "to keep the running version, deploy with `--resolve-image changed`, or update without `--image`"
 _THEN_UPDATE = ", and then runs `swarmctl service update --image {image} SERVICE`"
 
 
@@ -90,9 +88,9 @@ async def pin_image(
     """Sets the digest and the platforms of the task's image. Returns warnings. `current` is the spec before an update.
 
     Keeps a digest and platforms that the request itself brings. If `resolve` is None, no registry is asked. `own` is None
-    if the swarm takes no images of its own. Raises NotFound if the registry does not have the image, and FailedPrecondition
-    if it cannot say whether the tag has moved. If it is down, the digest of a new image may come from one of `services`, or the
-    image from `hosts`. `has_digest`: the task's digest counts even if the image's name is new.
+    if the swarm takes no images of its own. Raises NotFound if the registry does not have the image. If the registry is
+    down, the digest may come from one of `services`, or the image from `hosts`. `has_digest`: the task's digest counts even if
+    the image's name is new.
     """
     container, sent = task.container, list(task.placement.platforms)
     before = current if current is not None and current.container.image == container.image else TaskSpec()
@@ -124,9 +122,6 @@ async def pin_image(
             raise NotFound(f"{error}{advice()}") from error
         except SwarmError as error:
             registry = parse_image_reference(container.image).domain or default_registry or PUBLIC_REGISTRY
-            problem = f'image "{container.image}" could not be looked up in the registry {registry} ({error})'
-            if before.container.image_digest and not before.container.image_in_swarm:
-                raise FailedPrecondition(f"{problem}, so a newer version would be missed; {_IF_PINNED}") from error
             found, container.image_in_swarm, outcome = await _without_registry(
                 _Failure(container.image, registry, isinstance(error, PermissionDenied)),
                 before,
@@ -134,7 +129,9 @@ async def pin_image(
                 hosts,
                 advice,
             )
-            warnings = [f"{problem}; {outcome}"]
+            warnings = [
+                f'image "{container.image}" could not be looked up in the registry {registry} ({error}); {outcome}'
+            ]
     container.image_digest = found.digest
     # Clients that change only the image send the platforms of the old one back.
     stale = current is not None and sent == list(current.placement.platforms) and not (resolve is None and given)
@@ -202,16 +199,20 @@ async def _without_registry(
 ) -> tuple[ResolveImageResponse, bool, str]:
     """Returns what to pin, whether that is in the swarm, and the end of a warning. Raises NotFound.
 
-    `before` is the service's spec, or empty if it had another image. It has no digest from a registry. Digests of other
-    services come first, because an image on a host may be much older.
+    `before` is the service's spec, or empty if it had another image. Digests from the registry come first, because an image on
+    a host may be much older.
     """
     (image, registry, refused), old = failure, before.container
     if not old.image_digest and not refused and (other := _last_to_pin(image, services)):
         return _pin_of(other.spec.task), False, f"this service gets the same version as the service {other.spec.name}"
-    if hosts and (found := await hosts.substitute(image, refused=refused)):
+    if (
+        hosts
+        and (old.image_in_swarm or not old.image_digest)
+        and (found := await hosts.substitute(image, refused=refused))
+    ):
         return found, True, "the nodes get the image of that name from a manager's host"
     if old.image_digest:
-        return _pin_of(before), True, "the service keeps the version that the swarm stores"
+        return _pin_of(before), old.image_in_swarm, "the service keeps its version"
     able = await hosts.able_to_run(image, refused=refused) if hosts else []
     if refused and not able and all(service.spec.task.container.image != image for service in services):
         raise NotFound(

@@ -111,8 +111,6 @@ def enable(context: typer.Context, *, options: EnableFlags) -> None:
         _write_secret(context, TOKEN, access.token.encode())
         _write_secret(context, CERTIFICATE, access.certificate_pem)
         flags = DeployFlags(detach=options.detach, quiet=options.quiet, wait_timeout=options.wait_timeout)
-        if not (options.image or options.grafana_image):  # our tags never move, so running ones need no registry
-            flags.resolve_image = "changed"
         deploy_stack(context, stack, flags)
     except Exception:
         with suppress(SwarmError):  # the first error matters

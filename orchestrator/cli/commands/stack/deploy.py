@@ -130,7 +130,7 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
     asked.built.extend(built if is_temporary else ())
     resolving = {spec.name: note_build(spec, built, options.resolve_image) for spec in stack.services}
     logins = _logins(managers, stack) if options.with_registry_auth else {}
-    unresolved = check_images(managers, stack, resolving, current, no_build=options.no_build)
+    refused = check_images(managers, stack, resolving, current, no_build=options.no_build)
 
     show_notes = partial(_show_notes, stack, [*first.notes, *kept], current, quiet=options.quiet)
     if is_release:
@@ -140,7 +140,7 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
         if is_new and not (options.quiet or options.detach or is_temporary):
             note_forecast(made.overview(), stack.name)
     else:
-        check_pinning(managers, stack, resolving, current, logins, unresolved=unresolved)
+        check_pinning(managers, stack, resolving, current, logins, refused=refused)
         target = RemoteTarget(managers, show_warnings, resolving, logins, leave_timeout(stack, current))
         attempt.failure = ""
         _deploy_from_here(target, stack, options, show_notes)

@@ -116,7 +116,7 @@ def note_build(spec: types.ServiceSpec, built: Mapping[str, Built], resolve: str
 def check_images(
     managers: Managers, stack: Stack, resolving: Mapping[str, str], current: CurrentObjects, *, no_build: bool
 ) -> Collection[str]:
-    """Raises NotFound if registries lack images of the stack, and returns those that they refuse or do not answer for.
+    """Raises NotFound if registries lack images of the stack, and returns those to which they refuse access.
 
     `resolving`: see the flag --resolve-image, for each service."""
     used = {name: service.spec.task.container.image for name, service in current.by_name("service").items()}
@@ -130,11 +130,10 @@ def check_images(
         return ()
     request = control.CheckImagesRequest(images=sorted(images))
     response = managers.call(lambda stub: stub.CheckImages, request, timeout=RESOLVE_TIMEOUT)
-    unresolved = images - {each.reference for each in response.found}
     skipped = {name for build in stack.builds for name in (build.image, *build.tags) if no_build}
     unbuilt = {
         image: f'image "{image}" was not found; leave out --no-build to build it'
-        for image in sorted(unresolved & skipped)
+        for image in sorted((images & skipped) - {each.reference for each in response.found})
     }
     if response.missing:
         missing = (next((unbuilt[each] for each in unbuilt if f'"{each}"' in text), text) for text in response.missing)
@@ -142,7 +141,7 @@ def check_images(
     for image, advice in unbuilt.items():  # no registry answered, so nodes may still get it
         if not parse_image_reference(image).domain and takes_images(cluster_of(managers)):
             output.note(f"Warning: {advice}")
-    return unresolved
+    return response.refused
 
 
 def check_pinning(
@@ -152,13 +151,13 @@ def check_pinning(
     current: CurrentObjects,
     logins: Mapping[str, types.LoginSpec | None],
     *,
-    unresolved: Collection[str],
+    refused: Collection[str],
 ) -> None:
-    """Raises FailedPrecondition if a route names no port and its image does not expose exactly one, or if the managers would
-    refuse an `unresolved` image, also with the service's own credentials."""
+    """Raises FailedPrecondition if a route names no port and its image does not expose exactly one, or if a service cannot get
+    a `refused` image with its own credentials either."""
     problems: list[str] = []
     for spec in stack.services:
-        if not needs_default_port(spec) and spec.task.container.image not in unresolved:
+        if not needs_default_port(spec) and spec.task.container.image not in refused:
             continue
         resolve, stored = resolving[spec.name], current.by_name("service").get(spec.name)
         routed = control.UpdateServiceRequest(

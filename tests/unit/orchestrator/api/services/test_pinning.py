@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import pytest
 import pytest_asyncio
-from swarm.basics.errors import FailedPrecondition, NotFound, PermissionDenied, SwarmError, Unavailable
+from swarm.basics.errors import NotFound, Unavailable
 from swarm.v1 import types_pb2
 from swarm.v1.control_pb2 import CheckImagesRequest, CreateServiceRequest, UpdateServiceRequest
 from swarm.v1.node_pb2 import ResolveImageResponse
@@ -71,19 +70,10 @@ async def test_other_changes_keep_the_platforms(api: Api) -> None:
     assert api.asked == ["web:1"]
 
 
-@pytest.mark.parametrize("error", [Unavailable("nobody there"), PermissionDenied("the token has expired")])
-async def test_an_update_to_a_tag_that_may_have_moved_needs_the_registry(api: Api, error: SwarmError) -> None:
-    service = await create(api, "web:1")
-    api.images["web:1"] = error
-    with pytest.raises(FailedPrecondition, match=f"{error}.*a newer version would be missed"):
-        await change(api, service, "web:1")
-    assert api.snapshot.services[service.id] == service
-
-
 async def test_without_an_answer_only_the_same_image_keeps_its_platforms(api: Api) -> None:
     service = await create(api, "web:1")
     api.images |= {"web:1": Unavailable("nobody there"), "web:2": Unavailable("nobody there")}
-    service = await change(api, service, "web:1", DIGEST)
+    service = await change(api, service, "web:1")
     assert pinned(service) == (DIGEST, ["amd64"])
     assert pinned(await change(api, service, "web:2")) == ("", [])
 
