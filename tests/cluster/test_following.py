@@ -210,6 +210,30 @@ def test_files_read_nothing_of_the_manager(swarm: TestLab, server: Gitea) -> Non
     swarm.swarmctl("stack", "rm", "wiki")
 
 
+def test_the_first_commit_waits_for_the_things_of_another_stack(swarm: TestLab, server: Gitea) -> None:
+    bank, repository = application(server, "bank"), application(server, "news")
+    with_key = COMPOSE.replace("build: .", "build: ., secrets: [key]")
+    bank.push({"compose.yaml": with_key + "secrets: {key: {file: version}}\n"})
+    assert (own := follow(swarm, bank)).returncode == 0, own
+
+    repository.push({"compose.yaml": with_key + "secrets: {key: {external: true, name: bank_key}}\n"})
+    held = follow(swarm, repository)
+    assert held.returncode == 10 and '"bank_key"' in held.stderr and "stack approve news 1" in held.stderr, held
+    assert "news_web" not in swarm.services() and "bank_key" in swarm.run("status").stdout
+    assert re.search("1 .* waiting", swarm.swarmctl("stack", "history", "--requests", "news"))
+    swarm.swarmctl("stack", "approve", "news", "1", timeout=LONG)
+    repository.push({"version": "B"})
+    swarm.swarmctl("source", "sync", "news", timeout=LONG)
+    assert version(swarm, "news") == "B"
+
+    repository.push({"Dockerfile": "FROM bank-web\n"})
+    assert "--allow image=docker.io/library/bank-web" in swarm.refused("source", "sync", "news")[1]
+    repository.push({"Dockerfile": DOCKERFILE, "compose.yaml": "services: {web: {build: ., image: bank-web}}\n"})
+    assert "may not replace the image" in swarm.refused("source", "sync", "news")[1]
+    swarm.swarmctl("stack", "rm", "news")
+    swarm.swarmctl("stack", "rm", "bank")
+
+
 def test_a_commit_is_rehearsed_on_a_clone_of_the_data(swarm: TestLab, server: Gitea) -> None:
     def push(name: str, migration: str, volume: str = "crm_rows") -> None:
         job = {"image": "base", "command": ["/bin/busybox", "sh", "-c", migration], "volumes": ["rows:/rows"]}

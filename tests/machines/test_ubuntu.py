@@ -67,6 +67,9 @@ def follow_and_release_a_push(site: Site) -> None:
     push("one")
     shown = laptop.run(f"swarmctl stack follow ann@{laptop.address}:shop.git shop 2>&1", timeout=300).stdout
     laptop.put(".ssh/authorized_keys", re.findall(r"ssh-ed25519 \S+", shown)[0])
+    assert "8081/tcp" in laptop.run("swarmctl source sync shop 2>&1 || true", timeout=300).stdout
+    waiting = re.findall(r"(\d+) .* waiting", laptop.run("swarmctl stack history --requests shop").stdout)
+    laptop.run(f"swarmctl stack approve shop {waiting[0]}", timeout=300)
     sync_and_expect("one")
     push("two")
     sync_and_expect("two")

@@ -22,6 +22,7 @@ from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.threads import in_thread
 from orchestrator.core.teams.builds import may_build_on, rights_of
 from orchestrator.core.teams.sight import seen_by
+from orchestrator.core.teams.sources import check_published
 
 _IMAGE_ID = re.compile(r"sha256:[0-9a-f]{64}")
 _INPUTS = re.compile(r"([0-9a-f]{64})?")
@@ -35,6 +36,7 @@ class ImageCalls(Calls):
     ) -> messages.PublishImageResponse:
         snapshot = self.store.snapshot()
         names = publishing.checked_names(snapshot, request.names)
+        check_published(snapshot, current_peer(), names)
         if not 0 < len(request.sources) <= publishing.MAX_VARIANTS:
             raise InvalidArgument(f"sources: name 1 to {publishing.MAX_VARIANTS} images, one for each platform")
         if not _INPUTS.fullmatch(request.build_inputs):

@@ -1,14 +1,28 @@
-"""Finds the services of a stack."""
+"""Finds the stacks, and the services of a stack."""
 
 from __future__ import annotations
+
+from collections.abc import Container
 
 from swarm.basics.names import STACK_LABEL
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.core.store import Snapshot
+from orchestrator.core.store import Snapshot, kinds
 
 
 def services_of(snapshot: Snapshot, stack: str) -> list[Service]:
     """Without those that are being removed."""
     found = (each for each in snapshot.services if each.spec.labels.get(STACK_LABEL) == stack and not each.removing)
     return sorted(found, key=lambda service: service.spec.name)
+
+
+def stack_names(snapshot: Snapshot) -> set[str]:
+    """Of the stacks that have services, a history or a source."""
+    stored = (each.spec.name for kind in (kinds.STACK, kinds.SOURCE) for each in snapshot.table(kind))
+    return {*stored, *(each.spec.labels.get(STACK_LABEL, "") for each in snapshot.services)} - {""}
+
+
+def stack_beginning(stacks: Container[str], name: str, separators: str = "_") -> str:
+    """The longest of the stacks with which the name begins, before a separator. Empty if there is none."""
+    beginnings = (name[:end] for end, character in enumerate(name) if character in separators)
+    return max((each for each in beginnings if each in stacks), key=len, default="")

@@ -1,20 +1,22 @@
 """Which images a team owns, and which it may use.
 
-A team may use its own images and those of nobody. Registries for which the swarm has a login are closed, because nodes
-would pull with that login, or have the image already.
+A team may use its own images and those of nobody. An image that a deployment has built belongs to the owner of its stack.
+Registries for which the swarm has a login are closed, because nodes would pull with that login, or have the image already.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import product
 from weakref import WeakKeyDictionary
 
 from swarm.basics.names import STACK_LABEL, UNNAMED_IMAGE
 from swarm.images.rights import may_use_name, parse_repository, repository_of
+from swarm.specs.containers.task_parts import image_users
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.images.registries import PUBLIC_REGISTRY
-from swarm.specs.teams.ownership import SEPARATORS, Allowance, name_matcher, prefixes_of
+from swarm.specs.teams.ownership import SEPARATORS, Allowance, name_matcher, owns_name, prefixes_of
+from swarm.v1.stacks_pb2 import Stack
 from swarm.v1.teams_pb2 import ImageRights, TeamSpec
 
 from orchestrator.core.images import catalog
@@ -28,7 +30,7 @@ _STACK_MATCHERS: WeakKeyDictionary[ServiceTable, Callable[[str], object]] = Weak
 
 def owns_image(snapshot: Snapshot, team: TeamSpec, reference: str) -> bool:
     """Raises InvalidArgument."""
-    registry = _default_registry(snapshot)
+    registry = default_registry(snapshot)
     return f"{repository_of(reference, registry)}/".startswith(tuple(_own_names(team, registry)))
 
 
@@ -56,17 +58,69 @@ def foreign_image_name(snapshot: Snapshot, team: TeamSpec, reference: str) -> It
 
 def image_rights(snapshot: Snapshot, teams: Sequence[TeamSpec], digests: Collection[str] | None = None) -> ImageRights:
     """What `teams` may use together. With `digests`, it decides only about those digests."""
-    registry = _default_registry(snapshot)
+    registry, names = default_registry(snapshot), closed_names(snapshot)
+    opened = {name for team in teams for name in (*allowed_names(team.allowed), *_own_names(team, registry))}
+    built = {name for name in built_names(snapshot) if not name.startswith(tuple(opened))}
+    run = (
+        {(name_in_rights(snapshot, name), in_swarm) for name, in_swarm in _pinned_by(snapshot, teams)} if built else ()
+    )
+    own = {f"{name}/" for stack in _stacks_of(snapshot, teams) for name in stack.built}
+    closed = built - own - {name for name, in_swarm in run if in_swarm}
+    # The team may run a registry's image of the same name. That name stays usable, but not for the built digests.
+    hidden = {name for name, _ in run if name in closed and may_use_name(ImageRights(names=names), name[:-1])}
+    names |= dict.fromkeys(closed, False) | dict.fromkeys(opened, True)
+    rights = ImageRights(team=teams[0].name, default_registry=registry, names=names, sender=ids_of(snapshot, teams))
+    with_closed_digests(snapshot, rights, digests).names.update(dict.fromkeys(hidden, True))
+    return rights
+
+
+def closed_names(snapshot: Snapshot) -> dict[str, bool]:
+    """`ImageRights.names` for a caller who owns nothing, apart from the `built_names`."""
+    registry = default_registry(snapshot)
     names = {f"{parse_repository(login.spec.name)}/": False for login in snapshot.table(kinds.LOGIN)}
     names[f"{PUBLIC_REGISTRY}/library/"] = True
-    names |= {name: False for team in snapshot.teams for name in _own_names(team.spec, registry)}
-    names |= {f"{repository_of(name, registry)}/": False for name in _images_of_administrators(snapshot)}
-    names |= dict.fromkeys(("localhost/", f"{repository_of(UNNAMED_IMAGE, registry)}/"), False)  # the nodes' own names
-    for team in teams:
-        allowed = (entry.partition("=") for entry in team.allowed)
-        names |= {f"{value}/": True for setting, _, value in allowed if setting == Allowance.IMAGE}
-        names |= dict.fromkeys(_own_names(team, registry), True)
-    rights = ImageRights(team=teams[0].name, default_registry=registry, names=names, sender=ids_of(snapshot, teams))
+    names |= dict.fromkeys(names_of_teams(snapshot), False)
+    names |= {name_in_rights(snapshot, name): False for name in _images_of_administrators(snapshot)}
+    return names | dict.fromkeys(("localhost/", f"{repository_of(UNNAMED_IMAGE, registry)}/"), False)  # the nodes' own
+
+
+def names_of_teams(snapshot: Snapshot) -> list[str]:
+    return [name for team in snapshot.teams for name in _own_names(team.spec, default_registry(snapshot))]
+
+
+def allowed_names(allowed: Iterable[str]) -> list[str]:
+    entries = (entry.partition("=") for entry in allowed)
+    return [f"{value}/" for setting, _, value in entries if setting == Allowance.IMAGE]
+
+
+def name_in_rights(snapshot: Snapshot, reference: str) -> str:
+    """The image's repository, as `ImageRights.names` has it. Raises InvalidArgument."""
+    return f"{repository_of(reference, default_registry(snapshot))}/"
+
+
+def built_names(snapshot: Snapshot) -> set[str]:
+    """The repositories of the images that deployments have built. The swarm's own images outlast the records of stacks."""
+    published = (each.name for image in catalog.table(snapshot) for each in image.names if each.last_build.inputs)
+    recorded = (f"{each}/" for stack in snapshot.table(kinds.STACK) for each in stack.built)
+    return {*recorded, *(name_in_rights(snapshot, name) for name in published)}
+
+
+def _stacks_of(snapshot: Snapshot, teams: Sequence[TeamSpec]) -> list[Stack]:
+    return [stack for stack in snapshot.table(kinds.STACK) if any(owns_name(team, stack.spec.name) for team in teams)]
+
+
+def _pinned_by(snapshot: Snapshot, teams: Sequence[TeamSpec]) -> set[tuple[str, bool]]:
+    """The images that the teams run or can roll back to, each with whether it is one of the swarm's own."""
+    is_own = name_matcher(prefix for team in teams for prefix in prefixes_of(team))
+    services = (each for each in snapshot.services if is_own(each.spec.name))
+    specs = (revision.spec for each in services for revision in snapshot.revisions.of_service(each.id))
+    releases = (each for stack in _stacks_of(snapshot, teams) for each in snapshot.releases.of_stack(stack.spec.name))
+    found = {(each.image, each.image_in_swarm) for spec in specs for each in image_users(spec.task) if each.image}
+    return found | {(image.name, image.in_swarm) for release in releases for image in release.images}
+
+
+def with_closed_digests(snapshot: Snapshot, rights: ImageRights, digests: Collection[str] | None) -> ImageRights:
+    """Completes the rights with those of the digests, or of all, that have no open name."""
     if digests is None or digests:
         known = {(digest, name) for digest, name in _names_by_digest(snapshot) if digests is None or digest in digests}
         usable = {digest for digest, name in known if may_use_name(rights, name)}
@@ -79,14 +133,14 @@ def ids_of(snapshot: Snapshot, teams: Sequence[TeamSpec]) -> str:
     return "+".join(sorted(each.id for team in teams for each in snapshot.teams.named(team.name)))
 
 
-def _default_registry(snapshot: Snapshot) -> str:
+def default_registry(snapshot: Snapshot) -> str:
     return snapshot.cluster.spec.default_registry if snapshot.cluster else ""
 
 
-def _own_names(team: TeamSpec, default_registry: str) -> Iterator[str]:
+def _own_names(team: TeamSpec, registry: str) -> Iterator[str]:
     """As in `ImageRights.names`. A bare prefix is none, or a team `python` would supply the base image of all others."""
     for prefix in prefixes_of(team):
-        yield from (repository_of(f"{prefix}{each}x", default_registry).removesuffix("x") for each in SEPARATORS)
+        yield from (repository_of(f"{prefix}{each}x", registry).removesuffix("x") for each in SEPARATORS)
     yield from (f"{repository}/" for repository in team.repositories)
 
 

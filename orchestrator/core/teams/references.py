@@ -3,26 +3,24 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from swarm.basics.errors import PermissionDenied
-from swarm.basics.names import DEFAULT_NETWORK, INGRESS_NETWORK, MONITORING_STACK, PREDEFINED_NETWORKS, STACK_LABEL
+from swarm.basics.names import INGRESS_NETWORK, MONITORING_STACK, PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.identity.redaction import HIDDEN_PASSWORD
 from swarm.images.rights import check_image
-from swarm.specs.containers.secret_variables import secret_named
 from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.https.proxies import PROXY_PORTS
-from swarm.specs.https.routes import route_secrets
 from swarm.specs.networking.domains import WILDCARD
 from swarm.specs.teams.ownership import default_network_of, owns_domain, owns_name, owns_port, show_ports
-from swarm.specs.templates import in_service
 from swarm.v1 import types_pb2 as types
 from swarm.v1.teams_pb2 import TeamSpec
 
 from orchestrator.core.store import Kind, Snapshot, kinds
 from orchestrator.core.store.states import is_ended
+from orchestrator.core.teams import uses
 from orchestrator.core.teams.images import image_rights
 from orchestrator.core.teams.obstacles import Obstacle, about
 from orchestrator.core.teams.settings import forbidden_settings
@@ -36,46 +34,37 @@ class References:
     team: TeamSpec
 
     def of_service(self, spec: types.ServiceSpec) -> Iterator[Obstacle]:
-        yield from self.of_task(spec)
-        for dependency in spec.depends_on:
-            yield from self.of_name("service", dependency.service)
-        for avoided in spec.task.placement.avoid:  # the rule also binds that service
-            yield from self.of_name("service", avoided.service)
-        for port in spec.ports:
-            if port.published_port and not owns_port(self.team, port.published_port):
-                yield self._foreign_port(spec, port)
-        for route in spec.routes:
-            yield from self._of_domain(route.domain)
-        for secret in route_secrets(spec.routes):
-            yield from self._of_object(kinds.SECRET, secret)
-        for entry in spec.clone.env:  # an administrator may make the clone
-            if name := secret_named(entry.partition("=")[2]):
-                yield from self._of_object(kinds.SECRET, types.FileReference(name=name))
+        return self._of_uses(uses.of_service(spec), spec)
 
     def of_task(self, spec: types.ServiceSpec) -> Iterator[Obstacle]:
-        task = spec.task
-        yield from self._of_networks(task, checked=set())
-        for container in containers_of(task):
-            for kind, reference in kinds.references(types.TaskSpec(container=container)):
-                yield from self._of_object(kind, reference)
-            yield from self.of_labels(container.labels)
-            for mount in container.mounts:
-                if mount.type != types.MOUNT_TYPE_VOLUME:
-                    continue
-                if mount.source:  # other placeholders can only follow the separator
-                    yield from self.of_name("volume", in_service(mount.source, spec.name))
-                yield from self.of_volume(mount.volume.spec)
-            yield from self._of_image(container, container.image or task.container.image)
+        return self._of_uses(uses.of_task(spec), spec)
 
     def of_volume(self, spec: types.VolumeSpec) -> Iterator[Obstacle]:
-        if spec.backups.secret:
-            yield from self.of_name("secret", spec.backups.secret)
-        if any(HIDDEN_PASSWORD in value for value in spec.options.values()):
-            yield Obstacle("the password in the options of its volume is hidden from you", "give it again")
+        for use in uses.of_volume(spec):
+            yield from self.of_name(use.noun, use.name)
+        yield from _hidden_password(spec)
 
     def of_labels(self, labels: Mapping[str, str]) -> Iterator[Obstacle]:
-        if STACK_LABEL in labels:
-            yield from self.of_name("stack", labels[STACK_LABEL])
+        for use in uses.of_labels(labels):
+            yield from self.of_name(use.noun, use.name)
+
+    def _of_uses(self, found: Iterable[uses.Use], spec: types.ServiceSpec) -> Iterator[Obstacle]:
+        checked: set[str] = set()
+        for use in found:
+            if use.part is None:
+                yield from self.of_name(use.noun, use.name)
+            elif use.noun == "network":
+                yield from self._of_attachment(use.part, checked)
+            elif use.noun == "image":
+                yield from self._of_image(use.part, use.name)
+            elif use.noun == "domain":
+                yield from self._of_domain(use.name)
+            elif use.noun != "port":
+                yield from self._of_object(kinds.KINDS[use.noun], use.part)
+            elif not owns_port(self.team, use.part.published_port):
+                yield self._foreign_port(spec, use.part)
+        for mount in (mount for container in containers_of(spec.task) for mount in container.mounts):
+            yield from _hidden_password(mount.volume.spec)
 
     def of_name(self, noun: str, name: str) -> Iterator[Obstacle]:
         if not owns_name(self.team, name):
@@ -90,16 +79,13 @@ class References:
         except PermissionDenied as error:
             yield Obstacle(str(error), name=image)
 
-    def _of_networks(self, task: types.TaskSpec, checked: set[str]) -> Iterator[Obstacle]:
-        for attachment in task.networks or [types.NetworkAttachmentConfig(network=DEFAULT_NETWORK)]:
-            yield from forbidden_settings(self.team, attachment)
-            yield from self._of_network(attachment.network)
-            if not attachment.container:
-                continue
-            if owns_name(self.team, attachment.container):
-                yield from self._of_partner(attachment.container.partition(".")[0], checked)
-            else:
-                yield self._foreign_name("container", attachment.container)
+    def _of_attachment(self, attachment: types.NetworkAttachmentConfig, checked: set[str]) -> Iterator[Obstacle]:
+        yield from forbidden_settings(self.team, attachment)
+        yield from self._of_network(attachment.network)
+        if owns_name(self.team, attachment.container):
+            yield from self._of_partner(attachment.container.partition(".")[0], checked)
+        elif attachment.container:
+            yield self._foreign_name("container", attachment.container)
 
     def _of_partner(self, name: str, checked: set[str]) -> Iterator[Obstacle]:
         """A sidecar gets the networks of any task of its partner, also those that an administrator chose."""
@@ -111,7 +97,8 @@ class References:
             used = {task.revision_id for task in snapshot.tasks.of_service(service.id) if not is_ended(task)}
             running = (each.spec for each in snapshot.revisions.of_service(service.id) if each.id in used)
             for spec in (*snapshot.specs_of(service), *running):
-                yield from about(f'the network of service "{name}"', self._of_networks(spec.task, checked))
+                for use in uses.of_networks(spec.task):
+                    yield from about(f'the network of service "{name}"', self._of_attachment(use.part, checked))
 
     def _of_network(self, reference: str) -> Iterator[Obstacle]:
         network = self.snapshot.networks.get(reference)
@@ -181,3 +168,8 @@ class References:
     def _foreign_name(self, noun: str, name: str) -> Obstacle:
         team = self.team.name
         return Obstacle(f'team {team} does not own the {noun} "{name[:80]}"', f"begin its name with {team}-", name=name)
+
+
+def _hidden_password(spec: types.VolumeSpec) -> Iterator[Obstacle]:
+    if any(HIDDEN_PASSWORD in value for value in spec.options.values()):
+        yield Obstacle("the password in the options of its volume is hidden from you", "give it again")

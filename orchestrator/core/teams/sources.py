@@ -1,7 +1,7 @@
 """The rights of a deployment from Git. It has those of the stack's team, but only for that stack, and only while it builds.
 
-Outside the teams it acts as an administrator, but with the settings of a team: whoever can push is not thereby root on the
-hosts. `authorization._SOURCES_MAY` lists the calls of both.
+Outside the teams it calls as an administrator, but with the settings of a team: whoever can push is not thereby root on the
+hosts. `pushes` and `push_images` keep it from the things of others. `authorization._SOURCES_MAY` lists the calls of both.
 """
 
 from __future__ import annotations
@@ -18,10 +18,12 @@ from swarm.v1.builds_pb2 import BuildInput
 from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.sources_pb2 import Source, SourceDeployment
 from swarm.v1.stacks_pb2 import PRUNING_UNSPECIFIED, PRUNING_WHEN_SERVED
-from swarm.v1.teams_pb2 import TeamSpec
+from swarm.v1.teams_pb2 import BuildLimits, TeamSpec
 from swarm.v1.users_pb2 import Membership, Rights
 
 from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.teams.push_images import check_built_names, rights_to_build
+from orchestrator.core.teams.pushes import check_build_network
 from orchestrator.core.teams.settings import forbidden_settings
 
 USER_PREFIX = "git:"  # no user's name has a colon
@@ -93,11 +95,21 @@ def limited_build(snapshot: Snapshot, peer: Peer, data: bytes) -> bytes:
     source, request = deploying(snapshot, peer), BuildInput.FromString(data)
     check_pushed_settings(source, [request.options])
     team = team_of(snapshot, source)
+    if team is None:
+        check_built_names(snapshot, source.spec, request.options.tags)
+        check_build_network(snapshot, source.spec.name, request.options.network)
+        request.options.limits.CopyFrom(BuildLimits(images=rights_to_build(snapshot, source.spec), urls=True))
     # A team's 0 counts too.
     limits = team.limits if team and team.limits.HasField("build_memory_bytes") else DEFAULT_LIMITS
     request.options.memory_bytes = source.spec.build_memory_bytes or limits.build_memory_bytes
     request.options.memory_by_default = not source.spec.build_memory_bytes and limits is DEFAULT_LIMITS
     return bytes(request.SerializeToString())
+
+
+def check_published(snapshot: Snapshot, peer: Peer, names: Iterable[str]) -> None:
+    """An image for several platforms gets its names only after its builds. Raises PermissionDenied, Unauthenticated."""
+    if peer.followed_stack and not (source := deploying(snapshot, peer)).team_id:
+        check_built_names(snapshot, source.spec, names)
 
 
 def check_pushed_settings(source: Source, messages: Iterable[Message]) -> None:

@@ -8,7 +8,7 @@ from functools import lru_cache
 from swarm.basics.errors import InvalidArgument, PermissionDenied
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.images.registries import PUBLIC_REGISTRY, is_registry, registry_name, registry_of
-from swarm.specs.teams.ownership import Allowance, who_can
+from swarm.specs.teams.ownership import ADMINISTRATOR_CAN, Allowance, who_can
 from swarm.v1.teams_pb2 import ImageRights
 
 _ID = re.compile(r"((library/)?sha256:)?[0-9a-f]{3,}")  # nodes take these for the beginning of an image id
@@ -46,10 +46,10 @@ def check_image(rights: ImageRights, reference: str, digest: str = "") -> None:
     if _ID.fullmatch(reference):
         raise PermissionDenied(f'only administrators may use an image by its id; write "{reference}" as NAME:TAG')
     if not may_use_name(rights, reference):
-        flags = f"--allow-add {Allowance.IMAGE}={repository_of(reference, rights.default_registry)}"
+        who = "a push" if rights.source else f"team {rights.team}"
         raise PermissionDenied(
-            f'team {rights.team} may not use the image "{reference}", which belongs to others or needs the '
-            f"swarm's registry login; {who_can(rights.team, flags)}"
+            f'{who} may not use the image "{reference}", which belongs to others or needs the '
+            f"swarm's registry login; {how_to_allow(rights, repository_of(reference, rights.default_registry))}"
         )
     check_digest(rights, digest)
     check_digest(rights, parse_image_reference(reference).digest)
@@ -58,5 +58,12 @@ def check_image(rights: ImageRights, reference: str, digest: str = "") -> None:
 def check_digest(rights: ImageRights, digest: str) -> None:
     """Raises PermissionDenied if the swarm knows that the image is another's. Nodes decide the rest."""
     if digest in rights.closed_digests:
-        flags = f"--allow-add {Allowance.IMAGE}=REPOSITORY"
-        raise PermissionDenied(f"the image {digest[:19]} belongs to others; {who_can(rights.team, flags)}")
+        raise PermissionDenied(f"the image {digest[:19]} belongs to others; {how_to_allow(rights, 'REPOSITORY')}")
+
+
+def how_to_allow(rights: ImageRights, repository: str) -> str:
+    """The end of a refusal."""
+    entry = f"{Allowance.IMAGE}={repository}"
+    if rights.source:
+        return f"{ADMINISTRATOR_CAN}swarmctl source update {rights.source} --allow {entry}"
+    return who_can(rights.team, f"--allow-add {entry}")

@@ -421,3 +421,32 @@ def test_a_push_makes_no_work_for_the_sources_of_other_stacks(world, monkeypatch
     git.push(files("B"))
     world.until_quiet()
     assert world.production() == {"B"} and {call.args[1] for call in ledgers.call_args_list} == {"shop"}
+
+
+def test_a_push_waits_for_the_volume_of_another_stack_before_any_rehearsal(world: RequestWorld) -> None:
+    def pushed(version: str) -> Stack:
+        stack = files(version)
+        mounts = stack.services[-1].task.container.mounts
+        mounts.add(type=mounts[0].type, source="bank_data", target="/bank", read_only=True)
+        return stack
+
+    git = Repository(world)
+    git.push(pushed("B"))
+    world.until_quiet()
+    (held,) = world.snapshot.releases.rehearsals_of("shop")
+    assert (world.stages(), world.production(), held.rehearsal.copy) == (["waiting"], {"A"}, "")
+    assert 'the volume "bank_data"' in held.error and held.error_kind == FailedPrecondition.__name__
+    world.ask(approve, 1)
+    git.push(pushed("C"))
+    world.until_quiet()
+    assert (world.stages(), world.production()) == (["served", "served"], {"C"})
+
+
+def test_an_approval_does_not_cover_a_domain_that_got_an_owner_meanwhile(world: RequestWorld) -> None:
+    stack = files("B", volume="shop_other")
+    stack.services[0].routes.add(domain="new.test", port=80)
+    Repository(world).push(stack)
+    world.until_quiet()
+    world._api([Create(Team(id="bank", spec=TeamSpec(name="bank", domains=["new.test"])))])
+    assert 'the domain "new.test"' in world.ask(approve, 1).error
+    assert (world.stages(), world.production()) == (["waiting"], {"A"})

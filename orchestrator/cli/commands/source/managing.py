@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Annotated
 
 import typer
-from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, NotFound
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, NotFound, SwarmError, kind_named
 from swarm.basics.names import some_of
 from swarm.rules.feature_levels import RESTORED_LABEL
 from swarm.specs.https.console import ENABLE, WEBHOOKS_PATH
@@ -27,7 +27,7 @@ from orchestrator.cli.images.publishing import cluster_of
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.objects.generic import ObjectCommands
 from orchestrator.client import lab_ports
-from orchestrator.stacks.states import OPEN_STAGES, approval_advice
+from orchestrator.stacks.states import OPEN_STAGES, approval_advice, is_waiting
 from orchestrator.wording import words
 from orchestrator.wording.requests import request_lines
 from orchestrator.wording.sources import has_problem, image_lines, newest_of, outcome_of, place_of, state_of
@@ -192,11 +192,19 @@ def show_deployment(managers: Managers, source: Source) -> None:
                     output.note("\n".join(stages))
         time.sleep(POLL_PERIOD)
     if newest.state != SourceDeployment.SERVED:
-        # As `stack deploy`, it exits with code 7 if the release fails.
-        error = DeadlineExceeded if newest.release or newest.rehearsal_id else FailedPrecondition
+        error = _kind_of_failure(managers, source)
         advice = f"\n  {approval_advice(name, newest.waiting_request)}" if newest.waiting_request else ""
         raise error(f"commit {newest.commit[:7]} is not served ({outcome_of(newest)}): {newest.error}{advice}")
     output.line(f"Commit {newest.commit[:7]} is served by release {newest.release}")
+
+
+def _kind_of_failure(managers: Managers, source: Source) -> type[SwarmError]:
+    """As `stack deploy`, the command exits with code 7 if the release fails. The reason of a waiting request has its own."""
+    newest = newest_of(source)
+    for held in _stack_of(managers, source).rehearsals if newest.waiting_request else ():
+        if held.id == newest.rehearsal_id and is_waiting(held):
+            return kind_named(held.error_kind)
+    return DeadlineExceeded if newest.release or newest.rehearsal_id else FailedPrecondition
 
 
 def show_images(managers: Managers, source: Source) -> None:

@@ -20,7 +20,7 @@ Number = Annotated[int, typer.Argument(metavar="REQUEST", min=1, max=10**9, help
 
 @takes(WaitFlags)
 def approve(context: typer.Context, name: StackName, number: Number, *, options: WaitFlags) -> None:
-    """Continue a request that leaves data behind, or has no way back."""
+    """Continue a request that uses the things of others, leaves data behind, or has no way back."""
     wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
     managers, request = session(context).control(), control.ApproveStackRequest(name=name, number=number)
     begun = managers.call(lambda stub: stub.ApproveStack, request, timeout=SUBMIT_TIMEOUT)

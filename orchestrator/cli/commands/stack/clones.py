@@ -207,7 +207,9 @@ def follow_rehearsal(
         last_lines.of_task(managers, rehearsal.rehearsal.failed_task_id)
     if is_waiting(rehearsal):
         advice = approval_advice(name, rehearsal.request)
-        raise DeadlineExceeded(f"request {rehearsal.request} waits for approval: {rehearsal.error}\n  {advice}")
+        raise kind_named(rehearsal.error_kind)(
+            f"request {rehearsal.request} waits for approval: {rehearsal.error}\n  {advice}"
+        )
     if not has_served(rehearsal):
         is_superseded = rehearsal.state == stacks.RELEASE_STATE_SUPERSEDED
         kind = kind_named(rehearsal.error_kind) if is_superseded else DeadlineExceeded

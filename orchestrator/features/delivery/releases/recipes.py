@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from swarm.images.rights import repository_of
 from swarm.specs.containers.task_parts import image_users
 from swarm.v1.stacks_pb2 import Stack
 from swarm.v1.types_pb2 import ServiceSpec
@@ -14,12 +15,19 @@ from swarm.v1.types_pb2 import ServiceSpec
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.services.databases import may_be_database
 from orchestrator.core.store import Snapshot
+from orchestrator.core.teams.images import default_registry
 
 _LENGTH = 64  # characters
+_KEPT_BUILT = 500  # repositories of each stack
 
 
 def remember(snapshot: Snapshot, stack: Stack, built: Mapping[str, str], specs: Sequence[ServiceSpec]) -> None:
-    """Adds the recipes of `specs` to the stack, and drops those that no service or release needs."""
+    """Adds the recipes of `specs` to the stack, and drops those that no service or release needs.
+
+    It also records the repositories of the built images, which then belong to the stack's owner."""
+    images = (user.image for spec in specs for user in image_users(spec.task) if user.image_digest in built)
+    names = [*stack.built, *(repository_of(image, default_registry(snapshot)) for image in images)]
+    stack.built[:] = list(dict.fromkeys(names))[-_KEPT_BUILT:]
     running = [each.spec for each in services_of(snapshot, stack.spec.name)]
     earlier = [spec for each in snapshot.releases.of_stack(stack.spec.name) for spec in each.contents.services]
     known = {**stack.recipes, **built}

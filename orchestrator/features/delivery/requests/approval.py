@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from itertools import accumulate
 
 from swarm.basics.errors import Conflict, DeadlineExceeded, FailedPrecondition, PermissionDenied, SwarmError
 from swarm.basics.ids import IdSource
@@ -14,6 +15,7 @@ from swarm.v1.stacks_pb2 import Rehearsal, Release, StackRequest
 
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Snapshot, Update, copy_of
+from orchestrator.core.teams.pushes import foreign_uses
 from orchestrator.features.delivery.clones import rehearsals
 from orchestrator.features.delivery.releases import candidates
 from orchestrator.features.delivery.releases.beginning import Submitted
@@ -24,9 +26,11 @@ from orchestrator.features.delivery.releases.policy import deploy_with_policy
 from orchestrator.features.delivery.requests.bases import changed_since, rebase
 from orchestrator.features.delivery.requests.ledger import Ledger
 from orchestrator.features.delivery.requests.states import UNATTENDED
-from orchestrator.stacks.model import CurrentObjects
+from orchestrator.stacks.model import KINDS, CurrentObjects, Stack
 from orchestrator.stacks.replicas import keep_replicas
 from orchestrator.stacks.states import has_served, shrink
+
+_MAX_USES = MAX_ERROR // 2  # characters; the request waits again for the uses that its reason could not name
 
 
 def conclude(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
@@ -66,7 +70,8 @@ def approve(
     line, held.team = f"{options.user or 'A user'} has approved request {number}", options.team or held.team
     commits: Commits = []
     try:
-        if not (held.rehearsal.is_skipped or held.rehearsal.stage):  # its rehearsal is still to come
+        is_to_rehearse = not (held.rehearsal.is_skipped or held.rehearsal.stage)
+        if is_to_rehearse and not unapproved_uses(snapshot, request, stack_of(snapshot, held)):
             rehearsal = Rehearsal(spec=held.rehearsal.spec)
             rehearsal.spec.leaves_data = True
             again = replace(candidates.options_of(held), rehearsal=rehearsal, steps=[line])
@@ -93,13 +98,24 @@ def newer_changes(request: StackRequest, changed: Sequence[str]) -> list[str]:
     return []
 
 
-def hold(snapshot: Snapshot, request: StackRequest, record: Release, risks: list[str]) -> None:
-    """Makes the request wait for approval, and records the risks as the reason.
+def unapproved_uses(snapshot: Snapshot, request: StackRequest, stack: Stack) -> list[str]:
+    """The things of others that a push without a team would newly use, as many as one reason has room for."""
+    if request.trigger != StackRequest.TRIGGER_PUSH or snapshot.teams.owner_of(stack.name):
+        return []
+    specs = [(kind, spec) for kind in KINDS for spec in stack.specs(kind)]
+    found = [each for each in foreign_uses(snapshot, stack.name, specs) if each not in request.shown_uses]
+    return [each for each, end in zip(found, accumulate(map(len, found)), strict=True) if end <= _MAX_USES] or found[:1]
 
-    An approval then accepts these risks, and no change that comes after them."""
-    reason = "; ".join(risks)
+
+def hold(snapshot: Snapshot, request: StackRequest, record: Release, risks: list[str], uses: Sequence[str]) -> None:
+    """Makes the request wait for approval, and records its `unapproved_uses` and the risks as the reason.
+
+    An approval then accepts these, and no change that comes after them."""
+    lacking = [f"it would newly use {', '.join(uses)}, and a push needs an administrator's approval for that"]
+    reason = "; ".join([*lacking, *risks] if uses else risks)
     record.state, record.error = stacks.RELEASE_STATE_WAITING, reason[:MAX_ERROR]
-    record.error_kind = DeadlineExceeded(reason).kind
+    record.error_kind = (FailedPrecondition if uses else DeadlineExceeded)(reason).kind
+    request.shown_uses.extend(uses)
     rebase(snapshot, record.stack, request)
 
 
@@ -110,8 +126,9 @@ def _release(ledger: Ledger, record: Release, risks: list[str], now: float, ids:
         request, stack = ledger.get(record.request), stack_of(snapshot, record)
         stack.uncounted = list(record.uncounted)
         changed = changed_since(snapshot, request, stack, prune=bool(record.pruning))
-        if risks := [*risks, *newer_changes(request, changed)]:
-            hold(snapshot, request, record, risks)
+        risks, uses = [*risks, *newer_changes(request, changed)], unapproved_uses(snapshot, request, stack)
+        if risks or uses:  # a name that was free may have got an owner meanwhile
+            hold(snapshot, request, record, risks, uses)
             return []
         one_way = state.way_back == Rehearsal.WAY_BACK_FAILS
         options = replace(candidates.options_of(record), one_way=one_way, uncounted=())

@@ -25,7 +25,7 @@ from orchestrator.features.delivery.releases.history import History, preceded_by
 from orchestrator.features.delivery.releases.left_data import left_data
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.policy import deploy_with_policy
-from orchestrator.features.delivery.requests.approval import hold, newer_changes
+from orchestrator.features.delivery.requests.approval import hold, newer_changes, unapproved_uses
 from orchestrator.features.delivery.requests.bases import changed_since, rebase
 from orchestrator.features.delivery.requests.ledger import Ledger
 from orchestrator.features.delivery.requests.pushes import may_release
@@ -103,7 +103,9 @@ def _begin(
     risks, may_wait = [], entry.trigger in UNATTENDED
     if may_wait and stack_named(snapshot, name).policy.rehearse and not asks_rehearsal:
         risks.append("it turns rehearsals off, because its files lack `x-release.rehearse` or misspell it")
-    if not (made.is_new or risks or request.rehearse.only):
+    entry.ClearField("shown_uses")  # of an earlier attempt
+    uses = unapproved_uses(snapshot, entry, stack)
+    if not (made.is_new or risks or uses or request.rehearse.only):
         return made
     rehearses = asks_rehearsal and is_in_use(snapshot, name, now, ids)
     options = replace(
@@ -111,11 +113,12 @@ def _begin(
     )
     if may_wait:  # a volume may get files during a rehearsal
         risks += left_data(snapshot, stack, prune=prune, empty=() if rehearses else empty)
-    if risks := [*risks, *newer_changes(entry, changed_since(snapshot, entry, stack, prune=prune))]:
+    risks += newer_changes(entry, changed_since(snapshot, entry, stack, prune=prune))
+    if risks or uses:
         history, held = History(snapshot, name, ids), candidates.numbered(snapshot, name, options, ids)
         history.adopt(now)
         history.set_contents(held, stack)
-        hold(snapshot, entry, held, risks)
+        hold(snapshot, entry, held, risks, uses)
         return Submitted(history.commits(candidates.added(snapshot, held)), held)
     if rehearses:
         return rehearsals.begin(snapshot, stack, options, now, ids)

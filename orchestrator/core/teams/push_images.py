@@ -1,0 +1,110 @@
+"""Which images a push without a team may run, build from, and name. Pure.
+
+Its stack owns the images that its deployments have built, and those that are named after it. It may run what a team
+without images could, and those. A build comes before the request that could wait for approval, so its checks refuse.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from swarm.basics.errors import PermissionDenied
+from swarm.basics.names import STACK_LABEL
+from swarm.images.rights import how_to_allow, may_use_name
+from swarm.specs.containers.task_parts import image_users
+from swarm.specs.images.references import swarm_name
+from swarm.specs.teams.ownership import SEPARATORS
+from swarm.v1.sources_pb2 import SourceSpec
+from swarm.v1.teams_pb2 import ImageRights
+from swarm.v1.types_pb2 import ContainerSpec, Service
+
+from orchestrator.core.images import catalog
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.stacks import services_of, stack_beginning, stack_names
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.teams.images import (
+    allowed_names,
+    built_names,
+    closed_names,
+    default_registry,
+    name_in_rights,
+    names_of_teams,
+    with_closed_digests,
+)
+
+
+def rights_to_run(snapshot: Snapshot, source: SourceSpec, digests: Collection[str]) -> ImageRights:
+    """They decide only about these `digests`."""
+    closed = closed_names(snapshot) | dict.fromkeys(built_names(snapshot), False)
+    return _rights(snapshot, source, closed, _run_now(snapshot, source.name), digests)
+
+
+def rights_to_build(snapshot: Snapshot, source: SourceSpec) -> ImageRights:
+    """For base images. Only those of teams and of other stacks are closed, unless the running images were built from them."""
+    running = _containers(snapshot, services_of(snapshot, source.name))
+    images = filter(None, (catalog.by_digest(snapshot, each.image_digest) for each in running))
+    bases = filter(None, (catalog.table(snapshot).get(base) for image in images for base in image.bases))
+    used = {name_in_rights(snapshot, name) for base in bases for name in catalog.all_names(snapshot, base)}
+    return _rights(snapshot, source, _of_others(snapshot, source.name), used | _run_now(snapshot, source.name), None)
+
+
+def check_built_names(snapshot: Snapshot, source: SourceSpec, references: Iterable[str]) -> None:
+    """Raises PermissionDenied if a build would replace an image that others own or run, and InvalidArgument."""
+    others = (each for each in snapshot.services if each.spec.labels.get(STACK_LABEL) != source.name)
+    shared = {name_in_rights(snapshot, each.image) for each in _containers(snapshot, others)}
+    running = _containers(snapshot, services_of(snapshot, source.name))
+    for reference in references:
+        name, short = name_in_rights(snapshot, reference), swarm_name(reference)
+        is_published = catalog.takes_names(snapshot) and bool(short)
+        image = catalog.by_name(snapshot, reference) if is_published else None
+        is_base = image is not None and not (image.index or any(each.last_build.inputs for each in image.names))
+        stack = stack_beginning(stack_names(snapshot), short.rpartition(":")[0], SEPARATORS)
+        is_taken = stack != source.name and bool(stack or is_base or name in shared)
+        closed = _of_others(snapshot, source.name) | ({name: False} if is_taken else {})
+        # Stacks may build the same image. But running `postgres` or a shared base is no right to replace it.
+        rebuilt = (each.image for each in running if not is_base and (each.image_in_swarm or not is_published))
+        rights = _rights(snapshot, source, closed, (name_in_rights(snapshot, each) for each in rebuilt), digests=())
+        if not may_use_name(rights, reference):
+            raise PermissionDenied(
+                f'a push may not replace the image "{reference}", which others own or use; name it '
+                f"{source.name}-NAME, or {how_to_allow(rights, name.removesuffix('/'))}"
+            )
+
+
+def _rights(
+    snapshot: Snapshot,
+    source: SourceSpec,
+    closed: dict[str, bool],
+    used: Iterable[str],
+    digests: Collection[str] | None,
+) -> ImageRights:
+    allowed = tuple(allowed_names(source.allowed))
+    names = {name: is_open or name.startswith(allowed) for name, is_open in closed.items()}
+    own = [name for name, stack in _named_after_stacks(snapshot).items() if stack == source.name]
+    own += (f"{each}/" for each in stack_named(snapshot, source.name).built)
+    names |= dict.fromkeys((*own, *used, *allowed), True)
+    rights = ImageRights(team=source.name, source=source.name, default_registry=default_registry(snapshot), names=names)
+    return with_closed_digests(snapshot, rights, digests)
+
+
+def _of_others(snapshot: Snapshot, stack: str) -> dict[str, bool]:
+    named = (name for name, owner in _named_after_stacks(snapshot).items() if owner != stack)
+    built = (f"{name}/" for each in snapshot.table(kinds.STACK) if each.spec.name != stack for name in each.built)
+    return dict.fromkeys((*names_of_teams(snapshot), *named, *built), False)
+
+
+def _named_after_stacks(snapshot: Snapshot) -> dict[str, str]:
+    """The stack of each of the swarm's repositories that begins with a stack's name, and belongs to no team."""
+    stacks = stack_names(snapshot)
+    names = {each.name.rpartition(":")[0] for image in catalog.table(snapshot) for each in image.names}
+    owners = {name: stack_beginning(stacks, name, SEPARATORS) for name in names if not snapshot.teams.owner_of(name)}
+    return {name_in_rights(snapshot, name): stack for name, stack in owners.items() if stack}
+
+
+def _run_now(snapshot: Snapshot, stack: str) -> set[str]:
+    return {name_in_rights(snapshot, each.image) for each in _containers(snapshot, services_of(snapshot, stack))}
+
+
+def _containers(snapshot: Snapshot, services: Iterable[Service]) -> list[ContainerSpec]:
+    specs = (spec for service in services for spec in snapshot.specs_of(service))
+    return [each for spec in specs for each in image_users(spec.task) if each.image]

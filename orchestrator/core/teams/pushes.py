@@ -1,0 +1,149 @@
+"""Finds what a push without a team may use only after an administrator's approval. Pure.
+
+Such a push may use free domains, its stack's own objects, and what its stack uses now. An object is the stack's own if it has
+the stack's label. One without a label is if its name begins with `STACK_`, and nothing outside the stack uses it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from typing import Any
+
+from swarm.basics.errors import PermissionDenied
+from swarm.basics.names import CLONE_LABEL, PREDEFINED_NETWORKS, STACK_LABEL
+from swarm.images.rights import check_image
+from swarm.specs.networking.domains import WILDCARD
+from swarm.specs.teams.ownership import owns_domain
+from swarm.specs.templates import PLACEHOLDERS, Values, expanded
+from swarm.v1 import types_pb2 as types
+from swarm.v1.routes_pb2 import Route
+from swarm.v1.sources_pb2 import Source, SourceSpec
+
+from orchestrator.core.queries.stacks import stack_beginning, stack_names
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.teams import uses
+from orchestrator.core.teams.push_images import rights_to_run
+from orchestrator.core.teams.uses import Use
+
+Specs = Sequence[tuple[str, Any]]  # each with the name of its kind
+
+_OF_BUILDS = ("", "bridge", *PREDEFINED_NETWORKS)  # network modes that reach no other stack
+_OF_TASKS = {name: f"{{{{{name}}}}}" for name in PLACEHOLDERS}  # these placeholders stay in the names of volumes
+
+
+def foreign_uses(snapshot: Snapshot, stack: str, specs: Specs) -> list[str]:
+    """Names each, as in `the secret "bank_password"`. `specs` are all that the push has."""
+    owner = _Owner(snapshot, stack, specs)
+    return list(dict.fromkeys(_shown(use) for use in _uses(snapshot, specs) if not owner.may(use)))
+
+
+def check_build_network(snapshot: Snapshot, stack: str, network: str) -> None:
+    """Raises PermissionDenied, because a build comes before the request that could wait for approval."""
+    if network not in _OF_BUILDS and not _Owner(snapshot, stack, ()).may(Use("network", network)):
+        raise PermissionDenied(
+            f'a push may not build in the network "{network[:80]}", which its stack does not use; remove `build.network`'
+        )
+
+
+class _Owner:
+    """A stack, with what it and the rest of the swarm use now."""
+
+    def __init__(self, snapshot: Snapshot, stack: str, pushed: Specs) -> None:
+        self._snapshot, self._stack, self._stacks = snapshot, stack, {stack, *stack_names(snapshot)}
+        self._source = SourceSpec(
+            name=stack, allowed=(snapshot.table(kinds.SOURCE).by_name(stack) or Source()).spec.allowed
+        )
+        # The nodes may have data for a volume that the managers do not know, so declaring one does not make it new.
+        self._declared = {(noun, spec.name) for noun, spec in pushed if noun != "volume"}
+        running = (spec for each in snapshot.services if not each.removing for spec in snapshot.specs_of(each))
+        stored = [("service", spec) for spec in running if spec.labels.get(CLONE_LABEL) != stack]
+        stored += (("volume", each.spec) for each in snapshot.table(kinds.VOLUME))
+        own = [each for each in stored if self._has_label(each[1])]
+        others = [each for each in stored if not self._has_label(each[1])]
+        self._used = {(use.noun, use.name, use.limit) for use in _uses(snapshot, own)}
+        self._shared = {(use.noun, use.name) for use in _uses(snapshot, others, with_own_names=False)}
+        if snapshot.cluster:
+            self._shared.add(("secret", snapshot.cluster.spec.backups.secret))
+
+    def may(self, use: Use) -> bool:
+        if use.noun == "domain":
+            return self._may_route(use.part)
+        if use.noun == "image":
+            return self._may_run(use.name, use.part.image_digest)
+        if not self._used.isdisjoint((use.noun, use.name, limit) for limit in ("", use.limit)):
+            return True
+        if use.noun == "stack":
+            return use.name == self._stack
+        return use.noun != "port" and self._owns(use.noun, use.name)
+
+    def _has_label(self, spec: Any) -> bool:
+        return bool(spec.labels.get(STACK_LABEL) == self._stack)
+
+    def _owns(self, noun: str, name: str) -> bool:
+        stored = self._snapshot.table(kinds.KINDS[noun]).named(name)
+        if labels := {each.spec.labels.get(STACK_LABEL, "") for each in stored} - {""}:
+            return labels == {self._stack}
+        if (noun, name) in self._shared or self._snapshot.teams.owner_of(name):
+            return False
+        if stack := stack_beginning(self._stacks, name):
+            return stack == self._stack
+        return not stored and (noun, name) in self._declared
+
+    def _may_run(self, image: str, digest: str) -> bool:
+        with suppress(PermissionDenied):
+            rights = rights_to_run(self._snapshot, self._source, {digest, image.partition("@")[2]} - {""})
+            check_image(rights, image, digest)
+            return True
+        return False
+
+    def _may_route(self, route: Route) -> bool:
+        """Any path of a domain gets its cookies. A stack that shares a domain may not take further requests from others."""
+        snapshot, domain = self._snapshot, route.domain
+        paths = self._paths_on(domain) or self._paths_on(WILDCARD + domain.partition(".")[2])
+        matching = [path for path in paths if f"{route.path}/".startswith(f"{path}/")]
+        if matching and not paths[max(matching, key=len)]:
+            return False
+        is_console = snapshot.cluster is not None and snapshot.cluster.spec.console.domain == domain
+        is_of_team = any(owns_domain(each.spec, domain) for each in snapshot.teams)
+        return ("domain", domain, "") in self._used or (all(paths.values()) and not (is_console or is_of_team))
+
+    def _paths_on(self, domain: str) -> dict[str, bool]:
+        """For each path of the domain's routes, whether it is the stack's own. Its clones give their domains up to it."""
+        services = (each for each in self._snapshot.services.with_domain(domain) if not each.removing)
+        specs = (each.spec for each in services if each.spec.labels.get(CLONE_LABEL) != self._stack)
+        return {route.path: self._has_label(spec) for spec in specs for route in spec.routes if route.domain == domain}
+
+
+def _uses(snapshot: Snapshot, specs: Specs, *, with_own_names: bool = True) -> Iterator[Use]:
+    """What the specs name, with names in place of ids."""
+    for noun, spec in specs:
+        if with_own_names:
+            yield Use(noun, spec.name)
+        if noun == "service":
+            yield from _resolved(snapshot, uses.of_service(spec), spec)
+        elif noun == "volume":
+            yield from uses.of_volume(spec)
+
+
+def _resolved(snapshot: Snapshot, found: Iterable[Use], spec: types.ServiceSpec) -> Iterator[Use]:
+    for use in found:
+        if use.noun == "network":
+            if use.part.container:  # a sidecar gets the networks of its partner
+                yield Use("service", use.part.container.partition(".")[0])
+            elif use.name not in PREDEFINED_NETWORKS:  # the host's network is a setting
+                network = snapshot.networks.get(use.name)
+                yield use._replace(name=network.spec.name if network else use.name)
+        elif use.noun == "volume":
+            if use.part is None:  # otherwise it is the declaration of a mounted volume
+                yield use._replace(name=expanded(use.name, Values(_OF_TASKS, spec.labels)))
+        elif use.noun in ("secret", "config") and use.part is not None and use.part.id:
+            stored = snapshot.table(kinds.KINDS[use.noun]).get(use.part.id)
+            yield use._replace(name=stored.spec.name if stored else use.name)
+        else:
+            yield use
+
+
+def _shown(use: Use) -> str:
+    name = use.name + use.part.path if use.noun == "domain" else use.name
+    return f'the {use.noun} "{name}"' + (f" ({use.limit})" if use.limit else "")
