@@ -60,14 +60,9 @@ def image_rights(snapshot: Snapshot, teams: Sequence[TeamSpec], digests: Collect
     """What `teams` may use together. With `digests`, it decides only about those digests."""
     registry, names = default_registry(snapshot), closed_names(snapshot)
     opened = {name for team in teams for name in (*allowed_names(team.allowed), *_own_names(team, registry))}
-    built = {name for name in built_names(snapshot) if not name.startswith(tuple(opened))}
-    run = (
-        {(name_in_rights(snapshot, name), in_swarm) for name, in_swarm in _pinned_by(snapshot, teams)} if built else ()
-    )
-    own = {f"{name}/" for stack in _stacks_of(snapshot, teams) for name in stack.built}
-    closed = built - own - {name for name, in_swarm in run if in_swarm}
-    # The team may run a registry's image of the same name. That name stays usable, but not for the built digests.
-    hidden = {name for name, _ in run if name in closed and may_use_name(ImageRights(names=names), name[:-1])}
+    decided = (*opened, *names_of_teams(snapshot))
+    built = {name for name in built_names(snapshot) if not (name in names or name.startswith(decided))}
+    closed, hidden = _closed_builds(snapshot, teams, built, ImageRights(names=names)) if built else ((), ())
     names |= dict.fromkeys(closed, False) | dict.fromkeys(opened, True)
     rights = ImageRights(team=teams[0].name, default_registry=registry, names=names, sender=ids_of(snapshot, teams))
     with_closed_digests(snapshot, rights, digests).names.update(dict.fromkeys(hidden, True))
@@ -103,6 +98,18 @@ def built_names(snapshot: Snapshot) -> set[str]:
     published = (each.name for image in catalog.table(snapshot) for each in image.names if each.last_build.inputs)
     recorded = (f"{each}/" for stack in snapshot.table(kinds.STACK) for each in stack.built)
     return {*recorded, *(name_in_rights(snapshot, name) for name in published)}
+
+
+def _closed_builds(
+    snapshot: Snapshot, teams: Sequence[TeamSpec], built: set[str], otherwise: ImageRights
+) -> tuple[Collection[str], Collection[str]]:
+    """The `built` repositories that would be new to the teams, and those of them that hide a registry's image of theirs.
+
+    The teams keep the names of the latter, but not the built digests."""
+    run = {(name_in_rights(snapshot, name), in_swarm) for name, in_swarm in _pinned_by(snapshot, teams)}
+    own = {f"{name}/" for stack in _stacks_of(snapshot, teams) for name in stack.built}
+    closed = built - own - {name for name, in_swarm in run if in_swarm}
+    return closed, {name for name, _ in run if name in closed and may_use_name(otherwise, name.removesuffix("/"))}
 
 
 def _stacks_of(snapshot: Snapshot, teams: Sequence[TeamSpec]) -> list[Stack]:

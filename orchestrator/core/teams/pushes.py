@@ -13,6 +13,7 @@ from typing import Any
 from swarm.basics.errors import PermissionDenied
 from swarm.basics.names import CLONE_LABEL, PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.images.rights import check_image
+from swarm.specs.containers.task_parts import image_users
 from swarm.specs.networking.domains import WILDCARD
 from swarm.specs.teams.ownership import owns_domain
 from swarm.specs.templates import PLACEHOLDERS, Values, expanded
@@ -51,9 +52,10 @@ class _Owner:
 
     def __init__(self, snapshot: Snapshot, stack: str, pushed: Specs) -> None:
         self._snapshot, self._stack, self._stacks = snapshot, stack, {stack, *stack_names(snapshot)}
-        self._source = SourceSpec(
-            name=stack, allowed=(snapshot.table(kinds.SOURCE).by_name(stack) or Source()).spec.allowed
-        )
+        source = (snapshot.table(kinds.SOURCE).by_name(stack) or Source(spec=SourceSpec(name=stack))).spec
+        containers = [each for noun, spec in pushed if noun == "service" for each in image_users(spec.task)]
+        digests = {digest for each in containers for digest in (each.image_digest, each.image.partition("@")[2])}
+        self._images = rights_to_run(snapshot, source, digests - {""})
         # The nodes may have data for a volume that the managers do not know, so declaring one does not make it new.
         self._declared = {(noun, spec.name) for noun, spec in pushed if noun != "volume"}
         running = (spec for each in snapshot.services if not each.removing for spec in snapshot.specs_of(each))
@@ -92,8 +94,7 @@ class _Owner:
 
     def _may_run(self, image: str, digest: str) -> bool:
         with suppress(PermissionDenied):
-            rights = rights_to_run(self._snapshot, self._source, {digest, image.partition("@")[2]} - {""})
-            check_image(rights, image, digest)
+            check_image(self._images, image, digest)
             return True
         return False
 
