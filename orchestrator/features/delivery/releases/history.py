@@ -166,7 +166,7 @@ class History:
         if len(self.releases) > KEPT_RELEASES:
             kept += self._of_backups()
         stack = copy_of(stack_named(self.snapshot, self.name))
-        stack.last_release = self.last.number
+        stack.last_release = self.last.number if self.releases else 0  # the first request may wait for approval
         records = stack_changes(self.snapshot, self.name, stack, self.ids)
         for release in self.releases:
             if any(release is each for each in kept):
