@@ -14,6 +14,7 @@ from swarm.basics.errors import PermissionDenied
 from swarm.basics.names import CLONE_LABEL, PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.images.rights import check_image
 from swarm.specs.containers.task_parts import image_users
+from swarm.specs.images.references import tagged_name
 from swarm.specs.networking.domains import WILDCARD
 from swarm.specs.teams.ownership import owns_domain
 from swarm.specs.templates import PLACEHOLDERS, Values, expanded
@@ -24,6 +25,7 @@ from swarm.v1.sources_pb2 import Source, SourceSpec
 from orchestrator.core.queries.stacks import stack_beginning, stack_names
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.teams import uses
+from orchestrator.core.teams.images import name_in_rights
 from orchestrator.core.teams.push_images import rights_to_run
 from orchestrator.core.teams.uses import Use
 
@@ -93,6 +95,8 @@ class _Owner:
         return not stored and (noun, name) in self._declared
 
     def _may_run(self, image: str, digest: str) -> bool:
+        if "@" not in image and self._images.names.get(name_in_rights(self._snapshot, image)):
+            image = tagged_name(image)  # a name such as `cafe` would count as the beginning of an id
         with suppress(PermissionDenied):
             check_image(self._images, image, digest)
             return True

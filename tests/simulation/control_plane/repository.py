@@ -36,6 +36,7 @@ class Repository:
         self.build_time, self.builds = 1.0, 0
         self.build_error: SwarmError | None = None
         spec = SourceSpec(name="shop", url="https://git.test/shop", **{"interval": duration(2), **settings})
+        spec.allowed.append("image=docker.io/library/bad")  # that name could be the beginning of an id
         world._api([Create(Source(id="source", spec=spec))])
         world.leader.workers = self
         world.leader.restart()

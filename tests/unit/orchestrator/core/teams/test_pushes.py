@@ -87,6 +87,7 @@ FOREIGN = {
     'the domain "a.shop.test"': service(routes=[{"domain": "a.shop.test"}]),
     'the domain "console.test/a"': service(routes=[{"domain": "console.test", "path": "/a"}]),
     'the image "bank-web"': service(image="bank-web"),
+    'the image "cafe"': service(image="cafe"),
     'the image "app"': service(image="app"),
     'the image "shop/web"': service(image="shop/web"),
     'the image "registry.test/old:2"': service(image="registry.test/old:2"),
