@@ -18,7 +18,8 @@ def services_of(snapshot: Snapshot, stack: str) -> list[Service]:
 
 def stack_names(snapshot: Snapshot) -> set[str]:
     """Of the stacks that have services, a history or a source."""
-    stored = (each.spec.name for kind in (kinds.STACK, kinds.SOURCE) for each in snapshot.table(kind))
+    stored = [each.spec.name for each in snapshot.table(kinds.STACK)]
+    stored += (each.spec.name for each in snapshot.table(kinds.SOURCE))
     return {*stored, *(each.spec.labels.get(STACK_LABEL, "") for each in snapshot.services)} - {""}
 
 

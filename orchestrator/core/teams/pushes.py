@@ -61,7 +61,7 @@ class _Owner:
         # The nodes may have data for a volume that the managers do not know, so declaring one does not make it new.
         self._declared = {(noun, spec.name) for noun, spec in pushed if noun != "volume"}
         running = (spec for each in snapshot.services if not each.removing for spec in snapshot.specs_of(each))
-        stored = [("service", spec) for spec in running if spec.labels.get(CLONE_LABEL) != stack]
+        stored: list[tuple[str, Any]] = [("service", spec) for spec in running if spec.labels.get(CLONE_LABEL) != stack]
         stored += (("volume", each.spec) for each in snapshot.table(kinds.VOLUME))
         own = [each for each in stored if self._has_label(each[1])]
         others = [each for each in stored if not self._has_label(each[1])]
