@@ -7,11 +7,13 @@ from functools import cache
 
 from swarm.basics.clock import timestamp
 from swarm.identity.peers import Peer
+from swarm.specs.https.closed import is_closed
 from swarm.specs.https.console import CONSOLE_ID
 from swarm.specs.https.routes import default_port, route_name
 from swarm.v1.control_pb2 import ListRequest, ListRoutesResponse, RouteSummary
 
 from orchestrator.api.listing import Predicate, matching, ordered_page
+from orchestrator.core.queries.clone_guards import as_served
 from orchestrator.core.store import Snapshot
 from orchestrator.core.teams.sight import seen_routed
 from orchestrator.features.https.state import CertificateState, certificate_state
@@ -30,10 +32,10 @@ def list_routes(snapshot: Snapshot, request: ListRequest, caller: Peer, now: flo
             route=route,
             service_id="" if service.id == CONSOLE_ID else service.id,
             service_name=service.spec.name,
-            port=0 if route.redirect else route.port or default_port(service.spec),
+            port=0 if route.redirect or is_closed(route) else route.port or default_port(service.spec),
         )
         for service in seen_routed(snapshot, caller)
-        for route in service.spec.routes
+        for route in as_served(snapshot, service.spec).routes
     )
     found = sorted(matching(routes, request.filters, _FILTERS), key=_key)
     choosing = deciding_routes(snapshot)

@@ -8,10 +8,12 @@ from copy import deepcopy
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from swarm.basics.errors import FailedPrecondition, NotFound
+from swarm.basics.names import CLONE_LABEL, STACK_LABEL
 from swarm.basics.packing import packed, unpacked
 from swarm.rules.log_lines import Line, LineReader
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
+from swarm.v1.routes_pb2 import Route
 
 from orchestrator.client.calls import listed, retry_conflicts
 
@@ -45,6 +47,18 @@ def list_nodes(managers: Caller[ControlStub]) -> list[types.Node]:
 def list_services(managers: Caller[ControlStub], wanted: Iterable[control.Filter] = ()) -> list[types.Service]:
     pages = listed(managers, lambda stub: stub.ListServices, wanted)
     return [summary.service for page in pages for summary in page.services]
+
+
+def other_routes(managers: Caller[ControlStub], spec: types.ServiceSpec) -> list[Route]:
+    """The routes of the other services. Those of other stacks' clones do not count, because they yield their domains."""
+    others = (each.spec for each in list_services(managers) if each.spec.name != spec.name and not each.removing)
+    stack = spec.labels.get(STACK_LABEL)
+    return [
+        route
+        for each in others
+        if CLONE_LABEL not in each.labels or each.labels.get(STACK_LABEL) == stack
+        for route in each.routes
+    ]
 
 
 def list_networks(managers: Caller[ControlStub], wanted: Iterable[control.Filter] = ()) -> list[types.Network]:

@@ -14,6 +14,8 @@ from google.protobuf.message import Message
 from swarm.basics.errors import InvalidArgument
 from swarm.specs.containers.file_paths import files_of
 from swarm.specs.containers.secret_variables import bind_secrets
+from swarm.specs.https.closed import is_closed
+from swarm.specs.https.guards import prefix_of
 from swarm.specs.https.routes import route_labels, route_secrets, take_labels
 from swarm.specs.networking.ports import port_key
 from swarm.specs.scheduling.constraints import check_key
@@ -190,6 +192,8 @@ def updated_spec(spec: types.ServiceSpec, before: types.ServiceSpec) -> types.Se
         mounts.extend(read)
     names_platforms = bool(spec.task.placement.platforms)
     keep_unchanged(spec, unchanged, before)
+    named = set(map(prefix_of, spec.routes))  # clients do not see closed routes, and must not open them
+    spec.routes.extend(route for route in before.routes if is_closed(route) and prefix_of(route) not in named)
     versions = {secret.name: secret.id for secret in route_secrets(before.routes)}
     for secret in route_secrets(route for route in spec.routes if route in unchanged.routes):
         secret.id = secret.id or versions.get(secret.name, "")  # another route changed

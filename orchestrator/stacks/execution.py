@@ -13,7 +13,7 @@ from swarm.basics.errors import SwarmError, kind_named
 from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.stacks.model import CurrentObjects, Stack
-from orchestrator.stacks.plan import Create, DropRoutes, Remove, Step, Update, Vacate, before_removals, removals
+from orchestrator.stacks.plan import Create, DropRoutes, Remove, Step, Update, Vacate, removals
 
 NOTHING_DEPLOYED = "Nothing was deployed."
 LEAVE_TIMEOUT = 60.0  # seconds for tasks to leave a network, in addition to draining and their stop grace period
@@ -59,8 +59,7 @@ def execute(target: PlanTarget, steps: Iterable[Step]) -> Iterator[str]:
 
 def service_removals(stack: Stack, current: CurrentObjects) -> list[Step]:
     """The steps that remove the services that `stack` does not name. Empty once they are gone."""
-    removed = [step for step in removals(stack, current) if step.kind == "service"]
-    return [*before_removals(current, removed), *removed]
+    return [step for step in removals(stack, current) if step.kind == "service"]
 
 
 def remove_objects(target: PlanTarget, stack: Stack, current: CurrentObjects) -> Iterator[str]:

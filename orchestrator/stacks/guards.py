@@ -5,14 +5,17 @@ after it, or it reaches no task. So an interrupted deployment is safe too.
 
 If a step would break that, the service that it writes also gets a *placeholder*: a guarded route for these requests. The
 route's new service later takes it in one transaction. Routes that nobody takes are dropped last, the widest first.
+
+The guarded paths of a pruned service stay closed after the deployment, and so do the paths that were closed before it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from copy import deepcopy
 from itertools import chain, groupby
 
+from swarm.specs.https.closed import CLOSED_PORT, Parents, closed_route, closing, is_closed, open_routes, with_routes
 from swarm.specs.https.guards import (
     Prefix,
     RouteTable,
@@ -29,15 +32,42 @@ from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.stacks.handover import clear_certificate
 
-CLOSED_PORT = 9  # of the discard protocol: no task serves it, so a request that passes the guards gets 503
 Routes = Mapping[str, Sequence[Route]]  # by the name of their service
+
+
+def with_closed_routes(
+    current: Sequence[ServiceSpec], wanted: Sequence[ServiceSpec], removed: Collection[str]
+) -> tuple[list[ServiceSpec], set[Prefix]]:
+    """Adds the closed routes to the `wanted` specs, each beside its parent if it can. Also returns all that is closed then."""
+    names = {spec.name for spec in wanted}
+    after = [*(spec for spec in current if spec.name not in names and spec.name not in removed), *wanted]
+    closed = {
+        prefix_of(route): (route, spec.name)
+        for spec in (*wanted, *current)
+        for route in spec.routes
+        if is_closed(route)
+    }
+    lost = {prefix_of(route) for spec in current if spec.name in removed for route in spec.routes}
+    if not (closed or lost):
+        return list(wanted), set()
+    parents = Parents(after)
+    closed = {prefix: held for prefix, held in closed.items() if parents.holder(held[0])}
+    routes = [*(route for route, _ in closed.values()), *chain.from_iterable(map(open_routes, after))]
+    before = RouteTable(route for spec in current for route in spec.routes)
+    for route in closing(before, routes, lambda old, _: prefix_of(old) in lost):
+        closed[prefix_of(route)] = route, ""
+    added: dict[str, list[Route]] = {}
+    for route, holder in closed.values():
+        added.setdefault(parents.holder(route) if parents.holder(route) in names else holder, []).append(route)
+    return [with_routes(spec, [*open_routes(spec), *added.get(spec.name, ())]) for spec in wanted], set(closed)
 
 
 class Transition:
     """The routes of all services while the steps of a plan run. Call `write` for each step, in their order."""
 
-    def __init__(self, current: Iterable[ServiceSpec], wanted: Routes) -> None:
-        """`wanted` has no routes for a service that is removed."""
+    def __init__(self, current: Iterable[ServiceSpec], wanted: Routes, closed: Collection[Prefix]) -> None:
+        """`wanted` has no routes for a service that is removed. `closed`: see `with_closed_routes`."""
+        self._closed = closed
         self._present = {spec.name: spec for spec in current}
         self._routes: Routes = {name: spec.routes for name, spec in self._present.items()}
         self._wanted = wanted
@@ -59,11 +89,17 @@ class Transition:
         """Gives a service these routes. Returns the placeholders that it needs besides."""
         if not (routes or self._routes.get(name)):
             return []
-        own, placeholders = set(map(prefix_of, routes)), list[Route]()
+        own = set(map(prefix_of, routes))
+        # A closed route stays until the service of its parent takes it.
+        placeholders = [
+            route
+            for route in self._routes.get(name, ())
+            if prefix_of(route) in self._closed and prefix_of(route) not in own and is_closed(route)
+        ]
         others = {
             other: [route for route in held if prefix_of(route) not in own] for other, held in self._routes.items()
         }
-        self._routes = {**others, name: routes}
+        self._routes = {**others, name: [*routes, *placeholders]}
         table = _table(self._routes)
         while exposed := self._exposed(table):
             placeholders.append(placeholder(self._present.get(name, ServiceSpec()), exposed, self._ends[exposed][0]))
@@ -74,7 +110,11 @@ class Transition:
     def can_remove(self, names: Iterable[str]) -> bool:
         """Whether the invariant holds while these services are removed, one after the other."""
         routes = dict(self._routes)
-        return not any(routes.pop(name, None) and self._exposed(_table(routes)) for name in names)
+        for name in names:
+            held = routes.pop(name, ())
+            if any(prefix_of(route) in self._closed for route in held) or (held and self._exposed(_table(routes))):
+                return False
+        return True
 
     def leftovers(self, removed: Sequence[str]) -> list[tuple[str, list[Prefix]]]:
         """The routes to drop from each service, in a safe order, before the services in `removed` are removed."""
@@ -82,6 +122,7 @@ class Transition:
             prefix: name
             for name, wanted in self._wanted.items()
             for prefix in set(map(prefix_of, self._routes.get(name, ()))) - set(map(prefix_of, wanted))
+            if prefix not in self._closed  # the removal of its service closes it
         }
         if set(holders.values()) <= set(removed) and self.can_remove(removed):
             return []
@@ -95,13 +136,15 @@ class Transition:
         return None
 
 
-def placeholder(current: ServiceSpec, prefix: Prefix, guarded: Route) -> Route:
-    """A service goes on serving its own route. It must not get the requests of another."""
+def placeholder(current: ServiceSpec, prefix: Prefix, guarded: Route, *, lasts: bool = False) -> Route:
+    """A service goes on serving its own route. It must not get the requests of another. `lasts`: beyond the deployment."""
     if prefix_of(guarded) == prefix and guarded in current.routes:
         made = deepcopy(guarded)
         made.port = guarded.port or default_port(current)  # the next image may expose none
         clear_certificate(made)
         made.ClearField("page")
+    elif lasts or is_closed(guarded):
+        made = closed_route(prefix, guarded)
     else:
         made = with_guards_of(Route(domain=prefix.domain, path=prefix.path, port=CLOSED_PORT), guarded)
     if made.basic_auth.name:

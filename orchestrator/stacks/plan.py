@@ -25,7 +25,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import Route
 
 from orchestrator.stacks import checks
-from orchestrator.stacks.guards import Transition
+from orchestrator.stacks.guards import Transition, with_closed_routes
 from orchestrator.stacks.handover import (
     deployment_order,
     has_entrances,
@@ -138,7 +138,7 @@ def plan(stack: Stack, current: CurrentObjects, *, prune: bool = False) -> Plan:
     services = current.by_name("service")
     ordered = deployment_order(stack.services, [service.spec for service in services.values()])
     unused = removals(stack, current) if prune else []
-    routes = _transition(current, ordered, unused)
+    ordered, routes = _transition(current, ordered, unused)
     handover = list(_handover(stack, ordered, services, unused, routes))
     objects = list(_object_steps(stack, current))
     # Subnets must be free before networks are created. Ports are freed as late as possible, so that they close only briefly.
@@ -171,18 +171,16 @@ def removals(stack: Stack, current: CurrentObjects) -> list[Remove]:
     return [Remove(kind, stored) for kind in kinds for stored in current.unused(stack, kind)]
 
 
-def before_removals(current: CurrentObjects, removed: Sequence[Remove]) -> list[DropRoutes]:
-    """The steps that keep requests guarded while services are removed one by one."""
-    return _drops(_transition(current, (), removed), removed)
+def _transition(
+    current: CurrentObjects, wanted: Sequence[types.ServiceSpec], removed: Sequence[Remove]
+) -> tuple[list[types.ServiceSpec], Transition]:
+    """Also returns `wanted` with its closed routes.
 
-
-def _transition(current: CurrentObjects, wanted: Sequence[types.ServiceSpec], removed: Sequence[Remove]) -> Transition:
-    """It leaves out the clones of the stack, because the managers take the domains from them."""
-    own = {spec.labels.get(STACK_LABEL, "") for spec in wanted}
-    return Transition(
-        (each.spec for each in current.by_name("service").values() if each.spec.labels.get(CLONE_LABEL) not in own),
-        {**dict.fromkeys(_service_names(removed), ()), **{spec.name: spec.routes for spec in wanted}},
-    )
+    It leaves out the clones of the stack, because the managers take the domains from them."""
+    own, names = {spec.labels.get(STACK_LABEL, "") for spec in wanted}, _service_names(removed)
+    specs = [each.spec for each in current.by_name("service").values() if each.spec.labels.get(CLONE_LABEL) not in own]
+    whole, closed = with_closed_routes(specs, wanted, names)
+    return whole, Transition(specs, {**dict.fromkeys(names, ()), **{spec.name: spec.routes for spec in whole}}, closed)
 
 
 def _drops(routes: Transition, removed: Sequence[Remove]) -> list[DropRoutes]:

@@ -120,7 +120,7 @@ def _keep_routes(stack: Stack, running: dict[str, ServiceSpec]) -> list[Prefix]:
         if holder is None:
             stack.services.append(deepcopy(owner))
         else:
-            holder.routes.append(placeholder(running.get(holder.name, ServiceSpec()), prefix, guarded))
+            holder.routes.append(placeholder(running.get(holder.name, ServiceSpec()), prefix, guarded, lasts=True))
         kept.append(prefix)
     return kept
 

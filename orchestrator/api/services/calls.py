@@ -48,10 +48,10 @@ from orchestrator.core.objects.networks import create_network
 from orchestrator.core.queries.lookup import find_service
 from orchestrator.core.services import changes as services
 from orchestrator.core.services.canaries import as_promoted
+from orchestrator.core.services.closed_paths import closed_notes
 from orchestrator.core.services.declarations.labels import check_switches
 from orchestrator.core.services.edits import forget_undone_failure, note_failure
 from orchestrator.core.services.gate import Admitted
-from orchestrator.core.services.guard_warnings import removal_warnings
 from orchestrator.core.services.routes import check_routes, check_secrets, release_routes
 from orchestrator.core.services.update_defaults import default_order
 from orchestrator.core.store import Change, Snapshot
@@ -321,8 +321,9 @@ class ServiceCalls(TrustCalls):
 
         written = await self._write(types_pb2.Service, request.request_id, decide, about=request)
         warnings += latest
-        # With `take_routes`, `written` may be a service that lost a route.
-        return self.store.snapshot().services.by_name(request.spec.name) if request.take_routes else written
+        snapshot = self.store.snapshot()
+        own = snapshot.services.get(service_id) or snapshot.services.by_name(request.spec.name)
+        return own if written and own and written.id != own.id else written  # it may be a service that lost a route
 
     async def _check_routes(self, request: SpecRequest, before: types_pb2.ServiceSpec) -> list[str]:
         """Checks the spec's routes for conflicts, and checks their secrets. Returns warnings about the proxies."""
@@ -407,9 +408,9 @@ class ServiceCalls(TrustCalls):
         warnings: list[str] = []
 
         def decide(snapshot: Snapshot) -> list[Change]:
-            service = find_service(snapshot, request.reference)
-            warnings[:] = removal_warnings(snapshot, service.spec)
-            return services.remove_service(service)
+            changes = services.remove_service(snapshot, find_service(snapshot, request.reference))
+            warnings[:] = closed_notes(snapshot, changes)
+            return changes
 
         written = await self._write(types_pb2.Service, request.request_id, decide)
         return control_pb2.RemoveResponse(

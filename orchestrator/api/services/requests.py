@@ -27,6 +27,7 @@ from orchestrator.core.services.changes import (
     update_service,
     without_failure,
 )
+from orchestrator.core.services.closed_paths import without_orphans
 from orchestrator.core.services.edits import with_edits
 from orchestrator.core.services.gate import Admitted
 from orchestrator.core.services.verdicts import outcomes
@@ -62,6 +63,7 @@ def change_service(
         check_updatable(service, request.version or service.meta.version)
         undone = undone or undo_own_failure(snapshot, service, user, now, ids=ids)
     changes, warnings = undone or _change(snapshot, service, request, now, ids)
+    changes = without_orphans(snapshot, changes)
     written = (each.object for each in changes if isinstance(each, Update) and each.object.id == service.id)
     changed = next((each for each in written if isinstance(each, types_pb2.Service)), service)
     return Admitted(with_edits(snapshot, changes, user), [*warnings, *mount_warnings(service.spec, changed.spec)])

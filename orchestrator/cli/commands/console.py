@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 from swarm.basics.errors import FailedPrecondition
 from swarm.specs.https.console import ENABLE, check_console_route, login_link
-from swarm.specs.https.routes import parse_route
+from swarm.specs.https.routes import parse_change
 from swarm.v1.control_pb2 import GetClusterRequest
 from swarm.v1.users_pb2 import CreateLinkRequest
 from swarm.v1.users_pb2_grpc import UsersStub
@@ -33,13 +33,15 @@ def enable(
 ) -> None:
     """Serve the console at a domain, to users who log in. Repeat it to change the domain or its options.
 
+    The guard allow stays unless you name it; allow= removes it.
+
     Example: swarmctl console enable --domain console.example.com"""
-    route = parse_route(domain)
+    managers = session(context).control()
+    before = managers.call(lambda stub: stub.GetCluster, GetClusterRequest()).cluster.spec.console
+    route = parse_change(domain, "--domain", lambda _: before)
     check_console_route("--domain", route)
-    before = edit_cluster(session(context).control(), lambda spec: spec.console.CopyFrom(route)).console
+    edit_cluster(managers, lambda spec: spec.console.CopyFrom(parse_change(domain, "--domain", lambda _: spec.console)))
     output.line(f"https://{lab_ports.with_port(route.domain)}")
-    if before.allow and not route.allow:
-        output.note("The console is no longer guarded by allow.")
     if before.domain != route.domain:
         output.note("The domain must lead to the proxy nodes, which are the managers by default.")
         output.note("Get a link for the first login:  swarmctl user invite NAME --admin")

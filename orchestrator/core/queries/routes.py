@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarm.basics.names import some_of
+from swarm.specs.https.closed import open_routes
 from swarm.specs.https.console import CONSOLE_ID, console_spec
 from swarm.specs.https.routes import route_name, route_secrets
 from swarm.v1.types_pb2 import Service, ServiceSpec
@@ -30,7 +31,7 @@ def all_routed(snapshot: Snapshot) -> tuple[Service, ...]:
 
 def closed_logins(snapshot: Snapshot, spec: ServiceSpec) -> str:
     """Says which routes are closed because the console is off. Empty if none is."""
-    names = [route_name(route) for route in spec.routes if route.login]
+    names = [route_name(route) for route in open_routes(spec) if route.login]
     if not names or console_service(snapshot):
         return ""
     return f"is closed at {some_of(names)}: login needs the console, which is off"

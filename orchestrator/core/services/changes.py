@@ -18,6 +18,7 @@ from swarm.v1 import types_pb2
 
 from orchestrator.core.queries.pods import main_of, sidecars_of
 from orchestrator.core.queries.update_status import is_automatic_rollback, is_paused, set_status
+from orchestrator.core.services.closed_paths import close_paths
 from orchestrator.core.services.databases import is_database
 from orchestrator.core.services.edits import (
     OwnChange,
@@ -29,6 +30,7 @@ from orchestrator.core.services.edits import (
     settings_of_others,
 )
 from orchestrator.core.services.gate import Admitted, Proposal, admit
+from orchestrator.core.services.isolation import remember_in_clones
 from orchestrator.core.services.references import with_object_ids
 from orchestrator.core.services.revisions import next_revision
 from orchestrator.core.services.rollbacks import remember_routes, restored_spec
@@ -286,13 +288,15 @@ def _numbered(snapshot: Snapshot, service: types_pb2.Service, number: int) -> ty
     raise NotFound(f'service "{name}" has no revision {number}; `swarmctl service history {name}` shows which it has')
 
 
-def remove_service(service: types_pb2.Service) -> list[Change]:
-    """Marks a service for removal. The reaper stops its tasks and then removes it."""
+def remove_service(snapshot: Snapshot, service: types_pb2.Service) -> list[Change]:
+    """Marks a service for removal, and closes its guarded paths. The reaper stops its tasks and then removes it."""
     if service.removing:
         return []
     changed = copy_of(service)
     changed.removing = True
-    return [Update(changed)]
+    if not service.spec.routes:
+        return [Update(changed)]
+    return [Update(changed), *close_paths(snapshot, service), *remember_in_clones(snapshot, service.spec)]
 
 
 def check_updatable(service: types_pb2.Service, version: int) -> None:

@@ -17,13 +17,14 @@ from swarm.v1.types_pb2 import Service
 
 from orchestrator.core.images.trust import check_trust
 from orchestrator.core.services import checks
+from orchestrator.core.services.closed_paths import yielded_paths
 from orchestrator.core.services.databases import downgrade_warning, endangers_data
 from orchestrator.core.services.declarations.labels import label_warnings
 from orchestrator.core.services.declarations.quorums import check_failover, health_warnings
 from orchestrator.core.services.declarations.singletons import check_no_canary, singleton_warnings
 from orchestrator.core.services.downtime import downtime_warnings
 from orchestrator.core.services.guard_warnings import guard_warnings
-from orchestrator.core.services.isolation import check_clones, yielded_domains
+from orchestrator.core.services.isolation import check_clones, remember_in_clones, yielded_domains
 from orchestrator.core.services.placement_warnings import placement_warnings
 from orchestrator.core.services.quotas import check_quotas
 from orchestrator.core.services.routes import check_routes
@@ -31,7 +32,7 @@ from orchestrator.core.services.sole_writers import order_warnings, runs_once
 from orchestrator.core.services.splits import split_warnings
 from orchestrator.core.services.upgrades import snapshot_warnings
 from orchestrator.core.services.virtual_ips import check_virtual_ips
-from orchestrator.core.store import Change, Create, Snapshot, Update
+from orchestrator.core.store import Change, Create, Snapshot, Update, merge_changes
 from orchestrator.core.teams.admission import check_changes
 from orchestrator.core.volumes.mount_changes import check_declared_options
 from orchestrator.core.volumes.single_writers import check_regained_volumes, check_writers, writer_warnings
@@ -78,11 +79,14 @@ def admit(snapshot: Snapshot, proposal: Proposal) -> Admitted:
     if yielded := yielded_domains(snapshot, new.spec):
         snapshot = snapshot.with_changes(yielded)
     checked = snapshot.with_changes(proposal.taken) if proposal.taken else snapshot
+    reopened = yielded_paths(checked, new.spec)
     for check in _CHECKS:
         check(checked, proposal)
-    changes = [*proposal.taken, *proposal.revisions]
+    changes = [*merge_changes([*proposal.taken, *reopened]), *proposal.revisions]
     if new != old:
         changes.append(Update(new) if old.id else Create(new))
+    if old.spec.routes and not new.spec.routes:
+        changes += remember_in_clones(snapshot, old.spec)
     volumes = () if proposal.is_rollback else declare_slot_volumes(snapshot, new)
     return Admitted([*yielded, *changes, *volumes], list(_warnings(snapshot, proposal, changes)))
 

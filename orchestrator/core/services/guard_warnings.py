@@ -1,4 +1,4 @@
-"""Warns if a change removes a guard of a route, or if containers can get past one. Pure.
+"""Warns if a file or label leaves out a guard that a route had, or if containers can get past one. Pure.
 
 A warning comes once, with the change that causes it.
 """
@@ -10,7 +10,8 @@ from contextlib import suppress
 from functools import lru_cache
 from ipaddress import ip_network
 
-from swarm.basics.names import DEFAULT_NETWORK, some_of
+from swarm.basics.names import DEFAULT_NETWORK, STACK_LABEL, some_of
+from swarm.specs.https.closed import open_routes
 from swarm.specs.https.console import ENABLE
 from swarm.specs.https.guards import changed_guards, guards_of, has_guards_of, prefix_of, table_with
 from swarm.specs.https.routes import route_name
@@ -29,15 +30,13 @@ _network = lru_cache(maxsize=8192)(ip_network)  # each subnet of a route is comp
 
 
 def guard_warnings(snapshot: Snapshot, before: Service, after: Service, *, rollback: bool = False) -> list[str]:
-    """Warns if the change removes a guard of a route, or lets containers get past one.
-
-    `before` is empty for a new service. `snapshot` is the state before the change."""
+    """`before` is empty for a new service. `snapshot` is the state before the change."""
     old, new = before.spec, after.spec
     if not rollback and (old.routes, old.task.networks) == (new.routes, new.task.networks):
         return []
     known = set(_bypasses(snapshot, old))
     return [
-        *(_kept(snapshot, after) if rollback else _removed(snapshot, old, new)),
+        *(_kept(snapshot, after) if rollback else _left_out(snapshot, old, new)),
         *(warning for warning in _bypasses(snapshot, new) if warning not in known),
         *console_warnings(snapshot, [new]),
     ]
@@ -49,10 +48,6 @@ def console_warnings(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> Iterat
             yield f'service "{spec.name}" {problem}; `{ENABLE}` turns it on'
 
 
-def removal_warnings(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
-    return list(_removed(snapshot, spec, ServiceSpec(name=spec.name))) if spec.routes else []
-
-
 def trusted_warnings(snapshot: Snapshot, trusted: Iterable[str]) -> Iterator[str]:
     for subnet in trusted:
         if own := _own_addresses(snapshot, subnet):
@@ -62,7 +57,10 @@ def trusted_warnings(snapshot: Snapshot, trusted: Iterable[str]) -> Iterator[str
             )
 
 
-def _removed(snapshot: Snapshot, before: ServiceSpec, after: ServiceSpec) -> Iterator[str]:
+def _left_out(snapshot: Snapshot, before: ServiceSpec, after: ServiceSpec) -> Iterator[str]:
+    """Files and labels state whole routes. Flags remove only the guards that they name, which needs no warning."""
+    if STACK_LABEL not in after.labels and not any(route.label for route in (*before.routes, *after.routes)):
+        return
     routed = snapshot.services.routed()
     lost: dict[str, list[str]] = {}
     for prefix, old, new in changed_guards(table_with(before, routed), table_with(after, routed)):
@@ -84,7 +82,7 @@ def _kept(snapshot: Snapshot, service: Service) -> Iterator[str]:
 
 
 def _bypasses(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[str]:
-    guarded = [route_name(route) for route in spec.routes if guards_of(route)]
+    guarded = [route_name(route) for route in open_routes(spec) if guards_of(route)]
     default = snapshot.networks.by_name(DEFAULT_NETWORK)
     if guarded and default is not None and default.id in dict(networks_of(snapshot, spec.task)):
         leave = f"--network-rm {DEFAULT_NETWORK} " if spec.task.networks else ""
@@ -94,7 +92,7 @@ def _bypasses(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[str]:
             f"swarmctl network create {spec.name} && "
             f"swarmctl service update {leave}--network-add {spec.name} {spec.name}"
         )
-    allowed = dict.fromkeys(subnet for route in spec.routes for subnet in route.allow)
+    allowed = dict.fromkeys(subnet for route in open_routes(spec) for subnet in route.allow)
     for subnet in allowed:
         if own := _own_addresses(snapshot, subnet):
             yield f"allow={subnet} contains {own}, so containers of any network can pass it; name a smaller subnet"

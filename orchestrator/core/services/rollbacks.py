@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator
 from copy import deepcopy
 
 from swarm.basics.errors import InvalidArgument
+from swarm.specs.https.closed import is_closed
 from swarm.specs.https.conflicts import route_conflicts
 from swarm.specs.https.guards import changed_guards, guards_of, prefix_of, table_with, with_guards_of
 from swarm.specs.https.proxies import publishes_proxy_port
@@ -68,13 +69,15 @@ def _restored_routes(snapshot: Snapshot, service: Service, target: ServiceRevisi
     before, updated, now = (
         {prefix_of(route): route for route in spec.routes} for spec in (target.spec, latest.spec, service.spec)
     )
+    others = {prefix_of(route) for each in all_routed(snapshot) if each.id != service.id for route in each.spec.routes}
+    before = {prefix: route for prefix, route in before.items() if not (is_closed(route) and prefix in others)}
     revisions = sorted(snapshot.revisions.of_service(service.id), key=lambda revision: revision.number)
     last = {prefix_of(route): route for revision in revisions for route in revision.spec.routes}
     table = table_with(service.spec, all_routed(snapshot))
     earlier_ports = {
         updated[prefix].port: route.port
         for prefix, route in before.items()
-        if prefix in updated and not (route.redirect or updated[prefix].redirect)
+        if prefix in updated and not any(each.redirect or is_closed(each) for each in (route, updated[prefix]))
     }
     for prefix in {**now, **before}:
         current, route = now.get(prefix), before.get(prefix)
@@ -90,7 +93,7 @@ def _restored_routes(snapshot: Snapshot, service: Service, target: ServiceRevisi
                 route = with_guards_of(route, last.get(prefix, route))
             route = with_guards_of(route, serving)
             newest = snapshot.table(kinds.SECRET).by_name(route.basic_auth.name)
-            if newest is not None and not serving.basic_auth.name:
+            if newest is not None and not serving.basic_auth.id:
                 route.basic_auth.id = newest.id
         if route is not None:
             yield route
@@ -134,4 +137,5 @@ def _problem(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> str:
     updating = (other for other in snapshot.services if other.update_status.state == UPDATE_STATE_UPDATING)
     earlier = [each.spec for other in updating if (each := snapshot.revisions.get(other.previous_revision_id))]
     regained = ServiceSpec(name=spec.name, routes=[route for route in spec.routes if route not in service.spec.routes])
-    return next(map(str, (*route_conflicts(spec, holders), *route_conflicts(regained, earlier))), "")
+    conflicts = (*route_conflicts(spec, holders, closed_too=True), *route_conflicts(regained, earlier, closed_too=True))
+    return next(map(str, conflicts), "")

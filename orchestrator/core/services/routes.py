@@ -6,6 +6,7 @@ from collections.abc import Container
 
 from swarm.basics.errors import AlreadyExists, NotFound
 from swarm.basics.names import STACK_LABEL
+from swarm.specs.https.closed import open_routes
 from swarm.specs.https.conflicts import route_conflicts
 from swarm.specs.https.guards import prefix_of
 from swarm.specs.https.proxies import publishes_proxy_port
@@ -65,7 +66,7 @@ def check_routes(snapshot: Snapshot, spec: types.ServiceSpec, before: types.Serv
 
     `before` is the stored spec, which is empty for a new service. Raises NotFound if `login` names no team."""
     for team in sorted(
-        {route.login for route in spec.routes} - {"", ADMINS, *(route.login for route in before.routes)}
+        {route.login for route in open_routes(spec)} - {"", ADMINS, *(route.login for route in open_routes(before))}
     ):
         if snapshot.table(kinds.TEAM).by_name(team) is None:
             raise NotFound(

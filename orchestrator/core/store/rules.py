@@ -61,7 +61,7 @@ def check_service(services: Editor[Service], old: Service | None, new: Service) 
     if not new.removing and new.spec.routes and (old is None or old.spec.routes != new.spec.routes):
         ids = {id_ for route in new.spec.routes for id_ in services.find("domain", route.domain)}
         holders = (other.spec for other in map(services.get, sorted(ids)) if other is not None)
-        if conflict := next(route_conflicts(new.spec, holders), None):
+        if conflict := next(route_conflicts(new.spec, holders, closed_too=True), None):
             raise AlreadyExists(f'service "{new.spec.name}": {conflict}; {conflict.advice}')
     for index, key in ServiceTable.index_keys(new):
         taken = _others(services.find(index, key), new.id) if index in ("name", "port") else ""

@@ -13,13 +13,14 @@ from itertools import chain
 from typing import Any
 
 from swarm.basics.errors import PermissionDenied
+from swarm.specs.https.closed import open_routes, with_routes
 from swarm.specs.teams.ownership import prefixes_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.inside_pb2 import Opening
-from swarm.v1.stacks_pb2 import ReleasePolicy
+from swarm.v1.stacks_pb2 import ReleasePolicy, Stack
 from swarm.v1.teams_pb2 import TeamSpec
 
-from orchestrator.core.store import Change, Kind, Snapshot, kinds
+from orchestrator.core.store import Change, Kind, Snapshot, copy_of, kinds
 from orchestrator.core.store.changes import key_of_change
 from orchestrator.core.teams.images import foreign_image_name
 from orchestrator.core.teams.obstacles import Obstacle, about, refuse
@@ -63,6 +64,8 @@ def check_changes(before: Snapshot, changes: Collection[Change], teams: Collecti
         old, new = before.get(kind, id_), after.get(kind, id_)
         if kind is kinds.IMAGE:
             continue  # the request has the names; pinning also publishes the images of the managers' hosts
+        if _only_keeps_closed(old, new):
+            continue
         if kind is kinds.SERVICE_LOGINS:
             owning_team(after, teams, "service", after.services[id_].spec.name)
         elif kind not in OWNED_BY_NAME:
@@ -71,6 +74,23 @@ def check_changes(before: Snapshot, changes: Collection[Change], teams: Collecti
             owning_team(after, teams, kind.name, OWNED_BY_NAME[kind](new or old))
             for spec in _new_specs(after, kind, old, new):
                 check_spec(after, teams, kind, spec)
+
+
+def _only_keeps_closed(old: Any, new: Any) -> bool:
+    """A change of the team's routes may close a path in a service or a clone of others, or take a closed path from there."""
+
+    def rest(obj: Any) -> Any:
+        made = copy_of(obj)
+        if isinstance(made, Stack):
+            made.copy.ClearField("unrouted")
+        else:
+            made.spec.CopyFrom(with_routes(obj.spec, open_routes(obj.spec)))
+            made.ClearField("edits")
+        return made
+
+    if isinstance(old, Stack) and new is not None:
+        return bool(old.copy != new.copy and rest(old) == rest(new))
+    return isinstance(old, types.Service) and new is not None and old.spec != new.spec and rest(old) == rest(new)
 
 
 def _new_specs(snapshot: Snapshot, kind: Kind[Any], old: Any, new: Any) -> Iterable[Any]:

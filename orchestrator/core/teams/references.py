@@ -12,6 +12,7 @@ from swarm.basics.names import INGRESS_NETWORK, MONITORING_STACK, PREDEFINED_NET
 from swarm.identity.redaction import HIDDEN_PASSWORD
 from swarm.images.rights import check_image
 from swarm.specs.containers.task_parts import containers_of
+from swarm.specs.https.closed import open_routes
 from swarm.specs.https.proxies import PROXY_PORTS
 from swarm.specs.networking.domains import WILDCARD
 from swarm.specs.teams.ownership import default_network_of, owns_domain, owns_name, owns_port, show_ports
@@ -137,7 +138,8 @@ class References:
         team, bare = self.team, domain.removeprefix(WILDCARD)
         way = f"use {' or '.join(team.domains[:3])}, or a subdomain" if team.domains else "leave it out"
         # Any path of a domain gets its cookies.
-        cluster, users = self.snapshot.cluster, self.snapshot.services.with_domain(domain)
+        cluster, holders = self.snapshot.cluster, self.snapshot.services.with_domain(domain)
+        users = [each for each in holders if any(route.domain == domain for route in open_routes(each.spec))]
         is_console = cluster is not None and cluster.spec.console.domain == domain
         is_used = is_console or not all(owns_name(team, each.spec.name) for each in users)
         if not owns_domain(team, domain):

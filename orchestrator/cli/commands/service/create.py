@@ -19,7 +19,7 @@ from orchestrator.cli.images.credentials import service_login
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.progress.flags import ChangeFlags, show_warnings, wait_seconds
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client.objects import RESOLVE_TIMEOUT, list_services
+from orchestrator.client.objects import RESOLVE_TIMEOUT, list_services, other_routes
 
 
 @takes(ChangeFlags, flags(new=True))
@@ -39,7 +39,8 @@ def create(
 
     Flags come before IMAGE; what follows it belongs to the container.
     """
-    spec = new_spec(image, command or (), given, user_context())
+    setting_context = user_context()._replace(other_routes=lambda spec: other_routes(session(context).control(), spec))
+    spec = new_spec(image, command or (), given, setting_context)
     seconds = wait_seconds(options)
     managers = session(context).control()
     login = service_login(managers, image) if options.with_registry_auth else None

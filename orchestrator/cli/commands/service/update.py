@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from typing import Annotated
 
 import typer
@@ -21,7 +21,7 @@ from orchestrator.cli.invocation import Service, session
 from orchestrator.cli.progress.finish import DRY_RUN, finish
 from orchestrator.cli.progress.flags import AcceptsEmpty, ChangeFlags, show_warnings, wait_seconds
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client.objects import change_service, get_service, roll_back, spec_to_change
+from orchestrator.client.objects import change_service, get_service, other_routes, roll_back, spec_to_change
 
 
 def _percent(text: str) -> int:
@@ -81,7 +81,9 @@ def update(context: typer.Context, service: Service, *, options: UpdateFlags, gi
             return managers.call(lambda stub: stub.GetNetwork, control.GetRequest(reference=name)).network.id
 
         warn_once = cache(output.warn)  # the change may be applied more than once
-        setting_context = SettingContext(os.environ, warn=warn_once, network_id=network_id)
+        setting_context = SettingContext(
+            os.environ, warn=warn_once, network_id=network_id, other_routes=partial(other_routes, managers)
+        )
         login = None
         if options.with_registry_auth:
             current = spec_to_change(managers, get_service(managers, service), canary=bool(options.canary))

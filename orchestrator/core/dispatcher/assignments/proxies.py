@@ -23,6 +23,7 @@ from orchestrator.core.dispatcher.assignments.needs import STEP, Needs
 from orchestrator.core.dispatcher.assignments.sections import Section
 from orchestrator.core.dispatcher.assignments.wire import Fragments
 from orchestrator.core.identity.users.site_cookies import proxy_login
+from orchestrator.core.queries.clone_guards import as_served
 from orchestrator.core.queries.clones import clone_owning, original_domains
 from orchestrator.core.queries.floating import election_of
 from orchestrator.core.queries.routes import console_service
@@ -44,7 +45,7 @@ class Proxies:
         self._held = Section("proxies")
         self._changes: Fragments = {}
         self._routed: set[str] = set()  # services
-        self._clones: set[str] = set()  # those of them that follow the domains of an original
+        self._clones: set[str] = set()  # those of them that follow the routes of an original
         self._service_of: dict[str, str] = {}  # by revision
         self._used = Needs()  # the secrets of each service
         self._secrets: set[Key] = set()
@@ -109,11 +110,8 @@ class Proxies:
         service = console_service(snapshot) if service_id == CONSOLE_ID else snapshot.services.get(service_id)
         routed, clone, secrets = None, None, set()
         if service is not None and service.spec.routes and not service.removing:  # its domains are free already
-            revisions = snapshot.revisions.of_service(service_id)
-            routed = routed_service(service, revisions)
-            if clone := clone_owning(snapshot, service.spec.name):
-                routed.original_domains.extend(sorted(original_domains(snapshot, clone)))
-            self._service_of.update({revision.id: service_id for revision in revisions})
+            routed, clone = proxied_service(snapshot, service), clone_owning(snapshot, service.spec.name)
+            self._service_of.update({each.id: service_id for each in snapshot.revisions.of_service(service_id)})
             secrets = {(kinds.SECRET, secret.id) for secret in route_secrets(routed.routes)}
         self._put(RoutedService, service_id, routed)
         self._used.remove(service_id, list(self._used.of(service_id)))
@@ -134,6 +132,15 @@ class Proxies:
         change = self._held.put(key, wire.changed_other(message, memory_only=True) if message is not None else None)
         if change is not None:
             self._changes[key] = change
+
+
+def proxied_service(snapshot: Snapshot, service: types.Service) -> RoutedService:
+    """A service with routes, as the proxies get it."""
+    revisions = snapshot.revisions.of_service(service.id)
+    routed = routed_service(service, revisions, as_served(snapshot, service.spec).routes)
+    if clone := clone_owning(snapshot, service.spec.name):
+        routed.original_domains.extend(sorted(original_domains(snapshot, clone)))
+    return routed
 
 
 def _touched_sessions(snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> Iterable[str]:

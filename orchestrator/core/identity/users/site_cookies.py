@@ -17,6 +17,7 @@ from swarm.v1.proxy_pb2 import ProxyLogin
 from swarm.v1.users_pb2 import Credential, SiteCookie
 
 from orchestrator.core.identity.users.rights import granted
+from orchestrator.core.queries.clone_guards import as_served
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 
 CODE_SECONDS = 60
@@ -90,7 +91,9 @@ def _login_of(snapshot: Snapshot, session: Credential) -> ProxyLogin:
 def _admitted_at(snapshot: Snapshot, host: str) -> set[str]:
     """The values of `login` in the routes that serve a host."""
     domain = host if snapshot.services.with_domain(host) else WILDCARD + host.partition(".")[2]
-    routes = (route for service in snapshot.services.with_domain(domain) for route in service.spec.routes)
+    routes = (
+        route for service in snapshot.services.with_domain(domain) for route in as_served(snapshot, service.spec).routes
+    )
     return {route.login for route in routes if route.login and route.domain == domain}
 
 

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
 from swarm.specs.containers.health import DEFAULT_START_TIMEOUT, start_timeout
+from swarm.specs.https.closed import CLOSED_PORT
 from swarm.specs.https.routes import default_port
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
@@ -52,11 +53,11 @@ class Verdict(NamedTuple):
 
 
 def routes_of(specs: Iterable[types.ServiceSpec]) -> dict[str, tuple[types.ServiceSpec, types.RouteCheck]]:
-    """The routes that are no redirects, by host and path, each with its spec and its check. A later spec wins."""
+    """The routes that lead to tasks, by host and path, each with its spec and its check. A later spec wins."""
     found = {}
     for spec in specs:
         for route in spec.routes:
-            if not route.redirect:
+            if not route.redirect and route.port != CLOSED_PORT:
                 check = route_check(route, route.port or default_port(spec))
                 found[check.host + (route.path or "/")] = spec, check
     return found

@@ -43,14 +43,7 @@ def as_deployed(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -
     stored = stack_named(snapshot, stack.name)
     clone = stored.copy if stored.HasField("copy") else request.copy
     if clone.source:
-        stack, warnings = isolated(stack, stack.name, clone, current_objects(snapshot))
-        routes = (route for spec in stack.services for route in spec.routes if not route.redirect)
-        for route in routes:
-            if not (route.login or route.basic_auth.name or route.allow):
-                warnings.append(
-                    f"{route.domain} shows the data of {clone.source} to everybody; add `login=` to the domain"
-                )
-        return stack, warnings
+        return isolated(stack, stack.name, clone, current_objects(snapshot))
     if request.HasField("expires") or stored.HasField("expires_at"):
         stack = _with_full_names(stack)
         _check_own_volumes(stack)

@@ -157,7 +157,7 @@ class Draft:
         if step.kind == "service":
             service = self.snapshot.services[step.stored.id]
             opened = last_opened(self.snapshot, service)
-            self._add(services.remove_service(service))
+            self._add(services.remove_service(self.snapshot, service))
             if opened is not None:
                 self.release.opened.append(opened)
         elif step.kind == "network":

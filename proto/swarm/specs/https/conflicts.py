@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+from swarm.specs.https.closed import is_closed, open_routes
 from swarm.specs.https.console import CONSOLE_NAME
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import ServiceSpec
@@ -52,16 +53,20 @@ def certificate_choice(route: Route) -> str:
     return "issuer=internal" if route.issuer else ""
 
 
-def route_conflicts(spec: ServiceSpec, holders: Iterable[ServiceSpec]) -> Iterator[RouteConflict]:
-    """The conflicts of a service with others. `holders` may contain the service's own earlier spec."""
-    paths = {(route.domain, route.path): route for route in spec.routes}
+def route_conflicts(
+    spec: ServiceSpec, holders: Iterable[ServiceSpec], *, closed_too: bool = False
+) -> Iterator[RouteConflict]:
+    """The conflicts of a service with others. `holders` may contain the service's own earlier spec.
+
+    Closed routes yield to others, so they count only with `closed_too`."""
+    paths = {(route.domain, route.path): route for route in spec.routes if closed_too or not is_closed(route)}
     choices = {route.domain: route for route in spec.routes if certificate_choice(route)}
     if not paths:
         return
     for holder in holders:
         if holder.name == spec.name:
             continue
-        for held in holder.routes:
+        for held in holder.routes if closed_too else open_routes(holder):
             chosen = choices.get(held.domain)
             if holder.name == CONSOLE_NAME:
                 yield from (RouteConflict(route, held, holder) for route in spec.routes if route.domain == held.domain)

@@ -11,13 +11,16 @@ import graphlib
 import itertools
 import re
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from copy import deepcopy
 from typing import Any, NamedTuple
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.basics.names import PREDEFINED_NETWORKS, some_of
+from swarm.specs.https.closed import is_closed, open_routes
 from swarm.specs.https.conflicts import certificate_choice
-from swarm.specs.https.guards import Prefix, prefix_of
+from swarm.specs.https.guards import Prefix, RouteTable, guards_of, prefix_of
+from swarm.specs.https.keeping import GUARDS, Stated, closed_by_flags, kept_guards, with_kept_guards
 from swarm.specs.networking.domains import MAX_SUBNETS, WILDCARD, check_stored, parse_domain, parse_subnet
 from swarm.specs.networking.networks import SHARED, target_of
 from swarm.specs.scheduling.modes import is_job
@@ -54,8 +57,9 @@ def route_name(route: Route) -> str:
 
 
 def route_secrets(routes: Iterable[Route]) -> Iterator[RouteSecret]:
-    """The references of these routes to secrets."""
-    return (secret for route in routes for secret in (route.certificate, route.basic_auth, route.page) if secret.name)
+    """The references of these routes to secrets. A closed route uses none."""
+    used = (route for route in routes if not is_closed(route))
+    return (secret for route in used for secret in (route.certificate, route.basic_auth, route.page) if secret.name)
 
 
 def default_port(spec: ServiceSpec) -> int:
@@ -206,17 +210,44 @@ _REPEATED = ("allow", "allow-origin")
 
 def parse_route(text: str, where: str = "--domain") -> Route:
     """Parses and checks one route. Raises InvalidArgument."""
-    text = text.strip()
-    try:
-        route = _parsed(text)
+    with _quoting(text, where):
+        route = _parsed(text.strip()).route
         _check_options(route)
-    except InvalidArgument as error:
-        quoted = text if len(text) <= _MAX_QUOTED else f"{text[:_MAX_QUOTED]}…"
-        raise InvalidArgument(f"{where} {quoted!r}: {error}") from None
     return route
 
 
-def _parsed(text: str) -> Route:
+def parse_change(
+    text: str, where: str, earlier: Callable[[Route], Route], warn: Callable[[str], object] = str
+) -> Route:
+    """Like `parse_route`, but keeps the guards of the `earlier` route that the text does not name. An empty value removes one.
+
+    Only `--domain-add` may remove a guard that is not there. Elsewhere, an unset variable is the likelier cause."""
+    with _quoting(text, where):
+        stated = _parsed(text.strip(), removes=True)
+        old = earlier(stated.route)
+        route = with_kept_guards(stated, old)
+        _check_options(route)
+        for guard in () if where.endswith("-add") else GUARDS:
+            if guard in stated.named and guard not in {*guards_of(route), *guards_of(old)}:
+                raise InvalidArgument(f"{guard} is empty, but there is no such guard to remove; give it a value")
+    if prefix_of(old) != prefix_of(route) or is_closed(old):
+        for guard in kept_guards(stated, old):
+            warn(f"{route_name(route)} keeps the guard {guard} of {route_name(old)}; the option {guard}= removes it")
+    return route
+
+
+@contextmanager
+def _quoting(text: str, where: str) -> Iterator[None]:
+    try:
+        yield
+    except InvalidArgument as error:
+        text = text.strip()
+        quoted = text if len(text) <= _MAX_QUOTED else f"{text[:_MAX_QUOTED]}…"
+        raise InvalidArgument(f"{where} {quoted!r}: {error}") from None
+
+
+def _parsed(text: str, *, removes: bool = False) -> Stated:
+    """With `removes`, a guard may have an empty value."""
     if len(text) > MAX_TEXT or re.search("[0-9]{300}", text):  # Python refuses to convert very long numbers
         raise InvalidArgument(f"it is too long; at most {MAX_TEXT} characters and 300 digits in a row are allowed")
     if re.search(r",\s*[\w*-]+\.[^=,]+(,|$)", text):
@@ -236,6 +267,11 @@ def _parsed(text: str) -> Route:
     if path and "path" in given:
         raise InvalidArgument("it has two paths; write one route for each")
     path = path or _parse_path(given.pop("path", ""))
+    options = set(given)
+    for key in (*GUARDS, "allow-origin") if removes else ():
+        if given.get(key) == "" and len(lists.get(key, ())) <= 1:
+            del given[key]
+            lists.pop(key, None)
     values = {_OPTIONS[key].field: _OPTIONS[key].type.parse(value, key) for key, value in given.items()}
     for key, texts in lists.items():
         values[_OPTIONS[key].field] = list(dict.fromkeys(_OPTIONS[key].type.parse(each, key) for each in texts))
@@ -243,7 +279,7 @@ def _parsed(text: str) -> Route:
         values["timeout"].nanos -= values["timeout"].nanos % 1_000_000  # proxies count milliseconds
         if not values["timeout"].ByteSize():
             raise InvalidArgument("a timeout cannot be 0; write up to 24h, or leave it out for the default")
-    return Route(domain=domain, path=path, **values)
+    return Stated(Route(domain=domain, path=path, **values), options)
 
 
 def _options(route: Route) -> Iterator[tuple[str, Any]]:
@@ -308,8 +344,8 @@ def is_route_label(key: str) -> bool:
     return key == LABEL or key.startswith(f"{LABEL}.")
 
 
-def take_labels(spec: ServiceSpec) -> None:
-    """Turns the labels `swarm.domain` and `swarm.domain.ANY` into routes. Raises InvalidArgument.
+def take_labels(spec: ServiceSpec) -> list[Route]:
+    """Turns the labels `swarm.domain` and `swarm.domain.ANY` into routes, and returns these. Raises InvalidArgument.
 
     Each replaces the route that has the same label or name."""
     taken = []
@@ -322,6 +358,7 @@ def take_labels(spec: ServiceSpec) -> None:
     replaced = {word for route in taken for word in (("label", route.label), ("name", route_name(route)))}
     _drop(spec, lambda route: ("label", route.label) in replaced or ("name", route_name(route)) in replaced)
     spec.routes.extend(taken)
+    return taken
 
 
 def _drop(spec: ServiceSpec, unwanted: Callable[[Route], bool]) -> None:
@@ -339,9 +376,9 @@ def without_routes(spec: ServiceSpec, prefixes: Container[Prefix]) -> ServiceSpe
 
 
 def route_labels(spec: ServiceSpec) -> dict[str, str]:
-    """The routes as labels, for Docker's clients. `take_labels` does the reverse."""
+    """The routes as labels, for Docker's clients. `take_labels` does the reverse. Closed routes have none."""
     labels = {route.label: route.label_text for route in spec.routes if route.label}
-    for route in spec.routes:
+    for route in open_routes(spec):
         if not route.label:
             numbered = (f"{LABEL}.{route_name(route)}.{number}" for number in itertools.count(2))
             keys = itertools.chain((LABEL, f"{LABEL}.{route_name(route)}"), numbered)
@@ -350,7 +387,7 @@ def route_labels(spec: ServiceSpec) -> dict[str, str]:
 
 
 class Routes(Many):
-    """The routes of a service. In an update, `--domain` replaces all of them."""
+    """The routes of a service. In an update, `--domain` replaces all of them. `keeping` says which guards stay."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -362,23 +399,38 @@ class Routes(Many):
         )  # fmt: skip
 
     def flags(self, *, new: bool) -> Sequence[Flag]:
-        replace = Flag(self.flag, self.metavar, "Replace all domains", repeated=True)
+        replace = Flag(self.flag, self.metavar, "Replace all domains; guards stay unless you name them", repeated=True)
         return [*(() if new else (replace,)), *super().flags(new=new)]
 
     def apply(self, spec: ServiceSpec, given: Given, context: SettingContext) -> None:
-        if given.get(self.flag):
+        if replaces := bool(given.get(self.flag)):
             exclude(given, self.flag, (self.add, self.rm))
-            del spec.routes[:]
         _drop(spec, lambda route: bool(route.label) and route.label in given.get("label-rm", ()))
-        take_labels(spec)
-        super().apply(spec, given, context)
+        labelled = take_labels(spec)
+        super().apply(spec, {self.rm: given.get(self.rm)}, context)
+        flag = self.flag if replaces else self.add
+        if not (texts := given.get(flag)):
+            return
+        others = context.other_routes(spec)
+        own = [deepcopy(route) for route in spec.routes if route not in labelled]
+        before = RouteTable([*others, *own])
+        written = self._written(texts, f"--{flag}", before, context)
+        if replaces:
+            routes = [*self.merged([route for route in own if is_closed(route)], written), *labelled]
+        else:
+            routes = self.merged(list(spec.routes), written)
+        self.assign(
+            spec, deepcopy([*routes, *closed_by_flags(before, [*others, *routes], [*labelled, *written], context.warn)])
+        )
 
-    def parsed(self, texts: Iterable[str], where: str, context: SettingContext) -> list[Any]:
-        texts = list(texts)
+    def _written(self, texts: Sequence[str], where: str, before: RouteTable, context: SettingContext) -> list[Route]:
         for text in texts:  # only here, so that a stored route of such a name can still be read and removed
             if text.strip().lower().replace("_", "-") in _OPTIONS:
                 raise InvalidArgument(f"{where} {text!r}: this is an option, and {_NO_DOMAIN}")
-        routes = super().parsed(texts, where, context)
+        routes = [
+            parse_change(text, where, lambda route: before.serving(prefix_of(route)) or Route(), context.warn)
+            for text in texts
+        ]
         unique(where, map(route_name, routes), "{} is named twice")
         return routes
 

@@ -20,6 +20,7 @@ from swarm.specs.syntax.checks import check_count, refuse
 from swarm.specs.syntax.fields import assignments, labels
 from swarm.specs.syntax.removals import no_match, remove_keys
 from swarm.specs.syntax.values import Check, Text
+from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import ServiceSpec
 
 MAX_ITEMS = 1024  # in one list
@@ -41,12 +42,13 @@ class Flag(NamedTuple):
 
 
 class SettingContext(NamedTuple):
-    """The environment, files and network lookup that settings may use while they parse the user's input."""
+    """The environment, files and lookups that settings may use while they parse the user's input."""
 
     environment: Mapping[str, str] = {}  # for variables without a value
     read_text: Callable[[str], str] = str  # reads a file that a setting names
     warn: Callable[[str], object] = str  # shows the user a warning
     network_id: Callable[[str], str] = str  # finds the id of a network, because stored specs use ids
+    other_routes: Callable[[ServiceSpec], Sequence[Route]] = lambda spec: ()  # those of the other services
 
 
 class Setting:

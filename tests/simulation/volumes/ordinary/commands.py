@@ -204,7 +204,7 @@ class Operator:
     def remove(self) -> None:
         service = self._service()
         self.world.tell(f"service rm {service.spec.name}")
-        self._write(services.remove_service(service))
+        self._write(services.remove_service(self.world.snapshot, service))
 
     def move_service(self) -> None:
         world, service = self.world, self._service()

@@ -51,7 +51,7 @@ def test_a_rollback_lets_no_removed_origin_back_in(swarm: Swarm) -> None:
 
 def test_login_is_a_guard_that_needs_its_team_and_the_console(swarm: Swarm) -> None:
     swarm.run("service create -d --domain a.test web")
-    for option, reason in (("login=shop", "names no team"), ("login=A/b", "@admins"), ("login=", "login")):
+    for option, reason in (("login=shop", "names no team"), ("login=A/b", "@admins"), ("login=", "no such guard")):
         assert reason in said(swarm, f"service update -d --domain a.test,{option} web", fails=True)
     closed = "is closed at a.test"
     assert closed in said(swarm, "service update -d --image next --domain a.test,login=@admins web")
@@ -59,4 +59,11 @@ def test_login_is_a_guard_that_needs_its_team_and_the_console(swarm: Swarm) -> N
     swarm.run("service rollback -d web")
     assert swarm.routes("web") == ["a.test,login=@admins"]
     assert closed in said(swarm, "console disable")
-    assert "no longer guarded by login" in said(swarm, "service update -d --domain a.test web")
+    swarm.run("service update -d --domain a.test,login= web")
+    assert swarm.routes("web") == ["a.test"]
+
+
+def test_the_console_keeps_its_guard_until_a_command_names_it(swarm: Swarm) -> None:
+    for domain, allowed in (("c.test,allow=192.0.2.1", 1), ("d.test,issuer=internal", 1), ("d.test,allow=", 0)):
+        swarm.run(f"console enable --domain {domain}")
+        assert len(swarm.served.api.snapshot.cluster.spec.console.allow) == allowed

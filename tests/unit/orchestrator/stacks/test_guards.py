@@ -44,7 +44,9 @@ def demands(snapshot: Snapshot, host: str, path: str) -> set[str] | None:
     domain = host if any(route.domain == host for route in routes) else "*.x.test"
     matching = [route for route in routes if route.domain == domain and path.startswith(f"{route.path}/")]
     route = max(matching, key=lambda route: len(route.path), default=None)
-    return None if route is None or route.redirect else {route.basic_auth.name, *route.allow} - {""}
+    return (
+        None if route is None or route.redirect or route.maintenance else {route.basic_auth.name, *route.allow} - {""}
+    )
 
 
 def random_route(rng: random.Random, name: str) -> str:
@@ -117,7 +119,7 @@ def test_releases_keep_requests_guarded_and_their_rollbacks_remove_no_guard(
         for service in world.snapshot.services:
             Routes().check(service.spec)
             for route in service.spec.routes:
-                if route.basic_auth.name:
+                if route.basic_auth.name and not route.maintenance:
                     assert world.snapshot.get(kinds.SECRET, route.basic_auth.id).spec.data == users
 
 

@@ -17,6 +17,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core import store
 from orchestrator.core.objects import networks, plain
 from orchestrator.core.services import changes as services
+from orchestrator.core.services.closed_paths import close_paths
 from orchestrator.core.services.routes import release_routes
 from orchestrator.core.store import kinds
 from orchestrator.stacks.model import CurrentObjects, Stack
@@ -98,7 +99,7 @@ class Swarm:
                 )
                 changes = plain.update_object(snapshot, kind, request, ids=ids)
             case Remove(kind="service"):
-                changes = [store.Remove(kind, stored.id)]
+                changes = [store.Remove(kind, stored.id), *close_paths(snapshot, stored)]
             case Remove(kind="network"):
                 changes = networks.remove_network(snapshot, stored)
             case Remove():

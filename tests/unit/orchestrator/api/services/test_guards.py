@@ -4,16 +4,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import pytest
 from swarm.basics.errors import AlreadyExists
+from swarm.rules.routing import route_ports
+from swarm.specs.https.closed import is_closed
+from swarm.specs.https.guards import guards_of
+from swarm.specs.https.routes import show_route
 from swarm.v1 import control_pb2 as control
+from swarm.v1.routes_pb2 import Route
 
-from orchestrator.core.store import Update, copy_of
+from orchestrator.core.queries.clone_guards import as_served
+from orchestrator.core.store import Update, copy_of, kinds
 from tests.support.https.secrets import USERS
 from tests.unit.orchestrator.api.services.test_routes import Swarm, swarm  # noqa: F401
 from tests.unit.orchestrator.docker_api.support import SwarmClient
 
 ADMIN = "a.test/admin,allow=192.0.2.1"
+CLOSED = "a.test/admin,port=9,allow=192.0.2.1,maintenance=true"
 TOGETHER = f"services: {{web: {{image: web, x-domains: [a.test, '{ADMIN}']}}}}"
 APART = f"services: {{web: {{image: web, x-domains: [a.test]}}, admin: {{image: web, x-domains: ['{ADMIN}']}}}}"
 
@@ -67,11 +76,54 @@ def test_a_guarded_route_moves_inside_its_stack_only(swarm: Swarm) -> None:
         swarm.served.call("CreateService", request)
 
 
-@pytest.mark.parametrize("flag", ["--domain-rm a.test/admin", "--domain-add a.test/admin,sticky"])
-def test_an_update_says_which_guard_it_removes(swarm: Swarm, flag: str) -> None:
-    swarm.run(f"service create -d --domain a.test --domain {ADMIN} web")
-    for more in ("--dry-run", "-d"):
-        assert "a.test/admin is no longer guarded by allow" in said(swarm, f"service update {more} {flag} web")
+@pytest.mark.parametrize(
+    ("flags", "routes"),
+    [
+        ("--domain-add a.test/admin,rate=5", ["a.test", f"{ADMIN},rate=5"]),
+        ("--domain-add a.test/admin,allow=192.0.2.2", ["a.test", "a.test/admin,allow=192.0.2.2"]),
+        ("--domain-add a.test/admin,allow=", ["a.test", "a.test/admin"]),
+        ("--domain-add a.test/admin,login=", ["a.test", ADMIN]),
+        ("--domain-add a.test/admin/x", ["a.test", f"{ADMIN},sticky=true", "a.test/admin/x,allow=192.0.2.1"]),
+        ("--domain-add a.test/admin,redirect=b.test,allow=", ["a.test", "a.test/admin,redirect=b.test"]),
+        ("--domain a.test/admin", [ADMIN]),
+        ("--domain a.test", ["a.test", CLOSED]),
+        ("--domain-rm a.test/admin", ["a.test"]),
+        ("--domain-rm a.test/admin --domain-add a.test/admin", ["a.test", "a.test/admin"]),
+    ],
+)
+def test_a_guard_stays_until_a_flag_names_it(swarm: Swarm, flags: str, routes: list[str]) -> None:
+    swarm.run(f"service create -d --domain a.test --domain {ADMIN},sticky web")
+    assert "no longer guarded" not in said(swarm, f"service update -d {flags} web")
+    assert swarm.routes("web") == routes
+
+
+def test_the_options_of_a_guard_stay_and_go_with_it(swarm: Swarm) -> None:
+    swarm.run(f"secret create staff {swarm.file(USERS)}")
+    password, login = ",basic-auth=staff,strip-auth=true", ",login=@admins,allow-origin=https://b.test"
+    swarm.run(f"service create -d --domain a.test,basic-auth=staff{login} web")
+    for options, left in (
+        (",strip-auth", password + login),
+        ("", password + login),
+        (",basic-auth=", login),
+        (",login=", ""),
+    ):
+        swarm.run(f"service update -d --domain-add a.test{options} web")
+        assert swarm.routes("web") == [f"a.test{left}"]
+
+
+def test_nothing_removes_a_guard_by_the_way(swarm: Swarm) -> None:
+    swarm.run(f"service create -d --domain {ADMIN} web")
+    assert "add allow=" in swarm.run("service update -d --domain-add a.test/admin,redirect=b.test web", fails=True)
+    assert "no such guard" in swarm.run("service create -d --domain b.test,basic-auth= next", fails=True)
+    swarm.run("service update -d --label-add swarm.domain=a.test/admin,allow= web", fails=True)
+    assert "keeps the guard allow of a.test/admin" in said(swarm, "service create -d --domain a.test/admin/x next")
+    assert swarm.routes("next") == ["a.test/admin/x,allow=192.0.2.1"]
+
+
+def test_a_label_states_a_whole_route(swarm: Swarm) -> None:
+    swarm.run(f"service create -d --label swarm.domain={ADMIN} web")
+    assert "no longer guarded by allow" in said(swarm, "service update -d --label-add swarm.domain=a.test/admin web")
+    assert swarm.routes("web") == ["a.test/admin"]
 
 
 def test_a_guard_on_the_default_network_gets_one_warning(swarm: Swarm) -> None:
@@ -96,10 +148,76 @@ def test_subnets_that_contain_containers_get_a_warning(swarm: Swarm) -> None:
     assert "can claim any" in said(swarm, "service create -d --name other --domain b.test,allow=192.0.2.1 web")
 
 
-def test_removing_a_service_warns_if_that_opens_its_path(swarm: Swarm) -> None:
+@pytest.mark.parametrize(
+    ("line", "left"),
+    [
+        ("service update -d --domain a.test,sticky web", ["a.test,sticky=true", CLOSED]),
+        ("service update -d --domain-rm a.test/admin web", ["a.test"]),
+        ("service update -d --domain-rm a.test/ web", []),
+        ("service update -d --domain-add a.test/admin web", ["a.test", ADMIN]),
+        (f"service create -d --domain {ADMIN} next", ["a.test"]),
+        ("service create -d --label swarm.domain=a.test/admin next", ["a.test"]),
+    ],
+)
+def test_a_removed_services_path_is_closed_until_it_is_named(swarm: Swarm, line: str, left: list[str]) -> None:
     swarm.run("service create -d --domain a.test web")
     swarm.run(f"service create -d --name admin --domain {ADMIN} web")
-    assert "a.test/admin is no longer guarded by allow" in said(swarm, "service rm admin")
+    assert "--domain-rm a.test/admin web" in said(swarm, "service rm admin")
+    assert swarm.routes("web") == ["a.test", CLOSED]
+    assert route_ports(swarm.service("web").spec) == [8080]  # tasks wait for these
+    swarm.run(line)
+    assert swarm.routes("web") == left
+
+
+async def test_a_closed_path_holds_no_secret_and_outlasts_dockers_updates(swarm: Swarm) -> None:
+    swarm.run(f"secret create staff {swarm.file(USERS)}")
+    swarm.run("service create -d --label swarm.domain=a.test web")
+    swarm.run("service create -d --name admin --domain a.test/admin,basic-auth=staff web")
+    client = SwarmClient(swarm.served)
+    assert (await client.ask("DELETE", "/services/admin")).status == 200
+    assert not list(kinds.used_by(swarm.service("web").spec))
+    spec = (await client.ask("GET", "/services/web")).json["Spec"] | {"Labels": {"swarm.domain": "a.test,sticky"}}
+    version = str(swarm.service("web").meta.version)
+    assert (await client.ask("POST", "/services/web/update", spec, version=version)).status == 200
+    assert [is_closed(route) for route in swarm.service("web").spec.routes] == [False, True]
+
+
+def test_a_pruned_services_path_stays_closed_in_later_deployments(swarm: Swarm) -> None:
+    swarm.run(f"stack deploy -d -c {swarm.file(APART)} s")
+    for service in ("web", "web", "other"):
+        files = swarm.file(f"services: {{{service}: {{image: web, x-domains: [a.test]}}}}")
+        swarm.run(f"stack deploy -d --prune -c {files} s")
+        assert swarm.routes(f"s_{service}") == ["a.test", CLOSED]
+    swarm.run(f"stack deploy -d --prune -c {swarm.file(APART)} s")
+    assert (swarm.routes("s_web"), swarm.routes("s_admin")) == (["a.test"], [ADMIN])
+
+
+@pytest.mark.parametrize(
+    ("production", "preview", "served"),
+    [
+        (["a.test", ADMIN], ["pr.test", ADMIN], ["pr.test", "pr.test/admin,allow=192.0.2.1"]),
+        (["a.test", ADMIN], ["pr.test,login=@admins"], ["pr.test,login=@admins"]),
+        (["a.test", "b.test,login=@admins"], ["pr.test"], ["pr.test"]),
+        (["a.test,login=@admins", "a.test/pub"], ["pr.test"], ["pr.test,login=@admins", "pr.test/pub"]),
+        (["a.test", "b.test,port=2,login=@admins"], ["pr.test,port=2"], ["pr.test,port=2,login=@admins"]),
+        (["a.test/x,strip-path", "a.test/x/y,login=@admins"], ["pr.test"], ["pr.test", "pr.test/y,login=@admins"]),
+        ([ADMIN], ["pr.test"], ["pr.test,allow=192.0.2.1"]),
+    ],
+)
+def test_a_clone_guards_what_production_guards(
+    swarm: Swarm, production: list[str], preview: list[str], served: list[str]
+) -> None:
+    for routes, arguments in ((production, "s"), (preview, "--data-from s pr")):
+        files = swarm.file(f"services: {{web: {{image: web, x-domains: {routes}}}}}")
+        assert "everybody" not in said(swarm, f"stack deploy -d -c {files} {arguments}")
+
+    def routes_of_clone() -> Sequence[Route]:
+        return as_served(swarm.served.api.snapshot, swarm.service("pr_web").spec).routes
+
+    assert list(map(show_route, routes_of_clone())) == served
+    guarded = [bool(guards_of(route)) for route in routes_of_clone()]
+    swarm.run("service rm s_web")
+    assert [bool(guards_of(route)) for route in routes_of_clone()] == guarded
 
 
 def test_a_guarded_route_that_outlasts_its_update_follows_the_port_back(swarm: Swarm) -> None:

@@ -1,0 +1,102 @@
+"""Gives the routes of a clone the guards of production. Pure.
+
+The proxies get these routes, and the clone's specs stay as they were written. So no command can forget a guard, and a guard
+that production adds later counts at once.
+
+A clone has other domains, so a path is compared as the tasks get it. It is guarded if production guards it on a domain of the
+same service, unless a route there makes just this path public. A route of the clone with a guard of its own stays as it is.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+
+from swarm.basics.names import STACK_LABEL
+from swarm.specs.https.closed import closed_route, is_closed, with_routes
+from swarm.specs.https.guards import Prefix, RouteTable, guards_of, prefix_of, with_guards_of
+from swarm.specs.https.routes import default_port
+from swarm.v1.routes_pb2 import Route
+from swarm.v1.stacks_pb2 import Stack
+from swarm.v1.types_pb2 import ServiceSpec
+
+from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.store.snapshot import Snapshot
+
+Models = Mapping[str, Sequence[Route]]  # routes of production, by the path that the tasks get
+
+
+def as_served(snapshot: Snapshot, spec: ServiceSpec) -> ServiceSpec:
+    """The spec with the routes that the proxies serve."""
+    clone = clone_owning(snapshot, spec.name)
+    if clone is None:
+        return spec
+    return with_routes(spec, [each for route in spec.routes for each in _guarded(snapshot, clone, spec, route)])
+
+
+def _guarded(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route: Route) -> Iterator[Route]:
+    """The route, and a longer one for each of its paths that production treats differently."""
+    if route.redirect or guards_of(route) or is_closed(route):
+        yield route
+        return
+    originals = _originals(snapshot, clone, spec, route)
+    models, stripped = _models(snapshot, clone, originals), _stripped(route)
+    own = RouteTable(each for one in snapshot.services.with_domain(route.domain) for each in one.spec.routes)
+    # A service without a public route in production has no public path at all.
+    unrouted = originals[0] if originals and all(map(guards_of, originals)) else Route()
+    served = RouteTable(())
+    for path in sorted({route.path, *(stripped + each for each in models)}):
+        prefix = Prefix(route.domain, path)
+        if own.serving(prefix) != route:
+            continue
+        model = _model(models, path.removeprefix(stripped), path) or unrouted
+        made = with_guards_of(route, model)
+        made.path, made.label, made.label_text = path, "", ""
+        if is_closed(model) or (stripped and path != route.path):  # a longer route would strip more
+            made = closed_route(prefix, model)
+        if (wider := served.serving(prefix)) is None or guards_of(wider) != guards_of(made):
+            served.add(made)
+            yield made
+
+
+def _originals(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route: Route) -> list[Route]:
+    """The routes of production that lead to the same service and port, or else to the same service, or else all."""
+    source = clone.copy.source
+    specs = [each.spec for each in snapshot.services.routed() if each.spec.labels.get(STACK_LABEL) == source]
+    specs += [each for each in clone.copy.unrouted if all(each.name != other.name for other in specs)]
+    routes = [
+        (each, one) for each in sorted(specs, key=lambda each: each.name) for one in each.routes if not one.redirect
+    ]
+    name, port = source + spec.name.removeprefix(clone.spec.name), route.port or default_port(spec)
+    of_service = [(each, one) for each, one in routes if each.name == name]
+    of_port = [(each, one) for each, one in of_service if (one.port or default_port(each)) == port]
+    return [one for _, one in of_port or of_service or routes]
+
+
+def _models(snapshot: Snapshot, clone: Stack, originals: Sequence[Route]) -> Models:
+    """Besides the `originals`, the guarded routes of any service on their domains."""
+    models = defaultdict[str, list[Route]](list)
+    for original in originals:
+        routes = [route for each in snapshot.services.with_domain(original.domain) for route in each.spec.routes]
+        now = RouteTable(routes).serving(prefix_of(original)) or original  # another one, if the original is gone
+        stripped = _stripped(original)
+        models[original.path.removeprefix(stripped)].append(now if guards_of(now) else original)
+        for route in (*routes, *(route for spec in clone.copy.unrouted for route in spec.routes)):
+            if route.domain == original.domain and guards_of(route) and f"{route.path}/".startswith(f"{stripped}/"):
+                models[route.path.removeprefix(stripped)].append(route)
+    return models
+
+
+def _model(models: Models, task_path: str, path: str) -> Route | None:
+    """The route of production whose guards count for a path."""
+    while task_path and task_path not in models:
+        task_path = task_path.rpartition("/")[0]
+    return min(
+        models.get(task_path, ()),
+        key=lambda each: (each.path != path, bool(guards_of(each)), is_closed(each)),
+        default=None,
+    )
+
+
+def _stripped(route: Route) -> str:
+    return route.path if route.strip_path else ""

@@ -1,0 +1,84 @@
+"""Closes the guarded paths of a removed service, and drops closed routes that are no longer needed. Pure.
+
+`swarm.specs.https.closed` says what a closed route is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from swarm.basics.names import STACK_LABEL
+from swarm.specs.https.closed import Parents, closing, is_closed, with_routes
+from swarm.specs.https.guards import RouteTable, prefix_of
+from swarm.text.advice import swarmctl
+from swarm.v1.routes_pb2 import Route
+from swarm.v1.types_pb2 import Service, ServiceSpec
+
+from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, merge_changes
+
+
+def close_paths(snapshot: Snapshot, removed: Service) -> list[Change]:
+    """The changes of other services that follow the removal of a service in its transaction.
+
+    A preview gives its domain back, or the wildcard of all previews would collect one closed route for each."""
+    others = [each for each in snapshot.services.routed() if each.id != removed.id]
+    left = [route for each in others for route in each.spec.routes]
+    closed = closing(RouteTable([*left, *removed.spec.routes]), left)
+    stack = stack_named(snapshot, removed.spec.labels.get(STACK_LABEL, ""))
+    is_preview = stack.HasField("copy") or stack.HasField("expires_at")
+    parents, changes = Parents([each.spec for each in others]), list[Change]()
+    for service in others:
+        may_hold = not is_preview or service.spec.labels.get(STACK_LABEL) == stack.spec.name
+        added = [route for route in closed if may_hold and parents.holder(route) == service.spec.name]
+        changes += _rerouted(service, [*_needed(service.spec, parents), *added])
+    return changes
+
+
+def closed_notes(snapshot: Snapshot, changes: Iterable[Change]) -> Iterator[str]:
+    """Says which paths the changes close, and how to open them."""
+    for change in changes:
+        if isinstance(change, Update) and isinstance(service := change.object, Service):
+            for route in service.spec.routes:
+                if route not in snapshot.services[service.id].spec.routes:
+                    opening = swarmctl(
+                        "service update --domain-rm {} {}",
+                        f"{prefix_of(route)}{'' if route.path else '/'}",
+                        service.spec.name,
+                    )
+                    yield f"{prefix_of(route)} was guarded, so it answers 503 until a route names it; to open it: {opening}"
+
+
+def yielded_paths(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
+    """Takes the closed routes that `spec` names from other services, for the transaction that writes it."""
+    named, changes = set(map(prefix_of, spec.routes)), list[Change]()
+    for service in snapshot.services.routed() if named else ():
+        if service.spec.name != spec.name:
+            routes = service.spec.routes
+            changes += _rerouted(
+                service, [each for each in routes if not (is_closed(each) and prefix_of(each) in named)]
+            )
+    return changes
+
+
+def without_orphans(snapshot: Snapshot, changes: list[Change]) -> list[Change]:
+    """Adds the changes that drop the closed routes whose parent is gone.
+
+    The steps of a deployment must not do that, because a parent may be on its way to another service."""
+    if not changes or not any(is_closed(route) for each in snapshot.services.routed() for route in each.spec.routes):
+        return changes
+    routed = snapshot.with_changes(changes).services.routed()
+    parents = Parents([each.spec for each in routed])
+    return merge_changes([*changes, *(one for each in routed for one in _rerouted(each, _needed(each.spec, parents)))])
+
+
+def _needed(spec: ServiceSpec, parents: Parents) -> Iterable[Route]:
+    return (route for route in spec.routes if not is_closed(route) or parents.holder(route))
+
+
+def _rerouted(service: Service, routes: Iterable[Route]) -> Sequence[Change]:
+    if (routes := list(routes)) == list(service.spec.routes):
+        return ()
+    changed = copy_of(service)
+    changed.spec.CopyFrom(with_routes(service.spec, routes))
+    return (Update(changed),)
