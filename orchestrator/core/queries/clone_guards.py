@@ -21,6 +21,7 @@ from swarm.v1.stacks_pb2 import Stack
 from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.store import kinds
 from orchestrator.core.store.snapshot import Snapshot
 
 Models = Mapping[str, Sequence[Route]]  # routes of production, by the path that the tasks get
@@ -52,7 +53,10 @@ def _guarded(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route: Route) 
         model = _model(models, path.removeprefix(stripped), path) or unrouted
         made = with_guards_of(route, model)
         made.path, made.label, made.label_text = path, "", ""
-        if is_closed(model) or (stripped and path != route.path):  # a longer route would strip more
+        if users := snapshot.table(kinds.SECRET).by_name(model.basic_auth.name):
+            made.basic_auth.id = users.id  # the newest, also if production's route is gone
+        strips_more = stripped and path != route.path
+        if is_closed(model) or strips_more or (model.basic_auth.name and not users):
             made = closed_route(prefix, model)
         if (wider := served.serving(prefix)) is None or guards_of(wider) != guards_of(made):
             served.add(made)

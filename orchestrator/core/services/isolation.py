@@ -8,8 +8,7 @@ from typing import Any
 
 from swarm.basics.errors import FailedPrecondition
 from swarm.basics.names import STACK_LABEL
-from swarm.specs.https.closed import closed_route
-from swarm.specs.https.guards import guards_of, prefix_of
+from swarm.specs.https.guards import prefix_of
 from swarm.specs.https.routes import without_routes
 from swarm.v1.stacks_pb2 import Stack
 from swarm.v1.types_pb2 import ServiceSpec
@@ -42,14 +41,13 @@ def yielded_domains(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
 
 def remember_in_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
     """Writes the routes of a service that loses them all to the clones of its stack, which still have its data."""
-    routes = [closed_route(prefix_of(route), route) if guards_of(route) else route for route in spec.routes]
     changes = list[Change]()
     for stack in snapshot.table(kinds.STACK):
         if stack.copy.source == spec.labels.get(STACK_LABEL) and stack.copy.source and not stack.copy.rehearsal_id:
             changed = copy_of(stack)
             del changed.copy.unrouted[:]
             changed.copy.unrouted.extend(each for each in stack.copy.unrouted if each.name != spec.name)
-            changed.copy.unrouted.add(name=spec.name, routes=routes, image_ports=spec.image_ports)
+            changed.copy.unrouted.add(name=spec.name, routes=spec.routes, image_ports=spec.image_ports)
             changes.append(Update(changed))
     return changes
 

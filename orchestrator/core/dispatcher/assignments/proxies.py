@@ -95,7 +95,7 @@ class Proxies:
     def _touched_services(self, snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> Collection[str]:
         """The services that changed, or that got or lost a revision."""
         service_ids = dict.fromkeys(touched.get(kinds.SERVICE, ()))
-        if service_ids:
+        if service_ids or kinds.SECRET in touched:
             service_ids.update(dict.fromkeys(self._clones))
         if kinds.CLUSTER in touched or kinds.SECRET in touched:
             service_ids[CONSOLE_ID] = None

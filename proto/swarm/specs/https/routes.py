@@ -416,7 +416,7 @@ class Routes(Many):
         before = RouteTable([*others, *own])
         written = self._written(texts, f"--{flag}", before, context)
         if replaces:
-            routes = [*self.merged([route for route in own if is_closed(route)], written), *labelled]
+            routes = [*labelled, *self.merged([route for route in own if is_closed(route)], written)]
         else:
             routes = self.merged(list(spec.routes), written)
         self.assign(

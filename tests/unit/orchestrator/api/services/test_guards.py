@@ -4,10 +4,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import asyncio
+from collections.abc import Iterator, Sequence
 
 import pytest
 from swarm.basics.errors import AlreadyExists
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rules.routing import route_ports
 from swarm.specs.https.closed import is_closed
 from swarm.specs.https.guards import guards_of
@@ -15,6 +17,7 @@ from swarm.specs.https.routes import show_route
 from swarm.v1 import control_pb2 as control
 from swarm.v1.routes_pb2 import Route
 
+from orchestrator.core.controllers.reaper import reap_service
 from orchestrator.core.queries.clone_guards import as_served
 from orchestrator.core.store import Update, copy_of, kinds
 from tests.support.https.secrets import USERS
@@ -25,6 +28,25 @@ ADMIN = "a.test/admin,allow=192.0.2.1"
 CLOSED = "a.test/admin,port=9,allow=192.0.2.1,maintenance=true"
 TOGETHER = f"services: {{web: {{image: web, x-domains: [a.test, '{ADMIN}']}}}}"
 APART = f"services: {{web: {{image: web, x-domains: [a.test]}}, admin: {{image: web, x-domains: ['{ADMIN}']}}}}"
+
+
+@pytest.fixture
+def reaper(swarm: Swarm) -> Iterator[None]:
+    """Ends the removal of services. A deployment that prunes waits for that."""
+    api = swarm.served.api
+
+    async def reap() -> None:
+        with api.store.watch()[1] as watch:
+            async for _ in watch:
+                while removed := next((each for each in api.snapshot.services if each.removing), None):
+                    await api.transactions.commit(reap_service(api.snapshot, removed.id).changes)
+
+    async def start() -> asyncio.Task[None]:
+        return asyncio.create_task(reap())
+
+    task = swarm.served.run(start())
+    yield
+    swarm.served.run(cancel_and_wait(task))
 
 
 def said(swarm: Swarm, line: str) -> str:
@@ -182,6 +204,7 @@ async def test_a_closed_path_holds_no_secret_and_outlasts_dockers_updates(swarm:
     assert [is_closed(route) for route in swarm.service("web").spec.routes] == [False, True]
 
 
+@pytest.mark.usefixtures("reaper")
 def test_a_pruned_services_path_stays_closed_in_later_deployments(swarm: Swarm) -> None:
     swarm.run(f"stack deploy -d -c {swarm.file(APART)} s")
     for service in ("web", "web", "other"):
@@ -200,7 +223,11 @@ def test_a_pruned_services_path_stays_closed_in_later_deployments(swarm: Swarm) 
         (["a.test", "b.test,login=@admins"], ["pr.test"], ["pr.test"]),
         (["a.test,login=@admins", "a.test/pub"], ["pr.test"], ["pr.test,login=@admins", "pr.test/pub"]),
         (["a.test", "b.test,port=2,login=@admins"], ["pr.test,port=2"], ["pr.test,port=2,login=@admins"]),
-        (["a.test/x,strip-path", "a.test/x/y,login=@admins"], ["pr.test"], ["pr.test", "pr.test/y,login=@admins"]),
+        (
+            ["a.test/x,strip-path", "a.test/x/y,login=@admins"],
+            ["pr.test"],
+            ["pr.test", "pr.test/x/y,login=@admins", "pr.test/y,login=@admins"],
+        ),
         ([ADMIN], ["pr.test"], ["pr.test,allow=192.0.2.1"]),
     ],
 )
