@@ -16,7 +16,7 @@ OPEN, GUARDED = "guards.test,certificate=tls", "guards.test/cgi-bin,basic-auth=s
 WEB = {"image": "web", "stop_grace_period": "0s", "deploy": {"update_config": {"monitor": "1s"}}}
 
 
-def test_a_path_stays_guarded_while_it_moves(lab: TestLab, tmp_path: Path) -> None:
+def test_a_path_stays_guarded_while_it_moves_and_after_its_service_is_gone(lab: TestLab, tmp_path: Path) -> None:
     pem = certificate_pem("guards.test")
     site = Site("guards.test", lab.host("m1").address, pem.partition(b"-----BEGIN EC")[0].decode())
     project, stop = tmp_path / "project", threading.Event()
@@ -45,8 +45,12 @@ def test_a_path_stays_guarded_while_it_moves(lab: TestLab, tmp_path: Path) -> No
             try:
                 deploy(web=[OPEN], admin=[GUARDED])
                 deploy(web=[OPEN, GUARDED])
+                deploy(web=[OPEN], admin=[GUARDED])
+                deploy(web=[OPEN])
+                lab.swarmctl("service", "update", "--quiet", "--env-add=VERSION=2", "guards_web")
             finally:
                 stop.set()
         assert visitor.result() - {503} == {401}
+        assert (site.request("/").status, site.request("/cgi-bin/whoami").status) == (200, 503)
     finally:
         lab.run("stack", "rm", "guards")

@@ -220,6 +220,7 @@ CREATE: list[tuple[list[str], dict[str, Any]]] = [
 @pytest.fixture
 def created(script: Script, swarmctl: Run) -> Callable[..., dict[str, Any]]:
     script.answers["GetCluster"] = NEWEST
+    script.answers["ListServices"] = control.ListServicesResponse()
     script.answers["CreateService"] = lambda request: control.CreateServiceResponse(service=types.Service(id="x"))
 
     def run(*words: str) -> dict[str, Any]:
@@ -447,6 +448,7 @@ def test_each_flag_of_update_changes_its_own_words(script: Script, swarmctl: Run
         script.answers["GetCluster"] = NEWEST
         script.answers["GetService"] = control.GetServiceResponse(summary=summary)
         script.answers["GetNetwork"] = control.GetNetworkResponse(network=types.Network(id="id-of-net"))
+        script.answers["ListServices"] = control.ListServicesResponse()
         script.answers["UpdateService"] = control.UpdateServiceResponse(service=types.Service(id="x"))
         result = swarmctl("service", "update", "-d", *words, "web")
         assert result.code == 0, result.err
