@@ -104,7 +104,7 @@ class History:
         )
 
     def _new_tasks(self) -> str:
-        return self.rng.choice(("", f"--env-add STEP={len(self.lines)}"))
+        return f"--env-add STEP={len(self.lines)}" if self.rng.random() < 0.7 else ""
 
     def create(self) -> str:
         name = f"lone{len(self.lines)}"
@@ -122,7 +122,10 @@ class History:
         return f"service rm {self._service()}"
 
     def roll_back(self) -> str:
-        return f"service rollback -d --to {self.rng.randint(1, 2)} {self._service()}"
+        state = self.swarm.served.api.snapshot
+        earlier = [each for each in state.revisions if each.id != state.services[each.service_id].revision_id]
+        number, name = self.rng.choice(sorted((each.number, each.spec.name) for each in earlier) or [(1, "none")])
+        return f"service rollback -d --to {number} {name}"
 
     def roll_back_stack(self) -> str:
         releases = self.swarm.served.api.snapshot.releases.of_stack("s")
