@@ -21,6 +21,7 @@ import pytest
 
 from agent.images.build import builder, execution
 from agent.images.build.files import patches
+from agent.images.storage import layer_archives
 from agent.images.storage.layers import PATCH
 from agent.images.store import BuildahImages
 from agent.runtime import cgroups
@@ -112,11 +113,9 @@ def bytes_in(directory: Path) -> int:
 @pytest.mark.essential
 async def test_a_deployment_writes_only_changes_and_a_saved_image_has_no_old_files(node: Node) -> None:
     project, state = write_project(node.context), node.directory / "state"
-    for name in ("deleted", "edited"):
-        (project / name).write_bytes(SECRET)
+    (project / "edited").write_bytes(SECRET)
     assert await deploy(node) == 0
     before = bytes_in(state)
-    (project / "deleted").unlink()
     (project / "edited").write_text("clean")
     assert await deploy(node) == 1
     assert bytes_in(state) - before < 50_000
@@ -131,6 +130,41 @@ async def test_a_deployment_writes_only_changes_and_a_saved_image_has_no_old_fil
     await other.load(archive)
     assert await files_of(other) == await files_of(node.images)
     assert len((await other.storage.intact_layers()).complete()) == 1
+
+
+@pytest.mark.parametrize("text", [WHOLE, f"{WHOLE}FROM scratch\nCOPY --from=0 /app /app\n"], ids=["context", "stage"])
+async def test_a_file_that_is_no_longer_copied_is_in_no_layer(node: Node, text: str) -> None:
+    project = write_project(node.context)
+
+    async def holds_secret() -> bool:
+        built = await node.build(text, "", patch_layers=True)
+        layers = await node.images.storage.intact_layers()
+        diff_ids = layers.document(built.image_id.removeprefix("sha256:"))["rootfs"]["diff_ids"]
+        return any(SECRET in b"".join(layer_archives.read_layer(layers, each)) for each in diff_ids)
+
+    for place in ("base", "patch"):
+        (project / ".env").write_bytes(SECRET)
+        assert await holds_secret(), place
+        (project / "d").write_text(place)
+        assert await holds_secret(), place
+        (project / ".env").unlink()
+        assert not await holds_secret(), place
+
+
+async def test_a_patch_of_level_10_is_saved_without_the_files_that_it_deletes(node: Node) -> None:
+    (write_project(node.context) / "a/b/secret").write_bytes(SECRET)
+    await node.build(f"{SHELL}COPY project /app\nRUN --network=none rm -r /app/a/b /app/d\n", "")
+    layers = await node.images.storage.intact_layers()
+    document = layers.document((await node.images.require(TAG)).id.removeprefix("sha256:"))
+    *earlier, last = document["history"]
+    patched = document | {"history": [*earlier, last | {"created_by": f"{PATCH}COPY project /app"}]}
+    await node.images.tag(await node.images.add(json.dumps(patched).encode(), {}), TAG)
+    await node.images.save([TAG], archive := node.directory / "saved.tar")
+    assert SECRET not in archive.read_bytes()
+    (node.directory / "other").mkdir()
+    other = Node(node.directory / "other").images
+    await other.load(archive)
+    assert await files_of(other) == await files_of(node.images)
 
 
 def check_out(project: Path, seconds: int) -> None:
@@ -157,8 +191,8 @@ async def test_a_fresh_checkout_writes_only_changed_files_and_they_get_new_times
 async def test_an_image_that_is_built_on_a_patched_one_is_saved_without_old_files(node: Node) -> None:
     (secret := write_project(node.context) / "secret").write_bytes(SECRET)
     await deploy(node)
-    secret.unlink()
-    await deploy(node)
+    secret.write_text("clean")
+    assert await deploy(node) == 1
     await node.build(f"FROM {TAG}\nCOPY below /seen\n", "", tags=["localhost/child"])
     await node.images.save(["localhost/child", TAG], archive := node.directory / "saved.tar")
     assert SECRET not in archive.read_bytes()

@@ -6,7 +6,7 @@
     ID/synced       the size of the files. It is written after they have reached the disk
     ID/layer        the digest of the step's layer, once an image has needed it
     ID/listing      the copied files, if the entry is in a series (`patching`)
-    ID/patched      the names that its patches have written or removed
+    ID/patched      the names that its patches have written
 
 Builds do not wait for the disk. So an entry counts only if it is synced, or if the host has not restarted since it was
 written. `tidy` syncs new entries, and keeps the cache within its size.

@@ -4,7 +4,7 @@ The results of one COPY on one parent, for the same team and the same repositori
 listing of their files, and the newest one is the base of the next patch. So an image never holds files of another repository
 or team. The cache key of a patch covers its base, so other builds and earlier releases do not find it.
 
-The base still has the deleted files and the old contents, which may be secrets. So only images that stay in the swarm get
+The base still has the old contents of changed files, which may be secrets. So only images that stay in the swarm get
 patches, and `storage.flattening` merges the two layers if a user pushes or saves such an image.
 """
 
@@ -77,10 +77,8 @@ class Series:
         if patch is None:
             return None
         async with self.workspace.writing(parent.directories) as below:
-            place = await copying.place_of_patch(copy, patch, below)
-        if place is None:
-            return None
-        await asyncio.to_thread(patches.add_names, {*patch.removed, *patch.written} - patched, base.patched_names)
+            place = await copying.place_of_patch(copy, below)
+        await asyncio.to_thread(patches.add_names, set(patch.written) - patched, base.patched_names)
         async with (
             self.cache.new(STEP, self._patch_key(base), base.description) as entry,
             self.workspace.writing((base.files, *parent.directories), entry.files) as root,
@@ -95,4 +93,5 @@ class Series:
         entry.series = self.name
 
     def _patch_key(self, base: Entry) -> str:
-        return keys.digest_of("patch", base.id, self.key)
+        """Up to level 10, patches could delete files. They have other keys, so no build finds them."""
+        return keys.digest_of("patch without deletions", base.id, self.key)

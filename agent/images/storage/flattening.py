@@ -2,6 +2,7 @@
 
 A patch is a layer with the changes of a COPY since the layer below it (`build.patching`). Its history entry marks it. It hides
 only files of that layer, which hides none itself. So the merged layer is the visible members of both, in the builder's order.
+Only patches that were built up to level 10 delete files.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from swarm.basics.errors import InvalidArgument
-from swarm.builds.patterns import clean, follow, is_directory, lstat
+from swarm.builds.patterns import clean, follow, is_directory
 from swarm.host.unpacking import Owner
 
 from agent.images.build.files import unpacking
@@ -45,14 +45,11 @@ async def copy(operation: Copy, sources: Sequence[Path], target: Path) -> None:
                 await unpacking.unpack(archive, target / destination, copier.owner, operation.mode)
 
 
-async def place_of_patch(operation: Copy, patch: Patch, below: Path) -> Place | None:
-    """`below` is the tree without the base. None if the patch would hide one of its files. Raises SwarmError."""
+async def place_of_patch(operation: Copy, below: Path) -> Place:
+    """`below` is the tree without the base. Raises SwarmError."""
 
-    def work(_: Checkpoint) -> Place | None:
-        destination = follow(str(below), clean(operation.destination))
-        if any(lstat(f"{below}/{destination}/{name}") is not None for name in patch.removed):
-            return None
-        return Place(destination, _owner(operation, below))
+    def work(_: Checkpoint) -> Place:
+        return Place(follow(str(below), clean(operation.destination)), _owner(operation, below))
 
     with file_errors([below]):
         return await in_thread(work)
@@ -126,9 +123,6 @@ class _Copier:
         return None
 
     def patch(self, match: Match, patch: Patch, destination: str, checkpoint: Checkpoint) -> None:
-        for name in patch.removed:
-            checkpoint()
-            self._writer.remove(posixpath.join(destination, name))
         for name in patch.written:
             checkpoint()
             source, path = f"{match.path}/{name}", posixpath.join(destination, name)

@@ -3,6 +3,8 @@
 A *patch* is a small layer on top of an earlier result of the same COPY, its *base*. Together they show the files that the
 COPY would write now. A patch has all changes since its base, so a step never has more than two layers.
 
+A patch never deletes. The base would keep the file, which may be a secret that was copied by mistake.
+
 If the listings have no times, an unchanged file keeps the time that it has in the base. A file whose change was undone must
 not return to that time, or `make` and HTTP caches would miss the change. So it stays in all later patches.
 """
@@ -27,12 +29,15 @@ class File(NamedTuple):
     first_name: str  # of its hard links, if that is another one
     details: str  # its owner, its content, and its time if that counts
 
+    @property
+    def type(self) -> int:
+        return stat.S_IFMT(self.mode)
+
 
 Listing = dict[str, File]  # by their paths in the copied directory, parents first
 
 
 class Patch(NamedTuple):
-    removed: list[str]  # children first
     written: list[str]  # parents first
     size: int
 
@@ -44,15 +49,12 @@ def size_of(files: Iterable[File]) -> int:
 
 def patch_between(base: Listing, wanted: Listing, spent: int, patched: Set[str] = frozenset()) -> Patch | None:
     """Returns None if the step should write a whole layer. The earlier patches of this base have the size `spent`,
-    and wrote or removed the names `patched`.
+    and wrote the names `patched`.
 
     Each patch repeats the changes of the one before. So a new base pays when they add up to half of its size."""
-    removed = [
-        name
-        for name, file in reversed(base.items())
-        if name not in wanted or stat.S_ISDIR(file.mode) != stat.S_ISDIR(wanted[name].mode)
-    ]
-    changed = {name for name, file in wanted.items() if base.get(name) != file or name in patched}.union(removed)
+    if any(name not in wanted or file.type != wanted[name].type for name, file in base.items()):
+        return None
+    changed = {name for name, file in wanted.items() if base.get(name) != file or name in patched}
     if not changed.isdisjoint(_hard_links(base) | _hard_links(wanted)):  # a link cannot lead into another layer
         return None
     needed = _with_parents(changed)  # their times must be set again
@@ -60,7 +62,7 @@ def patch_between(base: Listing, wanted: Listing, spent: int, patched: Set[str] 
     size = size_of(wanted[name] for name in written)
     if spent + size > size_of(wanted.values()) // 2:
         return None
-    return Patch(removed, written, size)
+    return Patch(written, size)
 
 
 def _hard_links(listing: Listing) -> set[str]:

@@ -3,7 +3,7 @@
 The caller passes paths whose parents are real directories. The last name is never followed: a file or link that is there
 is replaced. Paths are strings, because `Path` would double the time for many small files.
 """
-# ruff: noqa: PTH101, PTH102, PTH106, PTH108, PTH211
+# ruff: noqa: PTH101, PTH102, PTH108, PTH211
 
 from __future__ import annotations
 
@@ -108,13 +108,6 @@ class Writer:
         os.chown(node, *attributes.owner)
         os.chmod(node, attributes.permissions)
         os.utime(node, ns=(attributes.modified_ns, attributes.modified_ns))
-
-    def remove(self, path: str) -> None:
-        """Removes a file, a link or an empty directory."""
-        try:
-            os.unlink(f"{self._root}/{path}")
-        except IsADirectoryError:
-            os.rmdir(f"{self._root}/{path}")
 
     def finish(self) -> None:
         """Sets the times of directories, which changed with each new file."""

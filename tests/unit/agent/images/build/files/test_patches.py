@@ -2,6 +2,8 @@
 
 import stat
 
+import pytest
+
 from agent.images.build.files.patches import File, add_names, patch_between, read_listing, read_names, write_listing
 
 DIRECTORY = File(stat.S_IFDIR | 0o755, 0, "", "")
@@ -16,7 +18,7 @@ BASE = {"a": DIRECTORY, "a/b": DIRECTORY, "a/b/c": file(), "a/d": file(), "large
 
 def test_a_changed_file_comes_with_its_parents() -> None:
     patch = patch_between(BASE, BASE | {"a/b/c": file("new")}, 0)
-    assert (patch.removed, patch.written) == ([], ["a", "a/b", "a/b/c"])
+    assert patch.written == ["a", "a/b", "a/b/c"]
 
 
 def test_a_file_whose_change_was_undone_is_written_again(tmp_path) -> None:
@@ -24,13 +26,16 @@ def test_a_file_whose_change_was_undone_is_written_again(tmp_path) -> None:
     add_names(["a/d"], tmp_path / "patched")
     add_names(["gone\udcff"], tmp_path / "patched")
     patch = patch_between(BASE, BASE, 0, read_names(tmp_path / "patched"))
-    assert (patch.removed, patch.written) == ([], ["a", "a/d"])
+    assert patch.written == ["a", "a/d"]
 
 
-def test_a_directory_is_emptied_before_a_file_replaces_it() -> None:
-    wanted = {name: each for name, each in BASE.items() if name != "a/b/c"} | {"a/b": file()}
-    patch = patch_between(BASE, wanted, 0)
-    assert (patch.removed, patch.written) == (["a/b/c", "a/b"], ["a", "a/b"])
+@pytest.mark.parametrize(
+    "instead",
+    [{}, {"a/e": file()}, {"a/d": DIRECTORY}, {"a/d": File(stat.S_IFLNK | 0o777, 0, "", "")}],
+    ids=["deleted", "renamed", "directory", "link"],
+)
+def test_a_file_that_is_gone_needs_a_whole_layer(instead: dict[str, File]) -> None:
+    assert patch_between(BASE, {name: each for name, each in BASE.items() if name != "a/d"} | instead, 0) is None
 
 
 def test_hard_links_allow_a_patch_only_if_they_are_unchanged() -> None:
