@@ -31,7 +31,7 @@ from agent.host.layout import Owner
 from agent.logs.rotation import Rotation
 from agent.runtime import apparmor, cgroups, host, monitor, mount_points
 from agent.runtime.devices import all_devices
-from agent.runtime.execution import execute, new_pid_file
+from agent.runtime.execution import MAX_OUTPUT, execute, new_pid_file
 from agent.runtime.interface import (
     ContainerPhase,
     ContainerSettings,
@@ -43,6 +43,7 @@ from agent.runtime.interface import (
     TimedOut,
     own_program,
 )
+from agent.runtime.masks import Masks, masked_errors
 from agent.runtime.monitor import MonitorFiles
 from agent.runtime.observation import KILLED, MONITOR_LOST, Observation, no_container
 from agent.runtime.order import ORDINARY_WEIGHT
@@ -102,7 +103,10 @@ class OciRuntime(Observation):
         words, spec = self._prepare(settings, files)
         try:
             place = partial(_place_monitor, self._parent(settings.id))
-            with self._secret_variables(settings.id).revealed(files.configuration, self._runtime_state(settings.id)):
+            with (
+                self._secret_variables(settings.id).revealed(files.configuration, self._runtime_state(settings.id)),
+                masked_errors(self._directories.files / settings.id),
+            ):
                 pid = await monitor.start(words, files, place, self._group(settings.id))
         except BaseException as error:
             # BaseException includes cancellation, which must not leave a half-created container behind either.
@@ -336,23 +340,24 @@ class OciRuntime(Observation):
         return Streams(files.socket, files.control)
 
     async def exec(self, container_id: str, arguments: tuple[str, ...], *, timeout: float) -> ExecResult:
-        """Runs a command as the container's user in its environment. The output shows no secret variables.
+        """Runs a command as the container's user in its environment. The output shows no secrets.
 
         Raises NotFound (no such container, or no such command in it) or FailedPrecondition (not running). After
         `timeout` seconds it kills the command and raises TimedOut.
         """
+        secrets = self._directories.files / container_id
 
         def masked(output: bytes) -> bytes:
-            text = self._secret_variables(container_id).masked(output.decode(errors="surrogateescape"))
-            return text.encode(errors="surrogateescape")
+            return output and Masks.load(secrets).hide(output, is_cut=len(output) >= MAX_OUTPUT)
 
         try:
-            done = await execute(
-                self.program(container_id, ExecSettings(arguments)),
-                belongs=lambda pid: processes.in_group(pid, self._group(container_id)),
-                timeout=timeout,
-                pid_file=new_pid_file(self._files(container_id).run),
-            )
+            with masked_errors(secrets):
+                done = await execute(
+                    self.program(container_id, ExecSettings(arguments)),
+                    belongs=lambda pid: processes.in_group(pid, self._group(container_id)),
+                    timeout=timeout,
+                    pid_file=new_pid_file(self._files(container_id).run),
+                )
         except TimedOut as error:
             raise TimedOut(str(error), masked(error.output)) from None
         return replace(done, output=masked(done.output))

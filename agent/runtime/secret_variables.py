@@ -8,12 +8,10 @@ a link to a complete copy on the tmpfs.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
-
-MASK = "********"
 
 
 class SecretVariables:
@@ -29,7 +27,7 @@ class SecretVariables:
         _write_private(self._command, command)
         _write_private(self._values, values)
 
-    def _load(self) -> dict[str, str]:
+    def load(self) -> dict[str, str]:
         try:
             return dict(json.loads(self._values.read_text()))
         except FileNotFoundError:
@@ -37,7 +35,7 @@ class SecretVariables:
 
     def added_to(self, process: dict[str, Any]) -> dict[str, Any]:
         """The `process` of an OCI specification, with the values in place of the references."""
-        variables = dict(entry.partition("=")[::2] for entry in process["env"]) | self._load()
+        variables = dict(entry.partition("=")[::2] for entry in process["env"]) | self.load()
         return {**process, "env": [f"{name}={value}" for name, value in variables.items()]}
 
     @contextmanager
@@ -60,18 +58,6 @@ class SecretVariables:
         finally:
             plain.replace(configuration)
             self._configuration.unlink()
-
-    def masked(self, output: str) -> str:
-        """Hides the values in output that becomes part of a status, which managers store and viewers read."""
-        return masked(output, self._load().values())
-
-
-def masked(text: str, values: Iterable[str]) -> str:
-    """Hides each line of the values."""
-    lines = {line.strip() for value in values for line in value.splitlines()}
-    for line in sorted(filter(None, lines), key=len, reverse=True):
-        text = text.replace(line, MASK)
-    return text
 
 
 def _write_private(path: Path, content: object) -> None:

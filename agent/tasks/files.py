@@ -14,6 +14,7 @@ import zlib
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from swarm.basics.errors import InternalError, InvalidArgument, ResourceExhausted, is_disk_full
 from swarm.specs.containers.file_paths import files_of, mode_of
@@ -22,11 +23,20 @@ from swarm.specs.templates import Values, expanded_command, expanded_file
 from swarm.v1 import types_pb2 as types
 
 from agent.host import mounting
+from agent.runtime.masks import Masks
 from agent.runtime.secret_variables import SecretVariables
 from agent.session.objects import NamedObjects
 
 TIMEOUT = 20.0  # seconds to wait for the content from the managers
 MAX_VALUE = 120 << 10  # bytes; Linux allows 128 KiB for a variable with its name
+
+
+class _File(NamedTuple):
+    reference: types.FileReference
+    stored: bytes
+
+    def content(self) -> bytes:
+        return _unpacked(self.stored, self.reference.name) if self.reference.gzip else self.stored
 
 
 def open_store(directory: Path) -> None:
@@ -39,13 +49,22 @@ def open_store(directory: Path) -> None:
         raise InternalError(f"memory for secrets cannot be mounted at {directory}: {error.strerror}") from error
 
 
-async def provide(directory: Path, container: types.ContainerSpec, values: Values, objects: NamedObjects) -> None:
-    """Writes the files into `directory`, named 0, 1, 2 … in the order of `files_of`. Raises Unavailable if the
-    content did not arrive, InvalidArgument for a bad placeholder or variable, or ResourceExhausted."""
+async def provide(
+    directory: Path,
+    container: types.ContainerSpec,
+    values: Values,
+    objects: NamedObjects,
+    masked: Iterable[types.FileReference],
+) -> None:
+    """Writes the files into `directory`, named 0, 1, 2 … in the order of `files_of`, and the masks of all secrets in `masked`.
+
+    Raises Unavailable if content did not arrive, InvalidArgument for a bad placeholder or variable, or ResourceExhausted."""
     contents, variables, command = await _contents(container, values, objects)
-    if contents or variables or command:
-        references = [reference for _, reference in files_of(container)]
-        await asyncio.to_thread(_write, directory, contents, references, variables, command)
+    files = [_File(reference, content) for (_, reference), content in zip(files_of(container), contents, strict=True)]
+    secrets = [_File(used, (await objects.get(types.Secret, used.id, TIMEOUT)).spec.data) for used in masked]
+    secrets += files[: len(container.secrets)]  # with their placeholders filled in
+    if files or secrets or command:
+        await asyncio.to_thread(_write, directory, files, variables, command, secrets)
 
 
 async def _contents(
@@ -104,23 +123,20 @@ def _unpacked(content: bytes, name: str) -> bytes:
 
 
 def _write(
-    directory: Path,
-    contents: list[bytes],
-    references: list[types.FileReference],
-    variables: dict[str, str],
-    command: list[str],
+    directory: Path, files: list[_File], variables: dict[str, str], command: list[str], secrets: list[_File]
 ) -> None:
     try:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        Masks.of([*map(str.encode, variables.values()), *map(_File.content, secrets)]).save(directory)
         if variables or command:
             SecretVariables(directory).save(variables, command)
-        for number, (content, reference) in enumerate(zip(contents, references, strict=True)):
+        for number, file in enumerate(files):
             path = directory / str(number)
             path.unlink(missing_ok=True)
             path.touch(mode=0o600)
-            path.write_bytes(_unpacked(content, reference.name) if reference.gzip else content)
-            os.chown(path, reference.uid, reference.gid)
-            path.chmod(mode_of(reference))
+            path.write_bytes(file.content())
+            os.chown(path, file.reference.uid, file.reference.gid)
+            path.chmod(mode_of(file.reference))
     except OSError as error:
         if is_disk_full(error):
             raise ResourceExhausted("this node has no memory left for the service's secrets and configs") from error

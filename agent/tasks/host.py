@@ -83,7 +83,7 @@ class TaskHost:
     starts: asyncio.Semaphore  # limits concurrent starts, but not image pulls
     node: Callable[[], types.NodeDescription]  # the node's description, as the managers know it
     is_unfit: Callable[[], bool]  # whether the managers have taken the node out of service
-    last_line: Callable[[Path], Awaitable[str]]  # reads the last line of a container's log
+    last_line: Callable[[Path, Callable[[bytes], bytes]], Awaitable[str]]  # see `logs.last_line`
     listeners: Callable[[int], Awaitable[list[types.Listener] | None]]  # see `read_listeners`
     ask_route: Ask
     leases: TaskLeases

@@ -14,6 +14,8 @@ from pathlib import Path
 from swarm.basics.errors import InUse, SwarmError
 from swarm.basics.names import HOST_GATEWAY, OWNER_LABEL, RAW_SOCKETS, STACK_LABEL
 from swarm.specs.containers import devices
+from swarm.specs.containers.secret_variables import secrets_of
+from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import port_key
 from swarm.specs.storage.anonymous import keeps_anonymous_volumes
@@ -70,6 +72,7 @@ class TaskLaunch(Launch):
         self._partner: sidecars.Partner | None = None
         super().__init__(task.id, self._filled_in(), host.backends)
         self.slot = host.starts
+        self.masked_secrets = secrets_of(*containers_of(service.task))  # a task's steps share its log and its volumes
         self.anonymous = anonymous.Choice()
         self._reported_loss: Loss | None = None
         if task.team_limits.copies_host_paths:
@@ -289,7 +292,9 @@ class TaskLaunch(Launch):
         self._progress(message, "")
 
     async def write_secrets(self) -> None:
-        await files.provide(self.paths.files, self.spec.container, self._values(), self._host.objects)
+        await files.provide(
+            self.paths.files, self.spec.container, self._values(), self._host.objects, self.masked_secrets
+        )
 
     def _values(self) -> Values:
         return values_of(self._task, self._service, self._host.node(), self._partner.task if self._partner else None)

@@ -80,6 +80,7 @@ class Steps:
                 pass
         await wait_for_turn(self.post, may_start)
         for number, step in enumerate(steps, 1):
+            step.masked_secrets = main.masked_secrets
             position = f"{number} of {len(steps)}"
             try:
                 await self._run(step, position)

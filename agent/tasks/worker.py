@@ -35,8 +35,8 @@ from agent.containers.states import State
 from agent.exec.files import ProcessView
 from agent.host.layout import Owner
 from agent.runtime.interface import ContainerState
+from agent.runtime.masks import Masks
 from agent.runtime.observation import KILLED
-from agent.runtime.secret_variables import SecretVariables
 from agent.session.mirror import Mirror
 from agent.tasks import events, failures, sidecars, views
 from agent.tasks.anonymous import AnonymousVolumes
@@ -387,8 +387,8 @@ class TaskWorker:
 
     async def _last_line(self) -> str:
         try:
-            line = await self._host.last_line(self.container.log_path)
-            return SecretVariables(self._backends.directories.files / self.task_id).masked(line)
+            masks = Masks.load(self._backends.directories.files / self.task_id)
+            return await self._host.last_line(self.container.log_path, masks.hide)
         except OSError as error:  # report the exit code without it
             log.warning("task %s: its last output cannot be read: %s", self.task_id, error)
             return ""

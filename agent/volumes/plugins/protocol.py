@@ -18,7 +18,7 @@ from swarm.host.logs import one_line
 from swarm.host.tls import client_context
 
 from agent.host.mounting import is_private_to
-from agent.runtime.secret_variables import masked
+from agent.runtime.masks import Masks
 
 MEDIA_TYPE = "application/vnd.docker.plugins.v1.2+json"
 MAX_RESPONSE = 1 << 20  # bytes
@@ -135,5 +135,5 @@ def parse_object(text: bytes) -> dict[str, Any] | None:
 
 def quoted(message: str, secrets: Iterable[str]) -> str:
     """A plugin's message for a status, which viewers read."""
-    text = masked(message, (each for each in secrets if len(each) >= MIN_SECRET))
+    text = Masks.of(each.encode() for each in secrets if len(each) >= MIN_SECRET).hide_in_text(message)
     return one_line(" ".join(text.split()).encode(errors="replace").decode())[:MAX_MESSAGE]

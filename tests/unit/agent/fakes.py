@@ -515,6 +515,7 @@ class FakeHost:
         self.mount_timeout = 10.0
         self.listeners: Callable[[], list[types.Listener] | None] = lambda: None
         self.http_status: Callable[[str], int] = lambda _: 0  # by the address of a task
+        self.printed = b"cannot bind"  # the last line of each log
         self.starts = 4  # at once
         self.volumes = VolumeStore(Directories(state, state / "run"))
 
@@ -530,8 +531,8 @@ class FakeHost:
     async def ask_route(self, address: str, port: int, check: types.RouteCheck, timeout: float) -> int:
         return self.http_status(address)
 
-    async def last_line(self, path: Path) -> str:
-        return "cannot bind"
+    async def last_line(self, path: Path, hide: Callable[[bytes], bytes]) -> str:
+        return hide(self.printed).decode()
 
     def engine(self, loops: Supervisor | None = None) -> Engine:
         """That of a new agent process on this host."""

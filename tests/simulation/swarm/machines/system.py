@@ -203,7 +203,7 @@ def _containers(world):
         container = by_pid(beside) if beside else world.reach(world.current_host(), address)
         return container.status_of_page() if container and port in container.ports else 0
 
-    async def read_last_line(path):
+    async def read_last_line(path, hide=bytes):
         container = world.current_host().runtime.held.get(path.parent.name)
         return container.last_line if container else ""
 

@@ -13,7 +13,7 @@ from swarm.specs.containers.files import MAX_UNPACKED_BYTES
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from agent.runtime.interface import BindMount
+from agent.runtime.interface import BindMount, ContainerPhase
 from agent.runtime.secret_variables import SecretVariables
 from agent.session.mirror import Mirror
 from agent.tasks.supervisor import TaskSupervisor
@@ -134,7 +134,37 @@ async def test_a_secret_variable_is_only_beside_the_files(host: FakeHost, tasks:
     assert "sesame" not in f"{host.runtime.held['t1'].settings} {tasks.workers['t1'].container.view}"
     variables = SecretVariables(host.engine().backends.directories.files / "t1")
     assert variables.added_to({"env": ["KEY=secret://key", "A=1"]}) == {"env": ["KEY=sesame={{", "A=1"]}
-    assert variables.masked("bad sesame={{!") == "bad ********!"
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("in_step", [False, True])
+async def test_a_status_has_no_secret_of_the_task_or_its_steps(
+    host: FakeHost, tasks: TaskSupervisor, in_step: bool
+) -> None:
+    revision = make_revision(with_variable())
+    task = revision.spec.task
+    for name in ("url", "filled", "packed"):
+        task.container.secrets.add(id=name, name=name, gzip=name == "packed")
+    task.container.configs.add(id="site", name="site")
+    task.pre_start.add(args=["migrate"]).secrets.add(id="admin", name="admin")
+    deliver(
+        host,
+        secret("key", b"sesame\n"),
+        secret("url", b"postgres://app:hunter2@db/shop\n"),
+        secret("filled", b"slot-{{.Task.Slot}}", "golang"),
+        secret("packed", gzip.compress(b"unpacked")),
+        secret("admin", b"root-password"),
+        types.Config(id="site", spec=types.FileSpec(name="site", data=b"listen 80")),
+    )
+    host.printed = b"listen 80: sesame hunter2 unpacked root-password" + b" slot-1" * (not in_step)
+    tasks.apply(mirror_of(revision, make_task()))
+    await until(lambda: any(each.phase is ContainerPhase.RUNNING for each in host.runtime.held.values()))
+    if not in_step:
+        host.runtime.end("t1", 0)
+        await host.sink.until("t1", types.TASK_STATE_RUNNING)
+    host.runtime.end("t1", 1)
+    await until(lambda: tasks.workers["t1"].status.error)
+    assert tasks.workers["t1"].status.error.endswith("exit code 1: listen 80:" + " ********" * (5 - in_step))
 
 
 @pytest.mark.parametrize("rest", [b"\0", b"\xff", b"x" * 200_000], ids=["nul", "binary", "long"])

@@ -283,7 +283,7 @@ async def test_a_crash_is_reported_although_the_log_cannot_be_read(
     """The exit code was lost with the last line: "exit code -1: the node daemon failed unexpectedly (OSError …)"."""
     host = agents.host
 
-    async def fail(_: Path) -> str:
+    async def fail(*_: object) -> str:
         raise OSError(errno.EMFILE, "Too many open files")
 
     monkeypatch.setattr(host, "last_line", fail)

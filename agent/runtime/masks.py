@@ -1,0 +1,82 @@
+"""Hides a task's secrets in the output that the agent quotes.
+
+Such a quote becomes part of a status. Managers store it, viewers read it, and events and webhooks pass it on. So the text is
+masked where it enters the agent, before anything cuts or reformats it: the output of a command in the container, an error of
+the OCI runtime, and the last line of the log.
+
+Programs seldom print a whole secret. So its *parts* are hidden: its lines, and its values after `=` or `:`. These are the
+passwords in a URL, and in a file of settings.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from swarm.basics.errors import SwarmError
+
+from agent.runtime.secret_variables import SecretVariables
+
+MASK = b"********"
+MIN_PART = 6  # bytes; hiding each `}` or `true` of a file would make messages unreadable
+_FILE = "masks"
+_SEPARATOR = re.compile(rb"[=:]")
+_VALUE = re.compile(rb"""[=:]\s*("[^"]*"|'[^']*'|[^\s"'=:@;,&]+)""")
+
+
+@dataclass(frozen=True, repr=False)
+class Masks:
+    parts: tuple[bytes, ...] = ()  # longest first, and without line breaks
+
+    @classmethod
+    def of(cls, secrets: Iterable[bytes]) -> Masks:
+        parts = {part for secret in secrets for part in _parts(secret.strip())}
+        return cls(tuple(sorted(parts, key=len, reverse=True)))
+
+    @classmethod
+    def load(cls, directory: Path) -> Masks:
+        """`directory` holds a container's secrets. If no masks were saved there, its configs count too. Raises OSError."""
+        try:
+            return cls(tuple((directory / _FILE).read_bytes().splitlines()))
+        except FileNotFoundError:
+            variables = (value.encode() for value in SecretVariables(directory).load().values())
+            return cls.of([*variables, *(path.read_bytes() for path in directory.glob("[0-9]*"))])
+
+    def save(self, directory: Path) -> None:
+        """Raises OSError."""
+        (directory / _FILE).touch(mode=0o600)
+        (directory / _FILE).write_bytes(b"\n".join(self.parts))
+
+    def hide(self, output: bytes, *, is_cut: bool = False) -> bytes:
+        """`is_cut`: the output has lost its beginning, so its first line may hold the rest of a secret."""
+        if is_cut and self.parts:
+            output = MASK + b"\n" + output.partition(b"\n")[2]
+        for part in self.parts:
+            output = output.replace(part, MASK)
+        return output
+
+    def hide_in_text(self, text: str) -> str:
+        return self.hide(text.encode(errors="replace")).decode(errors="replace")
+
+
+@contextmanager
+def masked_errors(directory: Path) -> Iterator[None]:
+    """Hides the secrets of a container in the message of a SwarmError. `directory` is as in `Masks.load`."""
+    try:
+        yield
+    except SwarmError as error:
+        error.args = (Masks.load(directory).hide_in_text(str(error)),)
+        raise
+
+
+def _parts(secret: bytes) -> Iterator[bytes]:
+    lines = secret.splitlines()
+    if len(lines) == 1:
+        yield secret  # however short it is
+    for line in lines:
+        for found in (line, _SEPARATOR.split(line, maxsplit=1)[-1], *_VALUE.findall(line)):
+            if len(part := found.strip().strip(b"\"'")) >= MIN_PART:
+                yield part
