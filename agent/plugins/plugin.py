@@ -27,7 +27,7 @@ from agent.plugins.launch import PluginLaunch, PluginPaths
 from agent.runtime.interface import ContainerPhase
 from agent.volumes.mounting import is_mounted
 from agent.volumes.plugins.drivers import probe
-from agent.volumes.plugins.protocol import Endpoint, quoted
+from agent.volumes.plugins.protocol import Endpoint, masks_of, quoted
 
 log = logging.getLogger(__name__)
 
@@ -132,7 +132,8 @@ class ManagedPlugin:
             exited = await waiting
         finally:
             await cancel_and_wait(waiting)
-        return f"exited with code {exited.exit_code}: {await last_line(self._paths.log)}".removesuffix(": ")
+        line = await last_line(self._paths.log, masks_of(endpoint.secrets).hide)
+        return f"exited with code {exited.exit_code}: {line}".removesuffix(": ")
 
     def _endpoint(self, plugin: Plugin) -> Endpoint:
         config = configured(plugin.spec)

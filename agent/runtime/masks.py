@@ -2,7 +2,7 @@
 
 Such a quote becomes part of a status. Managers store it, viewers read it, and events and webhooks pass it on. So the text is
 masked where it enters the agent, before anything cuts or reformats it: the output of a command in the container, an error of
-the OCI runtime, and the last line of the log.
+the OCI runtime, the last line of the log, and the command lines of processes.
 
 Programs seldom print a whole secret. So its *parts* are hidden: its lines, and its values after `=` or `:`. These are the
 passwords in a URL, and in a file of settings.

@@ -35,6 +35,7 @@ from agent.runtime.interface import (
     ContainerStats,
     Paused,
 )
+from agent.runtime.masks import Masks
 from agent.runtime.monitor import MonitorFiles
 
 KILLED = 128 + signal.SIGKILL
@@ -165,7 +166,7 @@ class Observation:
             pids = cgroups.processes(cgroups.hierarchies(), self._parent(container_id), container_id)
         except OSError as error:
             raise InternalError(f"the cgroup of container {container_id} cannot be read: {error}") from error
-        return usage.processes(pids)
+        return usage.processes(pids, Masks.load(self._directories.files / container_id))
 
     def _check_running(self, container_id: str) -> None:
         state = self._state_of(container_id)

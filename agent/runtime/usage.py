@@ -10,6 +10,7 @@ from agent.host.disk import text_or_empty
 from agent.runtime import cgroups
 from agent.runtime.cgroups import Hierarchies
 from agent.runtime.interface import ContainerProcess, ContainerStats
+from agent.runtime.masks import Masks
 
 _TICKS = os.sysconf("SC_CLK_TCK")
 _PAGE = os.sysconf("SC_PAGE_SIZE")
@@ -84,13 +85,13 @@ def disk_traffic(table: str) -> tuple[int, int]:
     return read, written
 
 
-def processes(pids: Iterable[int]) -> list[ContainerProcess]:
+def processes(pids: Iterable[int], masks: Masks) -> list[ContainerProcess]:
     """Describes the processes that still exist, sorted by pid."""
     uptime = float(text_or_empty(Path("/proc/uptime")).split()[0])
-    return [found for pid in sorted(pids) if (found := _process(pid, uptime)) is not None]
+    return [found for pid in sorted(pids) if (found := _process(pid, uptime, masks)) is not None]
 
 
-def _process(pid: int, uptime: float) -> ContainerProcess | None:
+def _process(pid: int, uptime: float, masks: Masks) -> ContainerProcess | None:
     directory = Path(f"/proc/{pid}")
     before, _, after = text_or_empty(directory / "stat").rpartition(") ")
     fields = after.split()
@@ -108,5 +109,5 @@ def _process(pid: int, uptime: float) -> ContainerProcess | None:
         cpu_seconds=(int(fields[11]) + int(fields[12])) / _TICKS,
         memory_bytes=int(fields[21]) * _PAGE,
         age=max(0.0, uptime - int(fields[19]) / _TICKS),
-        command=words[:MAX_COMMAND] or f"[{before.partition('(')[2]}]",
+        command=masks.hide_in_text(words)[:MAX_COMMAND] or f"[{before.partition('(')[2]}]",
     )

@@ -78,6 +78,28 @@ def test_a_command_survives_its_agent_but_not_its_client(lab: TestLab) -> None:
     eventually(lambda: set(lab.services()) == {"app"}, timeout=90)
 
 
+def test_a_secret_file_is_masked_wherever_a_task_is_quoted(lab: TestLab) -> None:
+    lab.run("secret", "create", "url", "-", stdin=f"postgres://app:{PASSWORD}@db/shop\n")
+    url = "$(cat /run/secrets/url)"
+    create = "service", "create", "--detach", "--secret", "url", "--restart-condition", "none", "--name"
+    lab.swarmctl(*create, "crash", "web", "sh", "-c", f"echo cannot reach {url}; exit 1")
+    check = (
+        "--health-cmd",
+        f"echo wrong password {PASSWORD[:3]}''{PASSWORD[3:]}; test ! -e /sick",
+        "--health-interval",
+        "1s",
+    )
+    lab.swarmctl(*create, "app", *check, "--stop-grace-period", "0s", "web", "sh", "-c", f'sh -c "sleep 1000; :" {url}')
+    lab.wait_running("app", 1)
+    assert "sleep 1000; : ********" in lab.swarmctl("top", "app")
+    lab.swarmctl("exec", "app", "sh", "-c", ": > /sick")
+    eventually(lambda: "wrong password ********" in lab.swarmctl("service", "ps", "--no-trunc", "app"))
+    eventually(lambda: "cannot reach ********" in lab.run("status").stdout)
+    assert PASSWORD not in lab.run("status").stdout + lab.swarmctl("events", "--since", "10m", "--until", "0s")
+    lab.remove_services()
+    lab.swarmctl("secret", "rm", "url")
+
+
 def test_a_secret_variable_is_in_its_processes_and_nowhere_else(lab: TestLab) -> None:
     lab.run("secret", "create", "key", "-", stdin=f"{PASSWORD}\n")
     sleeper(

@@ -137,6 +137,33 @@ def test_own_images_get_patches_until_the_swarm_turns_them_off(bare_lab: TestLab
     eventually(lambda: not used_images(lab))
 
 
+def test_only_a_snapshot_keeps_the_patch_of_an_image(bare_lab: TestLab, tmp_path: Path) -> None:
+    lab, context, earlier = bare_lab, tmp_path / "context", b"the earlier contents"
+    context.mkdir()
+    (project(context, "1") / "large").write_bytes(bytes(8 << 20))
+    (context / "Dockerfile").write_text(DOCKERFILE.replace("COPY version /www/version", "COPY . /www"))
+    for settings in (earlier, b"clean"):
+        (context / "settings").write_bytes(settings)
+        lab.swarmctl("image", "build", "-t", "edited", str(context))
+    lab.swarmctl("service", "create", "--detach", "--replicas", "0", "--name", "edited", "edited")
+    digest = lab.services()["edited"]["service"]["spec"]["task"]["container"]["image_digest"]
+
+    lab.swarmctl("swarm", "snapshot", "save", str(tmp_path / "snapshot"))
+    assert earlier in (tmp_path / "snapshot.images").read_bytes()
+    with tarfile.open(tmp_path / "snapshot.images") as saved:
+        assert f"blobs/{digest.replace(':', '/')}" in saved.getnames()
+
+    docker = docker26.Client(f"unix://{lab.host('m1').docker_socket}", tmp_path / "docker")
+    docker("create", "--name", "edited", "edited")
+    docker("commit", "edited", "committed")
+    lab.swarmctl("image", "save", "-o", str(tmp_path / "saved.tar"), "edited")
+    for archive in ((tmp_path / "saved.tar").read_bytes(), docker.run("save", "edited", "committed").stdout):
+        assert b"www/large" in archive and earlier not in archive
+    docker("rm", "edited")
+    lab.remove_services()
+    lab.swarmctl("image", "rm", "edited", "committed")
+
+
 def test_a_stack_survives_its_builder_and_pruning_and_rolls_back(bare_lab: TestLab, tmp_path: Path) -> None:
     lab = bare_lab
     (tmp_path / "compose.yaml").write_text(COMPOSE)

@@ -133,7 +133,11 @@ def parse_object(text: bytes) -> dict[str, Any] | None:
     return found if isinstance(found, dict) else {}
 
 
+def masks_of(secrets: Iterable[str]) -> Masks:
+    return Masks.of(each.encode() for each in secrets if len(each) >= MIN_SECRET)
+
+
 def quoted(message: str, secrets: Iterable[str]) -> str:
     """A plugin's message for a status, which viewers read."""
-    text = Masks.of(each.encode() for each in secrets if len(each) >= MIN_SECRET).hide_in_text(message)
+    text = masks_of(secrets).hide_in_text(message)
     return one_line(" ".join(text.split()).encode(errors="replace").decode())[:MAX_MESSAGE]
