@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 
 from agent.runtime import usage
+from agent.runtime.masks import Masks
 
 NET_DEV = """Inter-|   Receive                                                |  Transmit
  face |bytes    packets errs drop fifo frame compressed multicast|bytes    packets errs drop fifo colls carrier compressed
@@ -28,6 +29,6 @@ def test_disks_are_summed_in_both_cgroup_versions() -> None:
 
 
 def test_processes_are_shown_and_those_that_ended_left_out() -> None:
-    (found,) = usage.processes([os.getpid(), 2**22 + 1])
+    (found,) = usage.processes([os.getpid(), 2**22 + 1], Masks())
     assert (found.pid, found.parent, found.uid) == (os.getpid(), os.getppid(), os.geteuid())
     assert "python" in found.command and found.memory_bytes > 1 << 20 and found.age > 0
