@@ -79,13 +79,14 @@ def test_a_command_survives_its_agent_but_not_its_client(lab: TestLab) -> None:
 
 
 def test_a_secret_file_is_masked_wherever_a_task_is_quoted(lab: TestLab) -> None:
-    lab.run("secret", "create", "url", "-", stdin=f"postgres://app:{PASSWORD}@db/shop\n")
+    password = "millet-30b9"  # stays in a log, where another test must not find its own
+    lab.run("secret", "create", "url", "-", stdin=f"postgres://app:{password}@db/shop\n")
     url = "$(cat /run/secrets/url)"
     create = "service", "create", "--detach", "--secret", "url", "--restart-condition", "none", "--name"
     lab.swarmctl(*create, "crash", "web", "sh", "-c", f"echo cannot reach {url}; exit 1")
     check = (
         "--health-cmd",
-        f"echo wrong password {PASSWORD[:3]}''{PASSWORD[3:]}; test ! -e /sick",
+        f"echo wrong password {password}; test ! -e /sick",
         "--health-interval",
         "1s",
     )
@@ -95,7 +96,7 @@ def test_a_secret_file_is_masked_wherever_a_task_is_quoted(lab: TestLab) -> None
     lab.swarmctl("exec", "app", "sh", "-c", ": > /sick")
     eventually(lambda: "wrong password ********" in lab.swarmctl("service", "ps", "--no-trunc", "app"))
     eventually(lambda: "cannot reach ********" in lab.run("status").stdout)
-    assert PASSWORD not in lab.run("status").stdout + lab.swarmctl("events", "--since", "10m", "--until", "0s")
+    assert password not in lab.run("status").stdout + lab.swarmctl("events", "--since", "10m", "--until", "0s")
     lab.remove_services()
     lab.swarmctl("secret", "rm", "url")
 

@@ -276,7 +276,7 @@ async def test_the_files_of_a_removed_image_go_if_a_power_cut_brought_them_back(
 # ---------------------------------------------------------------------------------------------------- random histories
 
 
-def change(project: Path, chance: random.Random) -> None:
+def change(project: Path, chance: random.Random, *, may_delete: bool) -> None:
     """One edit, deletion, rename, mode, time or link. The names repeat, so files and directories replace each other."""
     paths = sorted(path for path in project.rglob("*") if path.name != "large")
     directories = [project, *(path for path in paths if path.is_dir() and not path.is_symlink())]
@@ -292,6 +292,9 @@ def change(project: Path, chance: random.Random) -> None:
         return
     replaced = old if kind == "delete" else new
     if replaced in (project / "a", project / "a/a"):  # the layer below has them too, and COPY cannot change their types
+        return
+    is_edit = kind == "file" and new.is_file() and not new.is_symlink()
+    if not may_delete and not is_edit and (kind == "rename" or replaced in paths):
         return
     if replaced in directories:
         shutil.rmtree(replaced)
@@ -396,7 +399,7 @@ async def test_each_image_equals_a_clean_build_after_any_changes_and_power_cuts(
     before: Files = {}
     for number in range(ROUNDS):
         for _ in range(chance.randint(1, 5)):
-            change(project, chance)
+            change(project, chance, may_delete=number % 4 == 0)  # a deletion gives no patch
         (project / "version").unlink(missing_ok=True)
         (project / "version").write_text(str(number))  # a change of times alone would be a cached build
         if ignore_times:
