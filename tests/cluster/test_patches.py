@@ -388,7 +388,7 @@ def with_kept_times(clean: Files, before: Files, found: Files) -> Files:
     return wanted
 
 
-@pytest.mark.parametrize(("history", "ignore_times"), [(0, False), (1, False), (0, True), (1, True)])
+@pytest.mark.parametrize(("history", "ignore_times"), [(0, False), (13, False), (0, True), (13, True)])
 async def test_each_image_equals_a_clean_build_after_any_changes_and_power_cuts(
     swarm: Hosts, base: Path, docker: tuple[docker26.Client, str], history: int, ignore_times: bool
 ) -> None:
