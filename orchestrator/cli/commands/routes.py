@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 
 import typer
+from swarm.specs.https.closed import is_closed
 from swarm.specs.https.routes import show_route
 from swarm.v1.control_pb2 import RouteSummary
 
@@ -43,12 +44,20 @@ def ls(context: typer.Context, filter_: FilterFlag = None, *, options: SwarmList
     )
 
 
+def _target(summary: RouteSummary) -> str:
+    if summary.route.redirect:
+        return f"-> {summary.route.redirect}"
+    if is_closed(summary.route):
+        return "closed"
+    return f":{summary.port}" if summary.service_id else ""
+
+
 def _row(summary: RouteSummary) -> list[str | Cell]:
     expires = expiry(summary, time.time())
     return [
         Cell(summary.name, "bold"),
         summary.service_name,
-        f"-> {summary.route.redirect}" if summary.route.redirect else f":{summary.port}" if summary.service_id else "",
+        _target(summary),
         Cell(summary.issuer, short=None if " " in summary.issuer else ".".join(summary.issuer.split(".")[-2:])),
         Cell(summary.state, _STYLES.get(summary.state, "red")),
         Cell(expires, value=summary.expires_at.ToJsonString() if summary.HasField("expires_at") else ""),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarm.basics.names import some_of
+from swarm.specs.https.closed import open_routes
 from swarm.specs.https.routes import route_name
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import ServiceSpec
@@ -14,7 +15,7 @@ MAX_NAMED = 5  # routes
 
 
 def note_routes(spec: ServiceSpec, before: ServiceSpec | None = None) -> None:
-    new, old = (list(map(_address, each.routes)) for each in (spec, before or ServiceSpec()))
+    new, old = (list(map(_address, open_routes(each))) for each in (spec, before or ServiceSpec()))
     if added := [address for address in new if address not in old]:
         output.note(f"Service {spec.name} has the address {some_of(added, MAX_NAMED)}")
         if any(lab_ports.needs_forwarding(route.domain) for route in spec.routes):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from swarm.specs.https.closed import is_closed
 from swarm.v1.control_pb2 import RouteSummary
 from swarm.v1.traffic_pb2 import Responses, Traffic
 
@@ -30,7 +31,10 @@ def _row(summary: RouteSummary, traffic: Traffic | None, rights: Rights, now: fl
     can_renew = rights.is_admin and not summary.issuer.startswith("secret ")
     responses = traffic_of(summary.service_id, traffic).routes.get(summary.name) or Responses()
     cells = (
-        (tag("strong", route_link(summary.name)), route.redirect and f" → {route.redirect}"),
+        (
+            tag("strong", route_link(summary.name)),
+            " (closed)" if is_closed(route) else route.redirect and f" → {route.redirect}",
+        ),
         tag("a", breakable(service), href=service_path(service)) if summary.service_id else service,
         pill(_KINDS.get(summary.state, BAD), summary.state),
         breakable(summary.issuer),

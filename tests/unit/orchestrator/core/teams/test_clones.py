@@ -147,3 +147,18 @@ def test_a_member_leaves_no_check_for_a_service_with_an_administrators_settings(
         swarm.run("ann", swarm.deploy("", policy))
     swarm.run("admin", swarm.deploy("volumes: ['/srv:/srv']"))
     assert 'the running service "shop_web"' in swarm.refused("ann", swarm.deploy("", policy))
+
+
+def test_a_member_closes_and_takes_back_a_path_beside_an_administrators_wildcard_and_clone(swarm: Swarm) -> None:
+    swarm.run("admin", "team update shop --domain-add shop.test")
+    swarm.run("admin", "service create -d --name rest --domain *.shop.test,port=80 nginx")
+    guarded = "x-domains: ['a.shop.test,port=80,login=shop']"
+    swarm.run("ann", deploy(swarm, "shop", web=guarded))
+    swarm.run("admin", deploy(swarm, "pr", "--data-from shop", "x-domains: ['pr.test,port=80']"))
+    swarm.run("ann", "service rm shop_web")
+    assert "a.shop.test,port=9,login=shop,maintenance" in swarm.run("admin", "service inspect --pretty rest")
+    assert "a.shop.test rest closed" in swarm.run("admin", "route ls")
+    assert "pr.test,port=80,login=shop" in swarm.run("admin", "route ls --format {{.Route}}")
+    swarm.refused("ann", "service update -d --domain-rm a.shop.test rest")
+    swarm.run("ann", "service create -d --name shop-new --domain a.shop.test,port=80,login=shop nginx")
+    assert "a.shop.test" not in swarm.run("admin", "service inspect --pretty rest")
