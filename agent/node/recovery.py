@@ -278,6 +278,7 @@ def _restored(result: dict[str, Any]) -> node.RestoreResponse:
         index=result["index"],
         services=result["services"],
         standby=result.get("standby", False),
+        isolated=result.get("isolated", False),
         users=result.get("user_names"),
         providers=result.get("provider_names"),
     )

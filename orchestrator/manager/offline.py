@@ -7,7 +7,8 @@
 
 `recover` and `restore` both cut the cluster's history, so they leave a marker (`Cut`) for the next start of the manager.
 When that manager leads, it first raises the cluster's epoch and removes the nodes of the other managers (`commit_cut`).
-Agents follow the higher epoch and refuse the old one.
+Agents follow the higher epoch and refuse the old one. A snapshot cannot know what was revoked after it, so a restore also
+ends all sessions and tokens, and replaces the join tokens.
 
 A manager of the old history that comes back is refused with `HistoryCut` and stops. The file `manager/superseded` then
 prevents it from starting again until its host leaves the swarm or is itself recovered.
@@ -30,8 +31,10 @@ from swarm.basics.errors import FailedPrecondition, InternalError, InvalidArgume
 from swarm.basics.ids import IdSource
 from swarm.host.durable import write_atomically
 from swarm.identity.peers import Role
+from swarm.identity.tokens import new_secret
 from swarm.network.addresses import join_address
 from swarm.rules.feature_levels import RESTORED_LABEL
+from swarm.rules.restores import is_isolated, isolating_from
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.consensus import Member
@@ -39,6 +42,7 @@ from orchestrator.core.identity import unlock_key
 from orchestrator.core.identity.joins import check_data_path
 from orchestrator.core.identity.membership import new_node, require_cluster, split_advertised
 from orchestrator.core.identity.revocation import revoke
+from orchestrator.core.identity.users import credentials
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.raft.disk import LocalDirectory
 from orchestrator.core.store import (
@@ -75,6 +79,7 @@ class Cut:
     hostname: str
     address: str  # HOST:PORT of the cluster port
     seen_epoch: int = 0  # the highest epoch that this host's agent has seen
+    is_restore: bool = False
 
     def write(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -141,7 +146,7 @@ def _dry_run(paths: ManagerPaths, member: Member, keys: ManagerKeys) -> Any:
 
 
 def _write_marker(options: OfflineOptions, member: Member, ids: IdSource) -> None:
-    cut = Cut(ids(), member.node_id, options.hostname, member.address, options.seen_epoch)
+    cut = Cut(ids(), member.node_id, options.hostname, member.address, options.seen_epoch, options.command == "restore")
     cut.write(options.paths.recovery)
 
 
@@ -221,10 +226,12 @@ def restore(options: OfflineOptions, clock: Clock, ids: IdSource) -> dict[str, A
         _put_in_place(made, paths)
         paths.bootstrap.unlink(missing_ok=True)
         paths.superseded.unlink(missing_ok=True)
-    standby = member.node_id not in snapshot.nodes or is_on_standby(cluster)
+    after = copy_of(cluster)
+    _mark_standby(after, snapshot, member.node_id, member.address)
     return {
         "node_id": member.node_id,
-        "standby": standby,
+        "standby": is_on_standby(after),
+        "isolated": is_isolated(after),
         "user_names": sorted(user.spec.name for user in snapshot.table(kinds.USER) if not user.spec.disabled),
         "provider_names": sorted(provider.spec.name for provider in snapshot.table(kinds.PROVIDER)),
         **inspect(path),
@@ -268,10 +275,8 @@ def cut_changes(snapshot: Snapshot, cut: Cut, now: float) -> list[Change]:
     cluster = copy_of(require_cluster(snapshot))
     cluster.epoch = _next_epoch(cluster.epoch, cut.seen_epoch, now)
     cluster.restored_epoch = cluster.epoch
-    is_new_host = cut.node_id not in snapshot.nodes
-    if is_new_host:
-        cluster.spec.labels[RESTORED_LABEL] = "true"
-    is_elsewhere = is_new_host and all(node.manager.address != cut.address for node in snapshot.nodes)
+    _mark_standby(cluster, snapshot, cut.node_id, cut.address)
+    is_elsewhere = _is_elsewhere(snapshot, cut.node_id, cut.address)
     others: list[Change] = []
     data: list[Change] = []
     for node in sorted(snapshot.nodes, key=lambda node: node.number):
@@ -282,6 +287,18 @@ def cut_changes(snapshot: Snapshot, cut: Cut, now: float) -> list[Change]:
         elif is_elsewhere and node.status.state != types.NODE_STATE_DOWN:
             others.append(_down(node, now))
     return [*_own_node(snapshot, cluster, cut), Update(cluster), *others, *merge_changes(data)]
+
+
+def _is_elsewhere(snapshot: Snapshot, node_id: str, address: str) -> bool:
+    """Whether this manager is a new host that has no former manager's address."""
+    return node_id not in snapshot.nodes and all(node.manager.address != address for node in snapshot.nodes)
+
+
+def _mark_standby(cluster: types.Cluster, snapshot: Snapshot, node_id: str, address: str) -> None:
+    """Labels `cluster` if this manager is a new host. The snapshot of an isolated swarm stays isolated."""
+    if node_id not in snapshot.nodes and not is_isolated(cluster):
+        is_elsewhere = _is_elsewhere(snapshot, node_id, address)
+        cluster.spec.labels[RESTORED_LABEL] = isolating_from(cluster.next_node_number) if is_elsewhere else "true"
 
 
 def _down(worker: types.Node, now: float) -> Change:
@@ -329,6 +346,13 @@ def _own_node(snapshot: Snapshot, cluster: types.Cluster, cut: Cut) -> Iterable[
     return [Update(changed)] if changed != own else []
 
 
+def _revocations(snapshot: Snapshot) -> list[Change]:
+    """Ends all invitations, sessions and tokens, and replaces the join tokens. They may not fit into one transaction."""
+    cluster = copy_of(require_cluster(snapshot))
+    cluster.join_secrets.worker, cluster.join_secrets.manager = new_secret(), new_secret()
+    return [Update(cluster), *credentials.end_all(snapshot)]
+
+
 async def commit_cut(
     paths: ManagerPaths, store: Store, transactions: Transactions, members: Sequence[Member], now: float
 ) -> None:
@@ -339,8 +363,9 @@ async def commit_cut(
     if [member.node_id for member in members] != [cut.node_id]:
         log.warning("%s is ignored: a recovery was started and did not finish", paths.recovery)
     else:
-        snapshot = store.snapshot()
-        await transactions.commit(cut_changes(snapshot, cut, now), request_id=cut.request_id)
+        if cut.is_restore:
+            await transactions.commit_in_parts(_revocations(store.snapshot()))
+        await transactions.commit(cut_changes(store.snapshot(), cut, now), request_id=cut.request_id)
         log.warning(
             "this manager is now the only one: epoch %d; the other managers' nodes were removed",
             require_cluster(store.snapshot()).epoch,

@@ -19,6 +19,7 @@ from typing import NamedTuple
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import task_name
 from swarm.network.listeners import STARTED_ALTHOUGH
+from swarm.rules.restores import is_isolated
 from swarm.rules.task_causes import cause_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.scheduling.schedules import next_firing, show_time
@@ -199,7 +200,7 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
     state, mode = ServiceState(snapshot, service, revision, now), mode_of(service)
     slots = mode.awaited(state, state.slots())
     if slots is None:
-        return RolloutProgress(OUTCOME_CONVERGED, f"service {service.spec.name} {_next_run(service, now)}")
+        return RolloutProgress(OUTCOME_CONVERGED, f"service {service.spec.name} {_next_run(snapshot, service, now)}")
     main = main_of(snapshot, service.id)
     in_rollback = before.state == UPDATE_STATE_ROLLBACK_STARTED
     if main is not None or any(is_unplaceable(slot.newest) for slot in slots):
@@ -284,7 +285,9 @@ def _no_node(state: ServiceState) -> str:
     return "it has no task, because no node can run it" if is_empty else ""
 
 
-def _next_run(service: Service, now: float) -> str:
+def _next_run(snapshot: Snapshot, service: Service, now: float) -> str:
+    if is_isolated(snapshot.cluster):
+        return "follows its schedule after `swarmctl swarm resume`"
     schedule = service.spec.schedule
     at = next_firing(schedule.cron, schedule.time_zone, now)
     return "never runs again" if at is None else f"runs next at {show_time(at, schedule.time_zone)}"

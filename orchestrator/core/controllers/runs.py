@@ -11,6 +11,8 @@ happens if an earlier run has not ended:
 * allow: the runs run concurrently.
 * replace: the new run stops the earlier ones. If several runs are late, only the latest starts.
 
+An isolated swarm starts no planned runs. After `swarm resume` they are late, as after an outage.
+
 A run that exceeds the job's timeout gets no new tasks. It ends when its tasks have stopped, so runs do not overlap.
 
 The desired state of a job's tasks is RUNNING, not COMPLETE as in Docker. So agents need no special case for jobs.
@@ -22,6 +24,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of, timestamp
+from swarm.rules.restores import is_isolated
 from swarm.specs.scheduling.schedules import catch_up_of
 from swarm.v1.types_pb2 import (
     CONCURRENCY_POLICY_ALLOW,
@@ -133,7 +136,7 @@ def bring_up_to_date(state: ServiceState, ended: Mapping[int, bool], keep: int) 
     wake_at = None
     if is_run_requested(state):
         _start(state.now, service, None, replaces=service.spec.schedule.concurrency != CONCURRENCY_POLICY_ALLOW)
-    elif is_scheduled(service):
+    elif is_scheduled(service) and not is_isolated(state.snapshot.cluster):
         wake_at = _follow_schedule(state, service)
     if service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED:  # no running task changes
         end_rollback(service, state.now)

@@ -6,16 +6,17 @@ from collections.abc import Iterator
 
 from swarm.v1.types_pb2 import TASK_STATE_NEW
 
-from orchestrator.core.queries.team_rules import limits_for, set_limits
+from orchestrator.core.queries.team_rules import limits_for, limits_on, set_limits
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.states import is_ended
 
 
 def renew_limits(snapshot: Snapshot) -> Iterator[Change]:
-    """The allocator sets those of new tasks."""
+    """The allocator and the scheduler set those of new tasks."""
     for service in snapshot.services:
-        limits = limits_for(snapshot, service.spec.name)
+        of_service = limits_for(snapshot, service.spec.name)
         for task in snapshot.tasks.of_service(service.id):
+            limits = limits_on(snapshot, task.node_id, of_service)
             if task.team_limits != limits and task.status.state > TASK_STATE_NEW and not is_ended(task):
                 renewed = copy_of(task)
                 set_limits(renewed, limits)

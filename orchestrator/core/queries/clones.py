@@ -58,9 +58,13 @@ def _lacks_disk(node: Node, stack: Stack) -> bool:
     )
 
 
+def closed_egress() -> Egress:
+    return Egress(denied=["0.0.0.0/0"], closes_published=True)
+
+
 def clone_egress(clone: StackCopy, of_team: Egress) -> Egress:
     """A clone gets the destinations that its user has allowed, as far as its team may reach them."""
-    egress = Egress(denied=["0.0.0.0/0"], closes_published=True)
+    egress = closed_egress()
     for text in clone.egress:
         subnet, port = parse_destination(text)
         if subnet is not None and is_open(of_team, subnet, port):

@@ -2,7 +2,8 @@
 
 A snapshot has all that the original needs to act outside itself: backup targets, the webhook, the ACME account, file servers,
 and a CA that its nodes trust. A swarm that was restored on a new host cannot know whether the original still runs. So it
-changes nothing through these until the operator runs `swarm resume`. Its services do run.
+changes nothing through these until the operator runs `swarm resume`. Its services do run, but at a new address they
+reach nothing outside (`isolated_nodes`).
 
 The mark is a label, because a snapshot may have any feature level.
 """

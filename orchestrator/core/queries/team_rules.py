@@ -5,7 +5,8 @@ from __future__ import annotations
 from swarm.specs.teams.limits import task_limits
 from swarm.v1.types_pb2 import ServiceSpec, Task, TaskLimits
 
-from orchestrator.core.queries.clones import clone_egress, clone_owning
+from orchestrator.core.queries.clones import clone_egress, clone_owning, closed_egress
+from orchestrator.core.queries.isolated_nodes import is_isolated_node
 from orchestrator.core.store.snapshot import Snapshot
 from orchestrator.validation.rehearsals import ANYWHERE
 
@@ -23,6 +24,16 @@ def limits_for(snapshot: Snapshot, service_name: str) -> TaskLimits:
         limits.copies_host_paths = True
         if ANYWHERE not in stack.copy.egress:
             limits.egress.CopyFrom(clone_egress(stack.copy, limits.egress))
+    return limits
+
+
+def limits_on(snapshot: Snapshot, node_id: str, of_service: TaskLimits) -> TaskLimits:
+    """The limits of a service, as they hold on this node."""
+    if not is_isolated_node(snapshot, node_id):
+        return of_service
+    limits = TaskLimits()
+    limits.CopyFrom(of_service)
+    limits.egress.CopyFrom(closed_egress())
     return limits
 
 

@@ -15,6 +15,7 @@ Volumes with copies or backups have one primary node for all tasks (`volumes.hom
 The members of a quorum prefer nodes and zones without other members (`members`).
 
 Whatever chose the node, a task waits for the task that it replaces (`writers`) and for the current contents (`admission`).
+On an isolated node it gets closed egress, or waits (`isolated_nodes`).
 
 The main task of a pod is placed with the volumes, constraints and reservations of all its sidecars, which come first in the
 next step. A loose sidecar goes to a node with a task of its partner. These are placed last, so their partners have nodes.
@@ -28,6 +29,7 @@ from functools import partial
 from itertools import groupby
 from math import isfinite
 from operator import itemgetter
+from sys import maxsize
 
 from swarm.basics.clock import timestamp
 from swarm.specs.networking.networks import partner_of
@@ -49,6 +51,8 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
+from orchestrator.core.queries.clones import closed_egress
+from orchestrator.core.queries.isolated_nodes import is_isolated_node, nodes_closed_to
 from orchestrator.core.queries.node_filters import Refusals, explain, explain_one, whole_demand
 from orchestrator.core.queries.pods import listed_sidecars, pod_of_task, sidecar_task, sidecars_of, whole_pod
 from orchestrator.core.queries.priority import has_low_priority
@@ -187,6 +191,7 @@ class _Group:
         self.wakes: list[float] = []  # when tasks no longer wait for anonymous volumes
         self.at = timestamp(self.now)
         spec = self.revision.spec.task
+        self.closed = nodes_closed_to(self.snapshot, spec)
         self.demand = whole_demand(self.snapshot, self.revision.service_id, spec)
         service = self.snapshot.services.get(self.revision.service_id)
         has_quorum = service is not None and is_member(self.snapshot, service)
@@ -195,7 +200,7 @@ class _Group:
 
     def place(self, tasks: Sequence[Task]) -> Iterable[Change]:
         spec, others = self.revision.spec.task, []
-        if not spec.container.mounts and not any(map(self._follows_anonymous, tasks)):
+        if not (spec.container.mounts or self.closed or any(map(self._follows_anonymous, tasks))):
             yield from self._place_all(tasks)
             return
         writers = OldWriters(self.snapshot)
@@ -252,14 +257,16 @@ class _Group:
         return waiting_because(self.now, task, reason)
 
     def _admitted(self, tasks: Sequence[Task], changes: Iterable[Change]) -> Iterable[Change]:
-        """Passes on the changes, except assignments to nodes where the tasks must not use their volumes."""
+        """Passes on the changes, except assignments to nodes where the tasks must not start, or not use their volumes."""
         waiting = {task.id: task for task in tasks}
         for change in changes:
             if isinstance(change, Update) and isinstance(assigned := change.object, Task):
                 node = self.snapshot.nodes[assigned.node_id]
-                if refusal := why_refused(
-                    self.snapshot, assigned, self.revision.spec.task, node
-                ) or self._why_not_there(assigned):
+                if refusal := (
+                    self.closed.get(node.id)
+                    or why_refused(self.snapshot, assigned, self.revision.spec.task, node)
+                    or self._why_not_there(assigned)
+                ):
                     self.cache.touch(assigned.node_id)  # its tally has counted the task
                     yield from self._wait(waiting[assigned.id], refusal)
                     continue
@@ -411,6 +418,7 @@ class _Group:
         demand, unread, why_not = self.demand, Refusals(), self.cache.explanations
         retries = any(task.consecutive_failures for task in tasks)
         avoided = avoided_nodes(self.snapshot, self.revision, self.now) if retries else {}
+        avoided |= dict.fromkeys(self.closed, maxsize)  # a worker of the original is better than a wait
         tree = self.cache.tree(PlacementRequest(self.revision, avoided, self.sharing, ports), demand)
         for task in tasks:
             if self.places and (assigned := self._place_apart(task, tree.request)) is not None:
@@ -539,6 +547,8 @@ class _Group:
             # The sidecars take theirs in the next step. Until then no other task of this step may get them.
             found.held += found.choose(Resources(generic=self.demand.resources.generic[len(own.generic) :])) or ()
         assigned.node_id = found.node.id
+        if is_isolated_node(self.snapshot, found.node.id):
+            assigned.team_limits.egress.CopyFrom(closed_egress())
         assigned.inherited.extend(
             each.volume for each in anonymous.of_task(self.snapshot, task) if each.node_id == found.node.id
         )

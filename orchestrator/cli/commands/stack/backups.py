@@ -11,13 +11,14 @@ import typer
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.basics.errors import Conflict, FailedPrecondition, NotFound, kind_named
 from swarm.basics.names import some_of
+from swarm.rules.restores import is_isolated
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.backup_sets import Found, Listed, choose, sets_in
 from swarm.specs.storage.backups import SCHEDULE
 from swarm.text.advice import swarmctl
 from swarm.v1 import control_pb2 as control
 from swarm.v1.stacks_pb2 import StackRestore
-from swarm.v1.types_pb2 import Volume
+from swarm.v1.types_pb2 import Service, Volume
 
 from orchestrator.cli.commands.stack.files import StackName
 from orchestrator.cli.commands.stack.following import Deadline
@@ -27,12 +28,16 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import UserKeys, as_json
 from orchestrator.cli.formatting.plans import is_confirmed, show
 from orchestrator.cli.formatting.tables import Cell
+from orchestrator.cli.images.publishing import cluster_of
 from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.progress import wait
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.stacks.current import of_stack, read_current
 from orchestrator.wording import words
+
+ISOLATED_WAIT = 30.0  # seconds for all services together
+LAST_LOOK = 2.0  # seconds for each service after that
 
 
 @takes(BackupListOptions)
@@ -153,7 +158,10 @@ def _restore(managers: Managers, name: str, until: Timestamp | None, options: Re
     except KeyboardInterrupt:
         output.note(f"Stopped waiting; the restore continues in the background, and `{swarmctl('status')}` shows it.")
         raise
-    _wait_for_services(managers, name, deadline, quiet=options.quiet)
+    if is_isolated(cluster_of(managers)):
+        _wait_while_isolated(managers, name, deadline, quiet=options.quiet)
+    else:
+        _wait_for_services(managers, name, deadline, quiet=options.quiet)
     output.line(f"Restored stack {name}")
 
 
@@ -202,10 +210,33 @@ def _progress(now: StackRestore) -> Iterator[str]:
         yield f"Returning to release {now.release}"
 
 
+def _starting(managers: Managers, name: str) -> list[Service]:
+    services = read_current(managers, of_stack(name)).services
+    return [each for each in services if not (each.stopped or each.removing or is_job(each.spec))]
+
+
+def _wait_for(managers: Managers, service: Service, timeout: float | None, *, quiet: bool) -> None:
+    if not quiet:
+        output.line(f"Waiting for service {service.spec.name}")
+    wait.wait(managers, service, quiet=quiet, timeout=timeout)
+
+
 def _wait_for_services(managers: Managers, name: str, deadline: Deadline, *, quiet: bool) -> None:
-    for service in read_current(managers, of_stack(name)).services:
-        if not (service.stopped or service.removing or is_job(service.spec)):
-            left = deadline.left(f"service {service.spec.name}")
-            if not quiet:
-                output.line(f"Waiting for service {service.spec.name}")
-            wait.wait(managers, service, quiet=quiet, timeout=left)
+    for service in _starting(managers, name):
+        _wait_for(managers, service, deadline.left(f"service {service.spec.name}"), quiet=quiet)
+
+
+def _wait_while_isolated(managers: Managers, name: str, deadline: Deadline, *, quiet: bool) -> None:
+    """A service may need the outside to start. So the wait is short, and its outcome is no error."""
+    until = time.monotonic() + min(ISOLATED_WAIT, deadline.left("its services") or ISOLATED_WAIT)
+    late = []
+    for service in _starting(managers, name):
+        try:
+            _wait_for(managers, service, max(LAST_LOOK, until - time.monotonic()), quiet=quiet)
+        except wait.NotConverged:
+            late.append(service.spec.name)
+    if late:
+        output.note(
+            f"Not ready yet: {some_of(late)}. Tasks reach nothing outside until `{swarmctl('swarm resume')}`, "
+            f"which may be the cause; `{swarmctl('status')}` says more."
+        )

@@ -183,7 +183,8 @@ def restore(
     """Initialize a swarm on this host from a snapshot or a backup.
 
     This host becomes its only manager. Its workers find it at the address of one of the managers that they know.
-    On a new host, the swarm is on standby until `swarmctl swarm resume`.
+    On a new host, the swarm is on standby until `swarmctl swarm resume`. At a new address, its tasks reach nothing
+    outside until then. All sessions and tokens end.
     """
     if (file is None) != bool(target) or (secret is None) == bool(target):
         raise InvalidArgument("name a snapshot's FILE, or a backup with both --from TARGET and --secret-file FILE")
@@ -224,16 +225,15 @@ def _restore(client: Session, request: node.RestoreRequest, file: Path, archives
         f"This host is its manager, with the id {restored.node_id}."
     )
     output.note(
-        "Certificates and join tokens that you replaced after this snapshot are valid again. If you removed a node since "
-        "then, repeat its `swarmctl node rm`. Then replace all of them with `swarmctl swarm ca --rotate`."
+        "The join tokens are new. Certificates that you revoked after this snapshot are valid again. If you removed a node "
+        "since then, repeat its `swarmctl node rm`. Then replace all certificates with `swarmctl swarm ca --rotate`."
     )
     if restored.users:
         output.note(
-            "Warning: these users can log in with the rights, sessions and tokens that they had in the snapshot, also after "
-            f"a CA rotation: {', '.join(restored.users)}.\n"
-            "Repeat each `swarmctl user rm`, `user update` and `user revoke` since then; the audit log may have lost them. "
-            "If in doubt, end all sessions and tokens on this host, and invite the users again:\n"
-            "  swarmctl user ls --quiet | xargs -n 1 swarmctl user revoke"
+            f"All sessions, invitations and tokens of these users have ended: {', '.join(restored.users)}.\n"
+            "They have the rights of the snapshot, so first repeat each `swarmctl user rm` and `user update` since then.\n"
+            "To let them log in again, run `swarmctl user invite NAME` on this host, or `swarmctl user token NAME` for CI. "
+            "Users of an identity provider run `swarmctl user login`."
         )
     if restored.providers:
         output.note(
@@ -245,13 +245,18 @@ def _restore(client: Session, request: node.RestoreRequest, file: Path, archives
             "If volumes were lost, run `swarmctl stack restore STACK`. Then, unless this is a test, run "
             "`swarmctl swarm resume`."
         )
+    if restored.isolated:
+        output.note(
+            "Until then, tasks on this host reach nothing outside the swarm, and schedules do not fire. "
+            "Tasks that cannot be closed wait, such as those in the host's network."
+        )
 
 
 def resume(context: typer.Context) -> None:
     """End the standby of a restored swarm. Run this only if the original is gone for good.
 
     The swarm then writes to the backup targets and file servers of the original, removes old backups, sends notifications and
-    orders certificates.
+    orders certificates. Its tasks reach the outside, and its schedules fire.
     """
 
     def end_standby(spec: ClusterSpec) -> None:

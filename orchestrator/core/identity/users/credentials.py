@@ -90,6 +90,11 @@ def end(credential: Credential) -> Change:
     return Update(ended)
 
 
+def end_all(snapshot: Snapshot) -> list[Change]:
+    """Also those that have expired, because the clock may be wrong."""
+    return [end(each) for each in snapshot.table(kinds.CREDENTIAL) if each.HasField("expires_at")]
+
+
 def hold(snapshot: Snapshot, session_id: str, now: float) -> Change:
     """Conflicts with a simultaneous `end` of the session, so that no link escapes a revocation. Raises Unauthenticated."""
     session = snapshot.table(kinds.CREDENTIAL).get(session_id)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm.basics.names import UNFINISHED_DEPLOY
+from swarm.rules.restores import is_isolated
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 
@@ -19,6 +20,8 @@ def unfinished_findings(snapshot: Snapshot) -> Iterator[Finding]:
         problem = (
             "This restored swarm is on standby: it makes no backups, sends no notifications and orders no certificates"
         )
+        if is_isolated(snapshot.cluster):
+            problem += ". Tasks on its new hosts reach nothing outside, and schedules do not fire"
         yield finding("swarm", "", "standby", problem, f"in a test, leave it so; {RESUME}")
     for service in sorted((each for each in snapshot.services if not each.removing), key=lambda each: each.spec.name):
         name, stop = service.spec.name, service.restore_stop

@@ -104,6 +104,11 @@ def server_address(value: str, schemes: Sequence[str], where: str) -> tuple[str,
     return parts.scheme, place, port
 
 
+def sends_to_server(log: types.LogDriver) -> bool:
+    """Whether the node passes the output on to anything but the host's own log."""
+    return log.name == "fluentd" or "syslog-address" in log.options
+
+
 FLUENTD_SCHEMES = ("tcp", "unix")
 SYSLOG_SCHEMES = ("udp", "tcp", "tcp+tls", "unix", "unixgram")
 

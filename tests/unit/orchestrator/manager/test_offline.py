@@ -10,12 +10,14 @@ import pytest
 from swarm.basics.clock import SystemClock
 from swarm.basics.errors import FailedPrecondition, InternalError, InvalidArgument, ResourceExhausted
 from swarm.basics.ids import id_source
+from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import types_pb2 as types
-from swarm.v1.users_pb2 import IdentityProvider, User
+from swarm.v1.users_pb2 import Credential, IdentityProvider, User
 
 from orchestrator.core.consensus import Member
 from orchestrator.core.identity.authority import RootAuthority
-from orchestrator.core.identity.membership import bootstrap_objects, new_node
+from orchestrator.core.identity.membership import bootstrap_objects, new_node, require_cluster
+from orchestrator.core.identity.users.credentials import new_credential, valid_credentials
 from orchestrator.core.raft import membership, recovery
 from orchestrator.core.raft.disk import LocalDirectory
 from orchestrator.core.raft.snapshots import SnapshotStore
@@ -120,6 +122,24 @@ async def test_the_cut_is_committed_once_and_forgotten(tmp_path: Path) -> None:
         assert not paths.recovery.exists()
 
 
+@pytest.mark.parametrize("is_restore", [False, True])
+async def test_only_a_restore_ends_all_credentials_and_join_tokens(tmp_path: Path, is_restore: bool) -> None:
+    paths, world, ann = ManagerPaths(tmp_path, tmp_path), World(), User(id="ann", spec={"name": "ann"})
+    secrets = types.JoinSecrets(worker="w", manager="m")
+    await world.commit(
+        Create(types.Cluster(id="c1", next_node_number=2, feature_level=SUPPORTED, join_secrets=secrets))
+    )
+    await world.commit(Create(manager("m1", 1)), Create(ann))
+    for type_ in (Credential.INVITATION, Credential.SESSION, Credential.TOKEN, Credential.JOB):
+        await world.commit(Create(new_credential(f"token{type_}", ann, type_, NOW + 60)))
+    replace(cut("m1", 1), is_restore=is_restore).write(paths.recovery)
+    await commit_cut(paths, world.store, world.transactions, [Member("m1", "192.0.2.1:2378")], NOW)
+    after = world.store.snapshot()
+    kept = require_cluster(after).join_secrets
+    assert len(valid_credentials(after, NOW)) == (0 if is_restore else 4)
+    assert {"w", "m", ""} & {kept.worker, kept.manager} == (set() if is_restore else {"w", "m"})
+
+
 async def test_a_recovery_that_did_not_happen_cuts_nothing(tmp_path: Path) -> None:
     paths, world = ManagerPaths(tmp_path, tmp_path), World()
     cut("m1", 1).write(paths.recovery)
@@ -205,6 +225,14 @@ def test_a_restore_reports_who_can_log_in(tmp_path: Path) -> None:
     options = restore_options(tmp_path, *map(Create, users), Create(IdentityProvider(id="p", spec={"name": "okta"})))
     result = restore(options, SystemClock(), id_source())
     assert (result["user_names"], result["provider_names"]) == (["ann", "cat"], ["okta"])
+
+
+@pytest.mark.parametrize(("address", "is_isolated"), [("192.0.2.1", False), ("192.0.2.9", True)])
+def test_a_restore_reports_whether_the_swarm_is_isolated(tmp_path: Path, address: str, is_isolated: bool) -> None:
+    options = replace(restore_options(tmp_path), advertise=address)
+    result, marker = restore(options, SystemClock(), id_source()), read_cut(options.paths.recovery)
+    assert (result["standby"], result["isolated"]) == (True, is_isolated)
+    assert marker is not None and marker.is_restore
 
 
 def test_a_restore_that_is_killed_keeps_the_former_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,6 +15,7 @@ from orchestrator.api.images.saving import ImageArchive
 from orchestrator.backups.scheduled import ScheduledBackups
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.objects.backups import request_backup
+from orchestrator.core.queries.isolated_nodes import is_isolated_node
 from orchestrator.core.queries.standby import may_serve_original
 from orchestrator.core.store import Create, Snapshot, Update, copy_of, kinds
 from orchestrator.core.volumes.backups.schedule import due_at, obstacle, subjects
@@ -64,6 +65,15 @@ def test_it_orders_no_certificates_unless_its_host_was_a_manager_of_the_original
 def test_nodes_that_cannot_find_it_are_down_at_once() -> None:
     assert restored().nodes["w1"].status.state == types.NODE_STATE_DOWN
     assert restored(address=1).nodes["w1"].status.state == types.NODE_STATE_READY
+
+
+def test_only_a_new_host_at_a_new_address_is_isolated() -> None:
+    def isolated(snapshot: Snapshot) -> list[str]:
+        return [node.id for node in snapshot.nodes if is_isolated_node(snapshot, node.id)]
+
+    assert (isolated(practised := restored()), isolated(restored(address=1))) == (["spare"], [])
+    assert not isolated(restored("m1"))
+    assert isolated(practised.with_changes(cut_changes(practised, cut("again", 9), NOW))) == ["again"]
 
 
 def test_it_calls_a_node_only_after_that_has_connected() -> None:

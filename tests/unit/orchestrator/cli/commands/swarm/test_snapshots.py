@@ -36,11 +36,11 @@ def test_a_member_gives_up_its_state_only_on_request(script: Script, swarmctl: R
     assert "user" not in done.err
 
 
-def test_a_restore_names_everybody_who_can_log_in_again(script: Script, swarmctl: Run) -> None:
+def test_a_restore_says_how_users_log_in_again(script: Script, swarmctl: Run) -> None:
     script.answers["GetState"] = node.LocalState()
     script.answers["Restore"] = node.RestoreResponse(users=["ann", "cat"], providers=["okta"])
     said = swarmctl("swarm", "snapshot", "restore", "/tmp/file").err
-    assert "CA rotation: ann, cat." in said and "swarmctl user revoke" in said and ": okta." in said
+    assert "have ended: ann, cat." in said and "swarmctl user invite" in said and ": okta." in said
 
 
 def test_a_snapshot_whose_sending_broke_is_of_one_manager_only(

@@ -1,0 +1,110 @@
+"""In a swarm that was restored at a new address, only the tasks on the original's workers reach the outside."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from swarm.rules.feature_levels import RESTORED_LABEL
+from swarm.rules.restores import isolating_from
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.identity.membership import require_cluster
+from orchestrator.core.queries.clones import closed_egress
+from orchestrator.core.store import Update, copy_of
+from orchestrator.features.findings.stacks.unfinished import unfinished_findings
+from tests.simulation.control_plane.test_jobs import job
+from tests.simulation.control_plane.world import World, service_spec
+
+WAYS_OUT: list[dict[str, Any]] = [
+    {"networks": [{"network": "host"}]},
+    {"log": {"name": "fluentd"}},
+    {"log": {"name": "syslog", "options": {"syslog-address": "udp://logs.example"}}},
+    {"container": {"privileged": True}},
+    {"container": {"host_pid": True}},
+    {"container": {"capabilities_add": ["net_admin"]}},
+    {"container": {"capabilities_add": ["ALL"]}},
+    {"container": {"mounts": [{"type": types.MOUNT_TYPE_BIND, "source": "/run/docker.sock", "target": "/s"}]}},
+    {"pre_start": [{"privileged": True}]},
+]
+
+
+def label(world: World, value: str) -> None:
+    cluster = copy_of(require_cluster(world.snapshot))
+    cluster.spec.labels.clear()
+    cluster.spec.labels.update({RESTORED_LABEL: value} if value else {})
+    world.commit("api", [Update(cluster)])
+
+
+def isolated(nodes: int) -> World:
+    """The last node is the new host."""
+    world = World(1, nodes=nodes)
+    label(world, isolating_from(nodes))
+    return world
+
+
+def spec_with(replicas: int, task: dict[str, Any]) -> types.ServiceSpec:
+    spec = service_spec(replicas)
+    spec.task.MergeFrom(types.TaskSpec(**task))
+    return spec
+
+
+def closed_by_node(world: World, service_id: str) -> dict[str, bool]:
+    return {task.node_id: task.team_limits.egress == closed_egress() for task in world.serving(service_id)}
+
+
+def test_tasks_on_new_nodes_are_closed_and_open_without_a_restart() -> None:
+    world = isolated(2)
+    world.add_node(3)
+    web = world.create_service("web", spec_with(3, {"log": {"name": "journald"}}))
+    world.run(60)
+    tasks = {task.id for task in world.serving(web)}
+    assert closed_by_node(world, web) == {"n1": False, "n2": True, "n3": True}
+    assert "reach nothing outside" in next(unfinished_findings(world.snapshot)).problem
+    world.new_leader()
+    world.run(60)
+    assert closed_by_node(world, web) == {"n1": False, "n2": True, "n3": True}
+    label(world, "")
+    world.run(60)
+    assert not any(task.HasField("team_limits") for task in world.serving(web))
+    assert {task.id for task in world.serving(web)} == tasks
+
+
+@pytest.mark.parametrize("task", WAYS_OUT, ids=str)
+def test_a_task_that_cannot_be_closed_waits(task: dict[str, Any]) -> None:
+    world = isolated(1)
+    web = world.create_service("web", spec_with(1, task))
+    world.run(60)
+    (waiting,) = world.tasks(web)
+    assert waiting.status.state == types.TASK_STATE_PENDING and "swarmctl swarm resume" in waiting.status.message
+    label(world, "")
+    world.run(60)
+    assert world.serving(web)
+
+
+def test_a_task_that_cannot_be_closed_runs_on_a_worker_of_the_original() -> None:
+    world = isolated(2)
+    web, everywhere = world.create_service("web", spec_with(3, WAYS_OUT[0])), spec_with(1, WAYS_OUT[0])
+    getattr(everywhere.mode, "global").SetInParent()
+    agent = world.create_service("agent", everywhere)
+    world.run(60)
+    assert [task.node_id for task in world.serving(web)] == ["n1"] * 3
+    assert [task.node_id for task in world.serving(agent)] == ["n1"]
+
+
+def test_schedules_fire_only_after_the_swarm_is_resumed() -> None:
+    world = isolated(1)
+    tick = world.create_service("tick", job(cron="* * * * *"))
+    world.run(600)
+    assert not world.snapshot.services[tick].runs
+    label(world, "")
+    world.run(120)
+    assert world.snapshot.services[tick].runs
+
+
+def test_a_standby_at_a_former_address_limits_no_task() -> None:
+    world = World(1, nodes=1)
+    label(world, "true")
+    web, tick = world.create_service("web", service_spec(1)), world.create_service("tick", job(cron="* * * * *"))
+    world.run(120)
+    assert closed_by_node(world, web) == {"n1": False} and world.snapshot.services[tick].runs
