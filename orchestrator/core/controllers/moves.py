@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from swarm.basics.clock import timestamp
+from swarm.rules.restores import is_isolated
 from swarm.v1.types_pb2 import (
     REBALANCE_AUTO,
     TASK_STATE_NEW,
@@ -34,6 +35,8 @@ def rebalances_automatically(service: Service) -> bool:
 
 def rebalance(snapshot: Snapshot, now: float, new_id: Callable[[], str]) -> Decision:
     """Begins the next moves of all services with automatic rebalancing, and says when to check again."""
+    if is_isolated(snapshot.cluster):  # a task would lose its egress on the new host
+        return Decision()
     plan = plan_moves(snapshot, filter(rebalances_automatically, snapshot.services), now)
     again = now + CHECK_INTERVAL if plan.begin or plan.later or plan.under_way else None
     return Decision(tuple(begin_moves(snapshot, plan.begin, now, new_id)), again)

@@ -92,6 +92,20 @@ def test_a_task_that_cannot_be_closed_runs_on_a_worker_of_the_original() -> None
     assert [task.node_id for task in world.serving(agent)] == ["n1"]
 
 
+def test_no_task_moves_to_a_new_node_by_itself() -> None:
+    world, spec = World(1, nodes=1), service_spec(4)
+    spec.rebalance = types.REBALANCE_AUTO
+    web = world.create_service("web", spec)
+    world.run(60)
+    label(world, isolating_from(2))
+    world.add_node(2)
+    world.run(900)
+    assert closed_by_node(world, web) == {"n1": False}
+    label(world, "")
+    world.run(900)
+    assert closed_by_node(world, web) == {"n1": False, "n2": False}
+
+
 def test_schedules_fire_only_after_the_swarm_is_resumed() -> None:
     world = isolated(1)
     tick = world.create_service("tick", job(cron="* * * * *"))
