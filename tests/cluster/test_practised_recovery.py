@@ -44,6 +44,9 @@ def provider(address: str) -> Iterator[tuple[int, set[str]]]:
             self.send_response(204)
             self.end_headers()
 
+        def log_message(self, format: str, *args: object) -> None:
+            pass
+
     with ThreadingHTTPServer((address, 0), Handler) as server:
         threading.Thread(target=server.serve_forever).start()
         try:
