@@ -20,7 +20,7 @@ x-caller: &caller
 services:
   till:
     <<: *caller
-    entrypoint: [sh, -c, "httpd -h /tmp; while :; do {call} || echo failed >> /tmp/calls; sleep 1; done"]
+    entrypoint: [sh, -c, "mkdir /notes; httpd -h /notes; while :; do {call} || echo failed >> /notes/calls; sleep 1; done"]
     ports: ["{port}:80"]
     volumes: ["orders:/orders"]
   on-host:
