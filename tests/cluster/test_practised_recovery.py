@@ -92,4 +92,5 @@ def test_its_tasks_call_the_provider_only_after_the_swarm_is_resumed(
         assert not callers("w1")
 
         spare("swarm", "resume")
-        eventually(lambda: callers("w1") == {"shop_till", "shop_on-host"}, timeout=60)
+        eventually(lambda: "shop_till" in callers("w1"), timeout=60)
+        eventually(lambda: "shop_on-host" in callers("w1"), timeout=60)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarm.v1.types_pb2 import TASK_STATE_NEW
+from swarm.v1.types_pb2 import TASK_STATE_NEW, TaskLimits
 
 from orchestrator.core.queries.team_rules import limits_for, limits_on, set_limits
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
@@ -16,8 +16,17 @@ def renew_limits(snapshot: Snapshot) -> Iterator[Change]:
     for service in snapshot.services:
         of_service = limits_for(snapshot, service.spec.name)
         for task in snapshot.tasks.of_service(service.id):
-            limits = limits_on(snapshot, task.node_id, of_service)
+            limits = _replacing(task.team_limits, limits_on(snapshot, task.node_id, of_service))
             if task.team_limits != limits and task.status.state > TASK_STATE_NEW and not is_ended(task):
                 renewed = copy_of(task)
                 set_limits(renewed, limits)
                 yield Update(renewed)
+
+
+def _replacing(old: TaskLimits, new: TaskLimits) -> TaskLimits:
+    """Lifted egress rules become empty ones, because a node keeps a task's last rules until the task has stopped."""
+    if new.HasField("egress") or not old.HasField("egress"):
+        return new
+    lifted = TaskLimits(egress={})
+    lifted.MergeFrom(new)
+    return lifted

@@ -66,7 +66,8 @@ def test_tasks_on_new_nodes_are_closed_and_open_without_a_restart() -> None:
     assert closed_by_node(world, web) == {"n1": False, "n2": True, "n3": True}
     label(world, "")
     world.run(60)
-    assert not any(task.HasField("team_limits") for task in world.serving(web))
+    limits, lifted = {task.node_id: task.team_limits for task in world.serving(web)}, types.TaskLimits(egress={})
+    assert limits == {"n1": types.TaskLimits(), "n2": lifted, "n3": lifted}
     assert {task.id for task in world.serving(web)} == tasks
 
 
