@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarm.v1.types_pb2 import TASK_STATE_NEW, TaskLimits
+from swarm.v1.types_pb2 import TASK_STATE_NEW, Egress, TaskLimits
 
 from orchestrator.core.queries.team_rules import limits_for, limits_on, set_limits
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
@@ -27,6 +27,6 @@ def _replacing(old: TaskLimits, new: TaskLimits) -> TaskLimits:
     """Lifted egress rules become empty ones, because a node keeps a task's last rules until the task has stopped."""
     if new.HasField("egress") or not old.HasField("egress"):
         return new
-    lifted = TaskLimits(egress={})
+    lifted = TaskLimits(egress=Egress())
     lifted.MergeFrom(new)
     return lifted
