@@ -45,12 +45,13 @@ def _guarded(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route: Route) 
     own = RouteTable(each for one in snapshot.services.with_domain(route.domain) for each in one.spec.routes)
     # A service without a public route in production has no public path at all.
     unrouted = originals[0] if originals and all(map(guards_of, originals)) else Route()
+    domains = sum(each.path == route.path and not (each.redirect or guards_of(each)) for each in spec.routes)
     served = RouteTable(())
     for path in sorted({route.path, *(stripped + each for each in models)}):
         prefix = Prefix(route.domain, path)
         if own.serving(prefix) != route:
             continue
-        model = _model(models, path.removeprefix(stripped), path) or unrouted
+        model = _model(models, path.removeprefix(stripped), path, domains) or unrouted
         made = with_guards_of(route, model)
         made.path, made.label, made.label_text = path, "", ""
         if users := snapshot.table(kinds.SECRET).by_name(model.basic_auth.name):
@@ -91,15 +92,16 @@ def _models(snapshot: Snapshot, clone: Stack, originals: Sequence[Route]) -> Mod
     return models
 
 
-def _model(models: Models, task_path: str, path: str) -> Route | None:
-    """The route of production whose guards count for a path."""
+def _model(models: Models, task_path: str, path: str, domains: int) -> Route | None:
+    """The route of production whose guards count for a path, which the clone serves without a guard on some `domains`.
+
+    If production has fewer public ones, one of them may stand for a guarded domain."""
     while task_path and task_path not in models:
         task_path = task_path.rpartition("/")[0]
-    return min(
-        models.get(task_path, ()),
-        key=lambda each: (each.path != path, bool(guards_of(each)), is_closed(each)),
-        default=None,
-    )
+    found = models.get(task_path, ())
+    found = [each for each in found if each.path == path] or found
+    public, guarded = [each for each in found if not guards_of(each)], sorted(filter(guards_of, found), key=is_closed)
+    return next(iter(public if len(public) >= domains else guarded or public), None)
 
 
 def _stripped(route: Route) -> str:

@@ -228,7 +228,7 @@ def _return_to(
 ) -> Admitted:
     changed = copy_of(service)
     changed.ClearField("canary")
-    restored, problem = restored_spec(snapshot, service, previous)
+    restored, problem = restored_spec(snapshot, service, previous, takes_closed=True)
     changed.spec.CopyFrom(restored)
     gone = snapshot.missing(previous.spec.task)
     which = f"revision {number}" if number else "its previous version"

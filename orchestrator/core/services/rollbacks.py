@@ -41,8 +41,12 @@ def remember_routes(revision: ServiceRevision, service: Service) -> list[Change]
     return [Update(changed)] if changed != revision else []
 
 
-def restored_spec(snapshot: Snapshot, service: Service, target: ServiceRevision) -> tuple[ServiceSpec, str]:
-    """The spec after a rollback to `target`. If the routes cannot be restored they stay, and the text says why."""
+def restored_spec(
+    snapshot: Snapshot, service: Service, target: ServiceRevision, *, takes_closed: bool = False
+) -> tuple[ServiceSpec, str]:
+    """The spec after a rollback to `target`. If the routes cannot be restored they stay, and the text says why.
+
+    `takes_closed`: the caller commits the changes of the gate, which take closed routes from other services."""
     kept = deepcopy(service.spec)
     kept.task.CopyFrom(target.spec.task)
     ports = target.spec.image_ports or service.spec.image_ports
@@ -50,7 +54,7 @@ def restored_spec(snapshot: Snapshot, service: Service, target: ServiceRevision)
     restored = deepcopy(kept)
     _set_routes(restored, _restored_routes(snapshot, service, target), ports)
     match_labels(restored.routes)
-    problem = _problem(snapshot, service, restored) if restored.routes else ""
+    problem = _problem(snapshot, service, restored, takes_closed) if restored.routes else ""
     return (kept if problem else restored), problem
 
 
@@ -113,7 +117,7 @@ def _set_routes(spec: ServiceSpec, routes: Iterable[Route], ports: Iterable[int]
     spec.image_ports[:] = ports if needs_default_port(spec) else ()
 
 
-def _problem(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> str:
+def _problem(snapshot: Snapshot, service: Service, spec: ServiceSpec, takes_closed: bool) -> str:
     try:
         Routes().check(spec)
     except InvalidArgument as error:
@@ -137,5 +141,8 @@ def _problem(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> str:
     updating = (other for other in snapshot.services if other.update_status.state == UPDATE_STATE_UPDATING)
     earlier = [each.spec for other in updating if (each := snapshot.revisions.get(other.previous_revision_id))]
     regained = ServiceSpec(name=spec.name, routes=[route for route in spec.routes if route not in service.spec.routes])
-    conflicts = (*route_conflicts(spec, holders, closed_too=True), *route_conflicts(regained, earlier, closed_too=True))
+    conflicts = (
+        *route_conflicts(spec, holders, closed_too=not takes_closed),
+        *route_conflicts(regained, earlier, closed_too=True),
+    )
     return next(map(str, conflicts), "")

@@ -191,6 +191,16 @@ def test_a_removed_services_path_is_closed_until_it_is_named(swarm: Swarm, line:
     assert swarm.routes("web") == left
 
 
+def test_a_rollback_takes_a_closed_path_back(swarm: Swarm) -> None:
+    swarm.run("service create -d --domain a.test web")
+    swarm.run("service create -d --domain a.test/admin next")
+    swarm.run("service update -d --env-add V=2 --domain b.test next")
+    swarm.run(f"service create -d --name admin --domain {ADMIN} web")
+    swarm.run("service rm admin")
+    swarm.run("service rollback -d next")
+    assert (swarm.routes("web"), swarm.routes("next")) == (["a.test"], [ADMIN])
+
+
 async def test_a_closed_path_holds_no_secret_and_outlasts_dockers_updates(swarm: Swarm) -> None:
     swarm.run(f"secret create staff {swarm.file(USERS)}")
     swarm.run("service create -d --label swarm.domain=a.test web")
@@ -221,6 +231,7 @@ def test_a_pruned_services_path_stays_closed_in_later_deployments(swarm: Swarm) 
         (["a.test", ADMIN], ["pr.test", ADMIN], ["pr.test", "pr.test/admin,allow=192.0.2.1"]),
         (["a.test", ADMIN], ["pr.test,login=@admins"], ["pr.test,login=@admins"]),
         (["a.test", "b.test,login=@admins"], ["pr.test"], ["pr.test"]),
+        (["a.test", "b.test,login=@admins"], ["c.test", "d.test"], ["c.test,login=@admins", "d.test,login=@admins"]),
         (["a.test,login=@admins", "a.test/pub"], ["pr.test"], ["pr.test,login=@admins", "pr.test/pub"]),
         (["a.test", "b.test,port=2,login=@admins"], ["pr.test,port=2"], ["pr.test,port=2,login=@admins"]),
         (
