@@ -41,12 +41,14 @@ def closed_notes(snapshot: Snapshot, changes: Iterable[Change]) -> Iterator[str]
         if isinstance(change, Update) and isinstance(service := change.object, Service):
             for route in service.spec.routes:
                 if route not in snapshot.services[service.id].spec.routes:
-                    opening = swarmctl(
-                        "service update --domain-rm {} {}",
-                        f"{prefix_of(route)}{'' if route.path else '/'}",
-                        service.spec.name,
-                    )
+                    opening = opening_command(service.spec, [route])
                     yield f"{prefix_of(route)} was guarded, so it answers 503 until a route names it; to open it: {opening}"
+
+
+def opening_command(spec: ServiceSpec, closed: Sequence[Route]) -> str:
+    """The command that removes these closed routes of a service, and no other route of their domains."""
+    names = [f"{prefix_of(route)}{'' if route.path else '/'}" for route in closed]
+    return swarmctl("service update --domain-rm {} {}", names, spec.name)
 
 
 def yielded_paths(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:

@@ -19,9 +19,11 @@ from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import Cluster, Service, ServiceRevision, ServiceSpec
 
 from orchestrator.core.allocator.networks import DEFAULT_POOLS
+from orchestrator.core.queries.clone_guards import as_served
+from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.queries.routes import closed_logins
 from orchestrator.core.queries.task_networks import networks_of
-from orchestrator.core.store import Snapshot
+from orchestrator.core.store import Create, Snapshot, Update
 from orchestrator.core.store.tables import node_name
 
 MAX_NAMED = 3  # routes in one warning
@@ -36,7 +38,7 @@ def guard_warnings(snapshot: Snapshot, before: Service, after: Service, *, rollb
         return []
     known = set(_bypasses(snapshot, old))
     return [
-        *(_kept(snapshot, after) if rollback else _left_out(snapshot, old, new)),
+        *(_kept(snapshot, after) if rollback else _left_out(snapshot, old, _served(snapshot, before, after))),
         *(warning for warning in _bypasses(snapshot, new) if warning not in known),
         *console_warnings(snapshot, [new]),
     ]
@@ -55,6 +57,13 @@ def trusted_warnings(snapshot: Snapshot, trusted: Iterable[str]) -> Iterator[str
                 f"--proxy-trusted {subnet} contains {own}, so containers can claim any address and pass `allow`; "
                 "name only your load balancers"
             )
+
+
+def _served(snapshot: Snapshot, before: Service, after: Service) -> ServiceSpec:
+    """A clone keeps the guards of production, also if its file leaves them out."""
+    if clone_owning(snapshot, after.spec.name) is None:
+        return after.spec
+    return as_served(snapshot.with_changes([Update(after) if before.id else Create(after)]), after.spec)
 
 
 def _left_out(snapshot: Snapshot, before: ServiceSpec, after: ServiceSpec) -> Iterator[str]:

@@ -120,6 +120,14 @@ def a_site_is_in_maintenance() -> World:
     return world
 
 
+@case("service:closed-path", "--domain-rm")
+def a_guarded_path_is_closed() -> World:
+    world, spec = swarm(), routed_spec(1)
+    spec.routes.add(domain=spec.routes[0].domain, path="/admin", port=9, maintenance=True, allow=["192.0.2.1"])
+    start(world, spec)
+    return world
+
+
 @case("service:no-console", "console enable", NAME="console.test")
 def a_route_needs_the_console() -> World:
     world, spec = swarm(proxy={"constraints": ["node.id==n2"]}), routed_spec(1)

@@ -9,11 +9,11 @@ from __future__ import annotations
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from copy import deepcopy
 
 from swarm.basics.errors import NotFound, PermissionDenied
 from swarm.specs.containers.secret_variables import secrets_of
 from swarm.specs.containers.task_parts import configs_of, containers_of, image_users
+from swarm.specs.https.closed import open_routes, with_routes
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
@@ -173,8 +173,8 @@ def _values(difference: Difference) -> set[str]:
 
 
 def _unpinned(spec: types.ServiceSpec) -> types.ServiceSpec:
-    """Without what the managers add: what they know of the images, and the versions of secrets and configs."""
-    made = deepcopy(spec)
+    """Without what the managers add: closed routes, what they know of images, and the versions of secrets and configs."""
+    made = with_routes(spec, open_routes(spec))
     for container in image_users(made.task):
         container.image_digest, container.image_in_swarm = "", False
     for file in (*secrets_of(*containers_of(made.task)), *configs_of(made.task)):

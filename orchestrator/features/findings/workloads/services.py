@@ -8,6 +8,7 @@ from swarm.basics.clock import seconds_of
 from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import some_of, task_name
 from swarm.rules import task_causes
+from swarm.specs.https.closed import is_closed, open_routes
 from swarm.specs.https.routes import route_name
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.scheduling.modes import is_job, most_replicas
@@ -23,6 +24,7 @@ from orchestrator.core.controllers.stall_reason import is_of_earlier_run, stall_
 from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.quorums import is_member
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
+from orchestrator.core.services.closed_paths import opening_command
 from orchestrator.core.services.crashes import crash_loop, has_steady_task, late_crashes, newest_failed
 from orchestrator.core.services.verdicts import crashing_release
 from orchestrator.core.store import Snapshot, kinds
@@ -54,6 +56,7 @@ def service_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) ->
                     yield _stopped(service)
                 if closed := _in_maintenance(service.spec):
                     yield _maintenance(snapshot, service.spec, closed)
+                yield from _closed_paths(service.spec)
                 if service.HasField("canary"):
                     yield _canary(snapshot, counts, service, now)
 
@@ -177,7 +180,17 @@ def _stopped(service: types.Service) -> Finding:
 
 
 def _in_maintenance(spec: types.ServiceSpec) -> list[str]:
-    return [route_name(each) for each in spec.routes if each.maintenance or (spec.maintenance and not each.redirect)]
+    routes = open_routes(spec)
+    return [route_name(each) for each in routes if each.maintenance or (spec.maintenance and not each.redirect)]
+
+
+def _closed_paths(spec: types.ServiceSpec) -> Iterator[Finding]:
+    if closed := list(filter(is_closed, spec.routes)):
+        problem = (
+            f"answers 503 at {some_of([route_name(each) for each in closed])}, in place of a guarded route that is gone"
+        )
+        advice = f"give the path a route again; or, to open it: {opening_command(spec, closed)}"
+        yield finding("service", spec.name, "closed-path", problem, advice, severity=NOTE)
 
 
 def _maintenance(snapshot: Snapshot, spec: types.ServiceSpec, routes: Sequence[str]) -> Finding:

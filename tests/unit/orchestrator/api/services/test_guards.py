@@ -258,6 +258,27 @@ def test_a_clone_guards_what_production_guards(
     assert [bool(guards_of(route)) for route in routes_of_clone()] == guarded
 
 
+def test_a_clone_that_leaves_out_a_guard_of_production_hears_of_no_loss(swarm: Swarm) -> None:
+    for arguments in ("s", "--data-from s pr"):
+        files = swarm.file(TOGETHER if arguments == "s" else TOGETHER.replace("a.test", "pr.test"))
+        swarm.run(f"stack deploy -d -c {files} {arguments}")
+    unguarded = TOGETHER.replace(",allow=192.0.2.1", "")
+    files = swarm.file(unguarded.replace("a.test", "pr.test"))
+    assert "no longer guarded" not in said(swarm, f"stack deploy -d -c {files} --data-from s pr")
+    assert "no longer guarded" in said(swarm, f"stack deploy -d -c {swarm.file(unguarded)} s")
+
+
+@pytest.mark.usefixtures("reaper")
+def test_a_closed_path_is_no_maintenance_and_no_manual_change(swarm: Swarm) -> None:
+    deploy = f"stack deploy -d -c {swarm.file(APART)} s"
+    swarm.run(deploy)
+    swarm.run("service rm s_admin")
+    status = swarm.run("status", fails=True)
+    assert "answers 503 at a.test/admin" in status and "maintenance" not in status
+    assert "swarmctl service update --domain-rm a.test/admin s_web" in status
+    assert "port=9" not in said(swarm, deploy)
+
+
 def test_a_guarded_route_that_outlasts_its_update_follows_the_port_back(swarm: Swarm) -> None:
     swarm.run("service create -d --domain a.test,port=1 web")
     swarm.run(f"service update -d --image next --domain a.test,port=2 --domain {ADMIN},port=2 web")
