@@ -23,6 +23,7 @@ from swarm.rules.restores import is_isolated
 from swarm.rules.task_causes import cause_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.scheduling.schedules import next_firing, show_time
+from swarm.text.advice import swarmctl
 from swarm.v1.control_pb2 import (
     OUTCOME_CONVERGED,
     OUTCOME_FAILED,
@@ -287,7 +288,7 @@ def _no_node(state: ServiceState) -> str:
 
 def _next_run(snapshot: Snapshot, service: Service, now: float) -> str:
     if is_isolated(snapshot.cluster):
-        return "follows its schedule after `swarmctl swarm resume`"
+        return f"follows its schedule after `{swarmctl('swarm resume')}`"
     schedule = service.spec.schedule
     at = next_firing(schedule.cron, schedule.time_zone, now)
     return "never runs again" if at is None else f"runs next at {show_time(at, schedule.time_zone)}"
