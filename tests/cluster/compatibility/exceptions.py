@@ -24,6 +24,14 @@ EXCEPTIONS = (
         changelog="a script reads `manager` from `swarmctl version --format json`",
         pattern=r"swarmctl version --format (json|full) → no field \.manager$",
     ),
+    Change(
+        changelog="a Compose file has a near miss of one of the swarm's keys",
+        pattern=r"0 became 2: .*x-[\w-]+: this would have no effect \(if the key is your own",
+    ),
+    Change(
+        changelog="Kubernetes files have a misspelt field",
+        pattern=r"0 became 2: .*: this field would have no effect; do you mean",
+    ),
 )
 
 
