@@ -1,6 +1,6 @@
 """Hides a task's secrets in the output that the agent quotes.
 
-Such a quote becomes part of a status. Managers store it, viewers read it, and events and webhooks pass it on. So the text is
+The agent puts some output into a task's status. Managers store it, viewers read it, and events and webhooks pass it on. So the text is
 masked where it enters the agent, before anything cuts or reformats it: the output of a command in the container, an error of
 the OCI runtime, the last line of the log, and the command lines of processes.
 

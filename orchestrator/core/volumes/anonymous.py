@@ -144,12 +144,13 @@ def awaited_until(snapshot: Snapshot, each: Inherited) -> float:
         return 0.0
     if node.status.state == NODE_STATE_DOWN:
         return seconds_of(node.status.since) + (REBOOT if node.status.cause == NODE_CAUSE_SHUT_DOWN else SILENCE)
-    if is_ended(each.holder) and node.id == each.holder.node_id and _lacks(node, each.name):  # a user has removed it
+    if is_ended(each.holder) and node.id == each.holder.node_id and _was_removed(node, each.name):
         return seconds_of(each.holder.status.recorded_at) + REPORT_DELAY
     return inf
 
 
-def _lacks(node: Node, name: str) -> bool:
+def _was_removed(node: Node, name: str) -> bool:
+    """Whether a user has removed the volume: the node's complete report lists it neither as present nor as missing."""
     description = node.description
     return not is_cut(description) and name not in (
         *description.missing_volumes,

@@ -102,7 +102,7 @@ def due_sets(snapshot: Snapshot, now: float) -> Iterator[DueSet]:
 
 
 def _has_data(snapshot: Snapshot, volume: Volume) -> bool:
-    """A volume may have had files long before it got backups, and with them a primary node."""
+    """Whether the volume has files. It may have some before it has a primary node, so the nodes' reports count too."""
     is_known = volume.home.filled or volume.backup.HasField("contents_at")
     return is_known or any(not each.is_empty for each in candidates(snapshot, volume.spec.name))
 

@@ -245,9 +245,9 @@ class Operator:
         self._deploy_with(entry, key=f"{entry.program.name}{self.version}")
 
     def rename_volume(self) -> None:
-        """Only where a service runs: without one, nothing tells that the new volume replaces another.
+        """Gives the volume of a running service another name in its file.
 
-        A volume that has no files yet may be replaced, so the command comes only after a task has started."""
+        It waits until a task has started, because a volume without files may be replaced freely."""
         started = {task.service_id for task in self.world.snapshot.tasks if has_run(task)}
         running = {program_of(each.spec) for each in self._services() if each.id in started}
         entry = self.rng.choice(self.entries)
