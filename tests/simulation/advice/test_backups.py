@@ -109,6 +109,7 @@ def test_a_backup_after_the_disk_has_room_again(terminal: CommandLine, world: Ba
         advice.enter("--now")
 
 
+@pytest.mark.slow
 @follows("volume:backup-missing")
 def test_a_backup_after_the_node_is_back(terminal: CommandLine, world: BackupWorld, finding: str) -> None:
     back_up_data(terminal, "--backup-schedule '*/5 * * * *'")

@@ -82,6 +82,7 @@ def replace_member(terminal: CommandLine, name: str, target: str) -> None:
     assert old and old.isdisjoint(world.files(target, name))
 
 
+@pytest.mark.slow
 def test_a_member_is_replaced_twice(terminal: CommandLine) -> None:
     name = terminal.world.volume_on("n3")
     replace_member(terminal, name, "n2")
@@ -121,6 +122,7 @@ def test_the_old_task_stops_if_its_host_returns_at_once(terminal: CommandLine) -
     assert world.places()[name] == "n1" and not world.agents["n3"].running
 
 
+@pytest.mark.slow
 def test_a_member_that_was_given_up_starts_on_a_host_that_joins_later(terminal: CommandLine) -> None:
     world, name = terminal.world, terminal.world.volume_on("n3")
     terminal.enter("swarmctl service update --replicas-max-per-node 1 db")
@@ -150,6 +152,7 @@ def test_an_update_reaches_the_lost_member_before_it_starts_empty(terminal: Comm
     assert [task.revision_id for task in world.serving(world.db.id)] == [world.db.revision_id] * 3
 
 
+@pytest.mark.slow
 def test_files_that_were_given_up_hold_no_member(terminal: CommandLine) -> None:
     world, name = terminal.world, terminal.world.volume_on("n3")
     lose(world, "n3").give_up(name)
@@ -170,6 +173,7 @@ def test_files_that_were_given_up_hold_no_member(terminal: CommandLine) -> None:
     assert world.places()[name] not in (host, "n3")
 
 
+@pytest.mark.slow
 def test_the_constraint_that_keeps_members_together_is_named(terminal: CommandLine) -> None:
     world, name = terminal.world, terminal.world.volume_on("n3")
     lose(world, "n3").give_up(name)

@@ -61,6 +61,7 @@ def test_the_network_of_a_stack_gets_a_larger_subnet(terminal: CommandLine, find
         advice.enter("network rm")
 
 
+@pytest.mark.slow
 @follows("network:hides-host-network")
 def test_services_move_to_a_free_subnet(terminal: CommandLine, finding: str) -> None:
     terminal.enter("swarmctl network create back")
@@ -72,6 +73,7 @@ def test_services_move_to_a_free_subnet(terminal: CommandLine, finding: str) -> 
         advice.enter("network rm")
 
 
+@pytest.mark.slow
 @follows("network:hides-host-network")
 def test_services_leave_the_default_network(terminal: CommandLine, finding: str) -> None:
     terminal.enter(f"swarmctl service create --name web --replicas 2 {QUICK} good")
@@ -81,6 +83,7 @@ def test_services_leave_the_default_network(terminal: CommandLine, finding: str)
         advice.enter("service update", SERVICE="web")
 
 
+@pytest.mark.slow
 @follows("network:hides-host-network")
 @pytest.mark.parametrize("subnet", [SMALL, ""])
 def test_the_network_of_a_stack_gets_a_free_subnet(terminal: CommandLine, finding: str, subnet: str) -> None:

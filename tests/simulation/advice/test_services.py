@@ -166,6 +166,7 @@ def the_update_of_a_stack_is_paused() -> World:
     return world
 
 
+@pytest.mark.slow
 @follows("service:rolled-back")
 def test_staying_with_the_version_that_runs_replaces_no_task(finding: str) -> None:
     world = swarm()

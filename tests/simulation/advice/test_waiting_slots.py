@@ -271,6 +271,7 @@ def test_a_global_service_binds_nothing(terminal: CommandLine) -> None:
     assert not directories_on(terminal.world.snapshot, "n2")
 
 
+@pytest.mark.slow
 def test_a_volume_without_files_holds_no_slot(terminal: CommandLine) -> None:
     world = terminal.world
     db, before = database(world, "volume")
@@ -336,6 +337,7 @@ def test_commands_do_not_wait_for_a_choice(terminal: CommandLine, capsys: pytest
     assert "choose its contents" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_commands_wait_for_a_node_that_is_down(terminal: CommandLine) -> None:
     world = terminal.world
     db, before = database(world, "volume")
@@ -345,6 +347,7 @@ def test_commands_wait_for_a_node_that_is_down(terminal: CommandLine) -> None:
     assert places(world, db) == before
 
 
+@pytest.mark.slow
 def test_a_stack_does_not_wait_for_a_removed_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Its first service only waits for the one with the volume."""
     services = {"app": {"image": "good", "depends_on": ["db"]}, "db": {"image": "good", "volumes": ["data:/data"]}}
@@ -387,6 +390,7 @@ def test_a_release_does_not_wait_for_a_job_that_waits_for_a_choice(
         assert has_served(world.releases[-1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_there", [False, True])
 def test_the_advice_for_the_node_of_a_path_ends_with_a_task_on_that_node(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], is_there: bool

@@ -158,6 +158,7 @@ async def names(api: Any) -> list[str]:
     return [summary.service.spec.name for summary in answer.services]
 
 
+@pytest.mark.slow
 async def test_any_manager_writes_and_reads_its_own_writes(tmp_path: Path) -> None:
     async with cluster(tmp_path) as (authority, managers):
         ann = authority.person("Ann", Role.ADMIN)
@@ -185,6 +186,7 @@ def _leads_all(manager: Manager) -> bool:
     return manager.log.leadership().ready and all(member.reachable and not member.learner for member in members)
 
 
+@pytest.mark.slow
 async def test_a_stream_of_writes_survives_the_loss_of_the_leader_without_loss_or_repetition(tmp_path: Path) -> None:
     async with (
         cluster(tmp_path) as (authority, managers),

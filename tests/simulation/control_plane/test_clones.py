@@ -152,6 +152,7 @@ def world() -> CloneWorld:
     return CloneWorld(1)
 
 
+@pytest.mark.slow
 def test_a_release_follows_its_rehearsal(world: CloneWorld) -> None:
     report = world.rehearse(with_database("B"))
     assert has_served(report) and report.rehearsal.way_back == stacks.Rehearsal.WAY_BACK_WORKS, report
@@ -161,6 +162,7 @@ def test_a_release_follows_its_rehearsal(world: CloneWorld) -> None:
     assert not report.HasField("contents")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("gap", "serves"), [(10, True), (90, False)])
 @pytest.mark.parametrize("after", [0.1, 8])
 def test_a_rehearsal_outlasts_a_gap_of_its_node(world: CloneWorld, after: float, gap: float, serves: bool) -> None:

@@ -49,6 +49,7 @@ def live(world: PodWorld) -> set[str]:
     return {task.id for task in world.snapshot.tasks if is_live(task)}
 
 
+@pytest.mark.slow
 @ORDERS
 @pytest.mark.parametrize("versions", ["BB", "AB", "BA"])
 def test_pods_are_replaced_whole_and_one_by_one(order: Any, versions: str) -> None:

@@ -96,6 +96,7 @@ def test_broken_members_are_replaced_together(shape):
     assert len(world.starts) >= 2 and not world.healthy()
 
 
+@pytest.mark.slow
 @shapes
 def test_a_rollback_waits_for_a_majority_and_says_so(shape):
     world = running(shape, volumes=True)
@@ -121,6 +122,7 @@ def test_a_release_continues_with_one_of_five_members_down():
     assert world.served() == ["B"] * 4
 
 
+@pytest.mark.slow
 @with_and_without_volumes
 @shapes
 def test_drains_keep_members_apart_and_move_them_in_turn(shape, volumes):

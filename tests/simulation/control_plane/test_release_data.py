@@ -127,6 +127,7 @@ def test_a_database_goes_back_if_its_files_are_unchanged_or_restored(world: Data
     assert world.running("shop_db") == [("db:1", "")] and not world.releases[-1].kept
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("doubt", ["client", "no report", "no snapshot", "power cut"])
 def test_a_database_pauses_on_its_new_version_without_evidence(world: DataWorld, doubt: str) -> None:
     world.reports_outcomes = doubt != "no report"

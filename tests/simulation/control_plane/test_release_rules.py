@@ -27,7 +27,7 @@ from tests.simulation.control_plane.repository import Repository
 from tests.simulation.control_plane.stacks import StackWorld, shop, version_of
 from tests.simulation.control_plane.test_requests import POLICY, RequestWorld, files
 
-pytestmark = [pytest.mark.slow, pytest.mark.essential]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

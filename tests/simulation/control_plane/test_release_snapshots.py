@@ -88,6 +88,7 @@ def test_the_way_back_restores_no_snapshot_of_a_node_that_was_not_given_the_volu
     assert f"volume backup {names[1]} | swarmctl volume restore shop_data" in report(world.home, names[1:], [])
 
 
+@pytest.mark.slow
 def test_other_releases_and_rollbacks_take_none() -> None:
     world = SnapshotWorld(1)
     assert has_served(world.released(with_database("B"), one_way=False)) and not world.taken
@@ -120,6 +121,7 @@ def test_the_label_of_the_advice_skips_the_snapshot() -> None:
     )
 
 
+@pytest.mark.slow
 def test_each_written_volume_gets_one_and_other_data_a_warning() -> None:
     def stack(version: str) -> Stack:
         made = with_database(version)

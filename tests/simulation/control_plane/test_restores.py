@@ -65,6 +65,7 @@ def test_the_release_of_a_set_outlives_the_history_and_returns_without_its_migra
     assert {task.id for task in world.snapshot.tasks.of_service(world.service("migrate").id)} <= tasks
 
 
+@pytest.mark.slow
 def test_a_service_that_the_release_brings_back_waits_for_its_stopped_dependency(world: StackWorld) -> None:
     world.release("B", extra="good")
     request = back_up(world)

@@ -42,6 +42,7 @@ def test_corrected_files_return_a_volume_that_its_own_old_task_still_has(world) 
     assert has_served(world.release_of(forum("A")))
 
 
+@pytest.mark.slow
 def test_a_rollback_regains_a_volume_shared_on_purpose_with_an_untouched_service(world) -> None:
     stack = forum("A")
     stack.services.append(service("shop", "thumbs", "good", volume="uploads"))
@@ -63,6 +64,7 @@ def test_a_crashing_release_keeps_its_volume(world) -> None:
     assert volume(world, "db") == ["shop_data2"]
 
 
+@pytest.mark.slow
 def test_a_crashing_release_keeps_the_database_that_it_added(world) -> None:
     for version, worker in (("B", "slow"), ("C", "bad")):
         stack = forum(version, worker=worker)
@@ -72,6 +74,7 @@ def test_a_crashing_release_keeps_the_database_that_it_added(world) -> None:
     assert world.running("shop_db2")
 
 
+@pytest.mark.slow
 def test_a_requested_downgrade_across_a_rename_is_taken_back(world) -> None:
     world.release_of(forum("B", db="db:2", key="postgres"))
     world.may_downgrade = True
@@ -93,6 +96,7 @@ def test_a_recovery_downgrades_no_database(world) -> None:
     assert world.service("db").spec.task.container.image == "db:2"
 
 
+@pytest.mark.slow
 def test_a_rollback_of_a_secret_lets_the_migration_finish() -> None:
     world = DataWorld(1)
     for data in (b"old", b"new"):

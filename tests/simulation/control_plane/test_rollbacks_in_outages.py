@@ -89,6 +89,7 @@ def test_the_rollback_of_a_service_names_the_replica_that_is_missing(shape: str)
     assert "lacks-tasks" in {each.kind for each in findings_of(world)}
 
 
+@pytest.mark.slow
 def test_an_automatic_rollback_ends_while_a_host_is_down() -> None:
     world = Outage("stop-first", nodes=4)
     stack = world.stack("C")

@@ -183,6 +183,7 @@ def test_a_move_outlasts_a_gap(failover: float | None, silent: str, gap: float, 
         assert primary_of(world) == target
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "emergency", [None, {"description": {"shutting_down": True}}, {"status": {"unfit": {"spared": 1}}}]
 )
@@ -265,6 +266,7 @@ def test_a_leader_that_counts_the_grace_period_as_waiting_is_noticed(monkeypatch
             cut_off_while_stopping(seed)
 
 
+@pytest.mark.slow
 def test_services_with_long_grace_periods_stop_first_while_the_site_serves() -> None:
     world = CopyingWorld(1, failover=30)
     workers = {}

@@ -323,6 +323,7 @@ def test_the_record_keeps_only_the_latest_names_that_were_never_reported() -> No
     assert given(world, "n2") == ["data", *names[5:]]
 
 
+@pytest.mark.slow
 def test_the_mounts_of_many_replicas_are_read_once_and_each_slot_keeps_its_own_volume() -> None:
     world = World(1, nodes=1)
     spec = types.ServiceSpec(mode={"replicated": {"replicas": 50}}, task={"container": {"image": "db"}})

@@ -189,6 +189,7 @@ def test_tasks_get_the_challenges_of_domains_that_the_swarm_does_not_validate(no
     assert node.site("ordered.test").request(f"{CHALLENGES}/unknown").body == b"unknown.print"
 
 
+@pytest.mark.slow
 def test_a_route_wins_over_a_built_in_path_and_the_swarm_answers_other_tokens(node: Node, mirror: int) -> None:
     services = [service("a", f"mail.test{CHALLENGES}", f"mail.test{HEALTH_PATH}", "shop.test/.well-known")]
     node.apply(snapshot(services, [task("a", "a1", mirror)], thumbprint="print"))

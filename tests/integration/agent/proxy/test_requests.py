@@ -220,6 +220,7 @@ def test_websockets_and_the_size_of_bodies_in_http2(node: Node, one: int) -> Non
     assert b"needs a Content-Length" in first_http2_data(shop, "POST", {}, b"hi")
 
 
+@pytest.mark.slow
 def test_limits(node: Node, one: int) -> None:
     routes = ("size.test,max-body=1k", "time.test,timeout=1s", "rate.test,rate=2", "free.test")
     node.apply(snapshot([service("a", *routes)], [task("a", "a1", one)]))
@@ -307,6 +308,7 @@ def test_a_dead_task_costs_only_the_requests_that_it_has(node: Node, one: int) -
             assert in_flight.result().status >= 500
 
 
+@pytest.mark.slow
 def test_a_request_waits_for_a_task_that_starts(node: Node, one: int) -> None:
     starting = snapshot([service("a", "shop.test")], [task("a", "a1", one, serving=False)])
     node.apply(starting)

@@ -61,6 +61,7 @@ def statuses(node: Node, domain: str, *paths: str) -> list[int]:
     return [node.site(domain).request(path).status for path in paths]
 
 
+@pytest.mark.slow
 def test_responses_are_counted_by_route_task_and_revision(node: Node, one: int, two: int) -> None:
     metered = Metered(node)
     metered.clock.advance(3600)

@@ -13,6 +13,7 @@ def test_no_ordinary_command_loses_data(seed: int) -> None:
     assert play(seed).start_count
 
 
+@pytest.mark.slow
 def test_a_history_of_each_main_kind_of_storage_loses_nothing() -> None:
     assert all(play(1, stack).start_count for stack in ("anonymous", "directory", "uploads", "nfs-volume", "failover"))
 

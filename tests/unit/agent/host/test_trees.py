@@ -70,6 +70,7 @@ async def test_an_owner_needs_no_account_and_gets_nothing_outside(tree: Path) ->
     assert {each.st_uid for each in statuses(tree.with_name("outside")).values()} == {0}
 
 
+@pytest.mark.slow
 async def test_a_tree_deeper_than_any_path_is_measured_linked_and_removed(tree: Path) -> None:
     """Rust's `du` counts such a tree as empty, which would evade a team's limit."""
     copy = tree.with_name("copy")

@@ -39,6 +39,7 @@ async def test_volumes_stay_until_the_user_asks_and_other_files_always(tmp_path:
     assert left(tmp_path) == ["state/monday.snapshot"]
 
 
+@pytest.mark.slow
 async def test_all_that_the_source_puts_into_the_state_directory_goes(tmp_path: Path) -> None:
     names = set()
     for source in map(Path.read_text, Path(agent.__file__).parent.rglob("*.py")):

@@ -218,6 +218,7 @@ async def test_assignments_and_watermarks_arrive(tmp_path: Path) -> None:
         await finished(manager)
 
 
+@pytest.mark.slow
 async def test_statuses_are_sent_again_with_the_next_session_until_acknowledged(tmp_path: Path) -> None:
     async def lost(talk: Conversation) -> None:
         await talk.start()
@@ -248,6 +249,7 @@ async def test_the_applied_index_is_sent_to_each_new_manager(tmp_path: Path) -> 
         await finished(manager)
 
 
+@pytest.mark.slow
 async def test_a_manager_without_leader_leads_to_another_one(tmp_path: Path) -> None:
     async def refuse(talk: Conversation) -> None:
         end = dispatcher.SessionEnd(reason=dispatcher.SESSION_END_REASON_NO_LEADER, message="no leader")
@@ -305,6 +307,7 @@ def stranger(talk: Conversation) -> Awaitable[None]:
     return aborted
 
 
+@pytest.mark.slow
 async def test_one_manager_that_does_not_know_the_node_may_just_lag_behind(tmp_path: Path) -> None:
     async def accept(talk: Conversation) -> None:
         await talk.start()
@@ -368,6 +371,7 @@ async def test_a_node_that_leaves_says_so_in_each_session_until_it_stays_after_a
         await asyncio.wait_for(stayed.wait(), 10)
 
 
+@pytest.mark.slow
 async def test_a_session_is_reopened_with_a_new_certificate(tmp_path: Path) -> None:
     started = asyncio.Event()
 

@@ -163,6 +163,7 @@ async def test_a_volume_whose_failover_is_turned_off_loses_its_lease(node: Node)
     assert node.leases.holds("v1") and guard.read(node.run)["c1"].until == node.now + LEASE
 
 
+@pytest.mark.slow
 async def test_the_guard_ends_a_container_when_its_lease_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Here the container is a process of the test, in a cgroup that does not exist."""
     process = subprocess.Popen(["sleep", "60"])  # noqa: ASYNC220

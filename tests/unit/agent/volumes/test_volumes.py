@@ -373,6 +373,7 @@ def lose(host: FakeHost, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[
     back.set()
 
 
+@pytest.mark.slow
 async def test_a_bind_mount_whose_file_server_is_gone_blocks_nothing(
     lose: Callable[[Path], None], host: FakeHost, tasks: TaskSupervisor
 ) -> None:
@@ -385,6 +386,7 @@ async def test_a_bind_mount_whose_file_server_is_gone_blocks_nothing(
     assert "the bind mount /nfs/data could not be checked within 1 s" in status.error
 
 
+@pytest.mark.slow
 async def test_a_mounted_volume_whose_file_server_is_gone_blocks_nothing(
     lose: Callable[[Path], None], host: FakeHost, tasks: TaskSupervisor
 ) -> None:

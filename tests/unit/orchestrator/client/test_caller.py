@@ -250,6 +250,7 @@ def test_users_are_notified_once_of_what_a_command_waits_for(
     assert swarmctl("node", "ls").err.count("no leader; still trying") == 1
 
 
+@pytest.mark.slow
 def test_a_manager_that_hangs_in_the_tls_handshake_is_not_blamed_on_the_certificate(tmp_path: Path) -> None:
     TlsFiles(tmp_path).write(*astuple(TestAuthority().person("ann", Role.ADMIN)))
     with socket.create_server(("127.0.0.1", 0)) as frozen:  # the kernel accepts connections, and nothing reads them

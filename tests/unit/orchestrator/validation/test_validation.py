@@ -69,6 +69,7 @@ def test_malformed_image_references(text: str, problem: str) -> None:
         parse_image_reference(text)
 
 
+@pytest.mark.slow
 @given(st.text(max_size=40))
 def test_any_text_is_a_reference_or_a_sentence(text: str) -> None:
     try:

@@ -76,6 +76,7 @@ def test_udp_flows_and_unanswered_attempts_leave_only_a_withdrawn_backend(backen
         assert destinations("tcp", "--state", "ESTABLISHED") == {VIP}
 
 
+@pytest.mark.slow
 def test_a_handshake_that_finishes_during_the_flush_keeps_its_connection(backend, monkeypatch):
     def finish_handshake(entries):
         if entries:

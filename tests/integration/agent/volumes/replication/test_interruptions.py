@@ -79,6 +79,7 @@ async def test_a_first_copy_continues_inside_a_file(copying: Copying, restarts: 
     assert [path.read_bytes() for path in sorted(copying.copied.glob("*/*"))] == [path.read_bytes() for path in files]
 
 
+@pytest.mark.slow
 async def test_a_changed_file_keeps_the_rest_of_its_old_version(copying: Copying) -> None:
     old = os.urandom(12 * MIB)
     copying.write("table", old)
@@ -137,6 +138,7 @@ async def test_a_new_pass_does_not_wait_for_one_whose_connection_is_broken(copyi
     assert (copying.copied / "table").read_bytes() == table.read_bytes()
 
 
+@pytest.mark.slow
 async def test_a_quiet_pass_ends_if_there_is_a_reason_not_to_wait(copying: Copying) -> None:
     copying.write("table", os.urandom(4 * MIB))
     reason = ""

@@ -64,6 +64,7 @@ def test_bars_fit_the_terminal() -> None:
     assert len(task_lines(tracker, (80, 5))) == 2  # one task, and that there is another
 
 
+@pytest.mark.slow
 def test_the_time_to_wait_may_end_where_exceptions_get_lost() -> None:
     class Deaf:
         def stream(self, *_: Any) -> Iterator[control.ServiceProgress]:

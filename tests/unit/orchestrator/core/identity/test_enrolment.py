@@ -322,6 +322,7 @@ async def test_a_malformed_token_goes_nowhere(tmp_path: Path) -> None:
         await joining("127.0.0.1:1", "SWMTKN-1-x", tmp_path)
 
 
+@pytest.mark.slow
 async def test_an_address_without_a_manager_says_so(tmp_path: Path) -> None:
     async with running() as (cluster, _):
         server = await asyncio.start_server(lambda reader, writer: writer.close(), "127.0.0.1", 0)

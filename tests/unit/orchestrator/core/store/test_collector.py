@@ -66,6 +66,7 @@ def test_what_a_restore_made_is_frozen_before_the_collector_resumes() -> None:
     assert len(gc.get_objects()) < len(snapshot.tasks) / 10
 
 
+@pytest.mark.slow
 def test_a_collection_does_not_disturb_a_thread_that_fills_a_tuple() -> None:
     """Python cannot grow a new tuple while other code refers to it, and raises SystemError."""
     portions, taken = queue.SimpleQueue(), queue.SimpleQueue()

@@ -132,6 +132,7 @@ async def test_a_swarm_of_this_version_has_nothing_to_wait_for() -> None:
     assert (await stored(level=SUPPORTED)).migration().is_done()
 
 
+@pytest.mark.slow
 async def test_the_next_leader_finishes_what_a_power_cut_interrupted(monkeypatch: pytest.MonkeyPatch) -> None:
     source = Source(id="s", spec={"name": "shop"}, status={"deployments": [{"state": SourceDeployment.FAILED}]})
     tasks = [rejected_task(f"task-{number}") for number in range(1500)]  # they need several entries

@@ -96,6 +96,7 @@ async def test_a_kept_git_directory_has_the_tag_and_no_credentials(site: Site, f
     assert b"hidden" not in written and b"bWU6aGlkZGVu" not in written
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("secrets", "header"),
     [

@@ -266,6 +266,7 @@ def test_the_managers_receive_what_was_known_of_earlier_updates(script: Script, 
     assert script.only("WatchService").before == status
 
 
+@pytest.mark.slow
 def test_a_wait_can_be_bounded(script: Script, swarmctl: Run) -> None:
     script.answers["CreateService"] = control.CreateServiceResponse(service=service())
 
@@ -280,6 +281,7 @@ def test_a_wait_can_be_bounded(script: Script, swarmctl: Run) -> None:
     assert "did not converge within 2s: 1 of 3 tasks running (no suitable node);" in result.err
 
 
+@pytest.mark.slow
 def test_a_wait_that_is_over_repeats_why_an_update_stands_still(script: Script, swarmctl: Run) -> None:
     """All old tasks ran, so the service had no problem of its own."""
     script.answers["CreateService"] = control.CreateServiceResponse(service=service())
@@ -563,6 +565,7 @@ def test_scripts_get_sorted_logs_unless_they_say_otherwise(
     assert script.only("ServiceLogs").unsorted == (flags == ("--no-sort",) if flags else is_terminal)
 
 
+@pytest.mark.slow
 def test_old_tasks_that_serve_during_an_update_are_not_said_to_be_missing(script: Script, swarmctl: Run) -> None:
     """Three old tasks ran, and the command ended with "0 of 3 tasks running"."""
     updating = types.UpdateStatus(state=types.UPDATE_STATE_UPDATING)

@@ -314,6 +314,7 @@ def test_a_deployment_that_scales_a_paused_service_succeeds_but_never_counts_as_
     assert [line.split("|")[1] for line in swarm.history()] == ["current", "paused", "failed", "served"]
 
 
+@pytest.mark.slow
 def test_the_history_of_a_service_says_which_revisions_served(swarm: Swarm) -> None:
     for image, code in (("web:1", 0), ("bad", 7), ("web:3", 0), ("web:4", 0)):
         swarm.deploy(COMPOSE.replace("web:1", image), code=code)
@@ -358,6 +359,7 @@ def test_a_rollback_restores_what_was_pruned(swarm: Swarm, flags: str) -> None:
         assert "nothing found in stack: s" in swarm.run(f"stack {command} s", 3)
 
 
+@pytest.mark.slow
 def test_a_stack_without_releases_is_adopted_and_shows_drift(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
         patch.setattr("orchestrator.stacks.messages.MAX_SPEC_BYTES", 0)

@@ -63,6 +63,7 @@ def test_a_rollback_undoes_nothing_after_a_rehearsal_that_could_not_begin(swarm:
     assert "Rehearsal 1" in swarm.deploy(WITH_DATA.replace("rows:", "other:"), "--rehearse --yes --detach")
 
 
+@pytest.mark.slow
 def test_a_rollback_undoes_nothing_after_a_deployment_that_was_not_accepted(
     swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -107,6 +108,7 @@ def test_a_rollback_that_changed_nothing_stays_so_if_its_client_repeats_the_call
     assert [(each.is_new, each.release.number) for each in responses] == [(False, 2)] * 2
 
 
+@pytest.mark.slow
 def test_a_diff_shows_the_policy_and_a_rollback_keeps_it(swarm: Swarm) -> None:
     def diff(text: str) -> str:
         swarm.file.write_text(text)
