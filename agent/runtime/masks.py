@@ -1,8 +1,8 @@
 """Hides a task's secrets in the output that the agent quotes.
 
-The agent puts some output into a task's status. Managers store it, viewers read it, and events and webhooks pass it on. So the text is
-masked where it enters the agent, before anything cuts or reformats it: the output of a command in the container, an error of
-the OCI runtime, the last line of the log, and the command lines of processes.
+The agent puts some output into a task's status. Managers store it, viewers read it, and events and webhooks pass it on. So
+the text is masked where it enters the agent, before anything cuts or reformats it: the output of a command in the container,
+an error of the OCI runtime, the last line of the log, and the command lines of processes.
 
 Programs seldom print a whole secret. So its *parts* are hidden: its lines, and its values after `=` or `:`. These are the
 passwords in a URL, and in a file of settings.
