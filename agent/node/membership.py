@@ -144,6 +144,7 @@ class Membership:
 
     def local_state(self) -> node.LocalState:
         state = node.LocalState(state=self.state, message=self.problem or self._pending, version=VERSION)
+        state.hostname = self.options.hostname
         state.volume_drivers.extend(each.name for each in self._parts.volumes.plugins.drivers.states() if each.ready)
         member = self.member
         if member is None:

@@ -6,8 +6,7 @@ import re
 from collections.abc import Iterable, Iterator
 
 from swarm.basics.errors import InvalidArgument
-from swarm.specs.containers.settings import ATIME_OPTIONS
-from swarm.specs.syntax.fields import PROPAGATIONS, propagation
+from swarm.specs.syntax.fields import ATIME_OPTIONS, PROPAGATIONS, propagation
 from swarm.specs.syntax.quantities import byte_count
 from swarm.v1 import types_pb2 as types
 

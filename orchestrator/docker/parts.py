@@ -11,9 +11,8 @@ from google.protobuf.message import Message
 from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import some_of
 from swarm.specs.containers.file_paths import mode_of
-from swarm.specs.containers.settings import ATIME_OPTIONS
 from swarm.specs.networking.networks import attachment_to, target_of
-from swarm.specs.syntax.fields import PRIVATE, propagation
+from swarm.specs.syntax.fields import ATIME_OPTIONS, PRIVATE, propagation
 from swarm.specs.syntax.values import Choice
 from swarm.v1 import types_pb2 as types
 

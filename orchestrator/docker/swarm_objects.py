@@ -6,18 +6,18 @@ import base64
 import ipaddress
 from collections.abc import Iterable, Mapping
 
-from swarm.basics.names import ENROLMENT_PORT, PREDEFINED_NETWORKS, VXLAN_PORT
+from swarm.basics.names import PREDEFINED_NETWORKS, VXLAN_PORT
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.syntax.wording import enum_word
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.docker.info import MACHINES, joined_at
 from orchestrator.docker.parts import PORTS, Json, generic_resource, ignored
 from orchestrator.docker.service_spec import shown_spec, with_current_replicas
 from orchestrator.docker.times import when
 
 DAY = 86_400_000_000_000  # nanoseconds
-MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}  # `info` and nodes use the kernel's names
 RAFT = {  # Docker's names for the fields of RaftSettings
     "SnapshotInterval": "snapshot_interval",
     "LogEntriesForSlowFollowers": "kept_entries",
@@ -78,11 +78,6 @@ def node(each: types.Node, members: Iterable[control.RaftMemberInfo] = ()) -> Js
     return found
 
 
-def joined_at(address: str) -> str:
-    """The address at which hosts join a manager. `docker swarm init` prints it."""
-    return f"{address.rpartition(':')[0]}:{ENROLMENT_PORT}"
-
-
 def node_spec(each: types.Node) -> Json:
     return {
         "Name": each.spec.name,
@@ -132,6 +127,12 @@ def service(summary: control.ServiceSummary, networks: Networks) -> Json:
             "LastExecution": when(each.runs[-1].started_at),
         }
     return found
+
+
+def previous_spec(spec: Json, revisions: control.ListRevisionsResponse) -> Json:
+    """The spec to which `docker service update --rollback` returns. Without one it is `spec`, the current one, because
+    Shepherd reads it after an update that changed nothing."""
+    return next((shown_spec(each.spec) for each in revisions.revisions if each.id == revisions.previous_id), spec)
 
 
 def with_prefix(address: str, of: types.Network | None) -> str:

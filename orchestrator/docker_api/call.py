@@ -19,6 +19,7 @@ from swarm.rpc.channels import MAX_MESSAGE_BYTES
 from swarm.rules.filters import Filters
 from swarm.v1.containers_pb2 import LocalEvent
 
+from orchestrator.docker.info import NEWEST
 from orchestrator.docker.loose import Loose, read_body
 from orchestrator.docker.parts import parsing
 from orchestrator.docker.times import moment
@@ -26,7 +27,6 @@ from orchestrator.docker.times import moment
 if TYPE_CHECKING:
     from orchestrator.docker_api.remote import Managers, Node
 
-NEWEST, OLDEST = (1, 45), (1, 24)  # versions of the API
 MAX_BODY_BYTES = MAX_MESSAGE_BYTES  # of a request that is not an upload; no daemon would take more
 BODY_TIMEOUT = 60.0  # seconds for such a body to arrive
 MAX_FILTER_VALUES = 10_000
@@ -34,10 +34,6 @@ MAX_TAIL = 10**9  # lines
 JSON = "application/json"  # exactly: clients compare it
 _EMPTY_ARCHIVE = bytes(1024)
 _FALSE = ("", "0", "no", "false", "none")
-
-
-def version_text(version: tuple[int, int]) -> str:
-    return ".".join(map(str, version))
 
 
 @dataclass(frozen=True)

@@ -30,13 +30,13 @@ from swarm.http.messages import Document, HttpError, RawStream, Request
 from swarm.identity.authorization import Action, authorize
 
 from orchestrator.client.aio import served_account
+from orchestrator.docker.info import ENGINE_VERSION, NEWEST, OLDEST, version_text
 from orchestrator.docker_api.audit import account_of, report_refusal
-from orchestrator.docker_api.call import JSON, NEWEST, OLDEST, Call, version_text
+from orchestrator.docker_api.call import JSON, Call
 from orchestrator.docker_api.remote import Managers, Node, acting
 
 log = logging.getLogger(__name__)
 
-ENGINE_VERSION = "26.1.4"  # some clients refuse versions that do not look like Docker's
 HEADERS = {
     "Api-Version": version_text(NEWEST),
     "Docker-Experimental": "false",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 
-from swarm.basics.errors import InvalidArgument, ManagerLocked, SwarmError
+from swarm.basics.errors import InvalidArgument, SwarmError
 from swarm.http.messages import Document
 from swarm.specs.images.registries import PUBLIC_REGISTRY
 from swarm.v1 import control_pb2 as control
@@ -16,18 +16,17 @@ from swarm.version import VERSION
 from orchestrator.docker import swarm_objects
 from orchestrator.docker.containers import counted
 from orchestrator.docker.credentials import read_credentials
+from orchestrator.docker.info import engine, of_host
 from orchestrator.docker.parts import Json
-from orchestrator.docker_api.call import NEWEST, OLDEST, Call, version_text
+from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node import dropped_warnings, host_info
 from orchestrator.docker_api.node.lookup import all_containers
 from orchestrator.docker_api.remote import state_of
-from orchestrator.docker_api.router import ENGINE_VERSION, Routes
+from orchestrator.docker_api.router import Routes
 from orchestrator.docker_api.swarm import lookup
 from orchestrator.docker_api.swarm.changes import RESOLVE_TIMEOUT
 
 routes = Routes()
-
-_MACHINES = {machine: architecture for architecture, machine in swarm_objects.MACHINES.items()}
 
 
 @routes.add("GET", "/_ping")
@@ -44,24 +43,11 @@ async def ping(call: Call) -> Document:
 
 @routes.add("GET", "/version")
 async def version(call: Call) -> Json:
-    here = os.uname()
-    architecture, kernel = _MACHINES.get(here.machine, here.machine), here.release
     if call.host is None:
         described = (await lookup.node(call.managers, "self")).description
-        architecture, kernel = described.architecture, described.kernel
-    details = {
-        "ApiVersion": version_text(NEWEST),
-        "MinAPIVersion": version_text(OLDEST),
-        "Os": "linux",
-        "Arch": architecture,
-        "KernelVersion": kernel,
-        "GitCommit": "",
-        "GoVersion": "",
-        "BuildTime": "",
-    }
-    engine = {"Name": "Engine", "Version": ENGINE_VERSION, "Details": {**details, "Experimental": "false"}}
-    ours = {"Name": "swarmctl", "Version": VERSION, "Details": {}}
-    return {"Platform": {"Name": "swarmctl"}, "Components": [engine, ours], "Version": ENGINE_VERSION, **details}
+        return engine(described.architecture, described.kernel, VERSION)
+    here = os.uname()
+    return engine(here.machine, here.release, VERSION)
 
 
 @routes.add("GET", "/info")
@@ -69,30 +55,13 @@ async def info(call: Call) -> Json:
     if call.host is None:
         return await _from_managers(call)
     state = await state_of(call.node)
-    membership: Json = {
-        "NodeID": state.node_id,
-        "NodeAddr": state.address,
-        "LocalNodeState": state.state,
-        "ControlAvailable": bool(state.control_socket),
-        "Error": state.message,
-        "RemoteManagers": [{"NodeID": "", "Addr": swarm_objects.joined_at(address)} for address in state.managers]
-        or None,
-    }
-    counts = await _counts(call)
-    if state.control_socket:
-        try:
-            described = await _from_managers(call)
-            membership = described["Swarm"]
-            counts["Warnings"] += described["Warnings"]
-        except ManagerLocked:
-            membership |= {"LocalNodeState": "locked", "ControlAvailable": False}
-        except SwarmError as error:
-            membership["Error"] = str(error)
-    name = call.node.hostname
-    host = {"ID": state.node_id or name, "Name": name, "Swarm": membership}
-    found = {**host_info.described(time.time()), **counts, **host}
-    found["Plugins"]["Volume"] += state.volume_drivers
-    return found
+    facts = {**host_info.described(time.time()), **await _counts(call)}
+    of_manager: Json | SwarmError | None
+    try:
+        of_manager = await _from_managers(call) if state.control_socket else None
+    except SwarmError as error:
+        of_manager = error
+    return of_host(call.node.hostname, state, facts, of_manager)
 
 
 async def _counts(call: Call) -> Json:

@@ -16,7 +16,7 @@ from swarm.specs.syntax.fields import host_with_colon
 from swarm.v1.builds_pb2 import BuildOptions
 
 from orchestrator.docker.images import as_typed
-from orchestrator.docker.swarm_objects import MACHINES
+from orchestrator.docker.info import MACHINES
 
 FRONTEND = "dockerfile.v0"
 IMAGE = "docker-image://"

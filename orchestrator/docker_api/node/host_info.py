@@ -10,9 +10,9 @@ from swarm.basics.clock import timestamp
 from swarm.basics.names import PREDEFINED_NETWORKS, STATE_DIRECTORY
 from swarm.specs.containers import log_drivers
 
+from orchestrator.docker.info import ENGINE_VERSION
 from orchestrator.docker.parts import Json
 from orchestrator.docker.times import when
-from orchestrator.docker_api.router import ENGINE_VERSION
 
 
 def described(now: float) -> Json:

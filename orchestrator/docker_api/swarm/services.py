@@ -20,7 +20,6 @@ from orchestrator.docker.parts import CONTAINER_SPEC, Json, mount_warnings
 from orchestrator.docker.service_spec import (
     ignored_settings,
     read_spec,
-    shown_spec,
     updated_spec,
     with_current_replicas,
     with_defaults,
@@ -50,10 +49,7 @@ async def service(call: Call) -> Json:
     networks = await lookup.networks_by_id(call.managers)
     found = swarm_objects.service(await lookup.service(call.managers, call.name), networks)
     revisions = await call.managers.control.ListRevisions(control.GetRequest(reference=found["ID"]))
-    found["PreviousSpec"] = found["Spec"]  # Shepherd reads it after an update that changed nothing
-    for each in revisions.revisions:
-        if each.id == revisions.previous_id:  # `docker service update --rollback` returns there
-            found["PreviousSpec"] = shown_spec(each.spec)
+    found["PreviousSpec"] = swarm_objects.previous_spec(found["Spec"], revisions)
     return {**found, "Spec": with_defaults(found["Spec"])} if call.flag("insertDefaults") else found
 
 

@@ -24,7 +24,6 @@ from swarm.specs.syntax.values import MAX_TEXT, MAX_UINT32, Count, Number, Span,
 from swarm.text.signals import parse_signal
 from swarm.v1 import types_pb2 as types
 
-ATIME_OPTIONS = ("noatime", "nodiratime", "strictatime")  # of a tmpfs; the default is relatime
 MAX_TMPFS_MODE = 0o7777
 MAX_USER = 256  # characters of a user's or group's name
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
@@ -147,8 +146,8 @@ def check_mount(field: str, mount: types.Mount) -> None:
 def _check_tmpfs_options(field: str, mount: types.Mount) -> None:
     if mount.type != types.MOUNT_TYPE_TMPFS and any(each.name.startswith("tmpfs_") for each, _ in mount.ListFields()):
         raise refuse(field, "size, mode, uid, gid and exec are for tmpfs mounts only")
-    if not set(mount.tmpfs_atime) <= set(ATIME_OPTIONS):
-        raise refuse(f"{field}.tmpfs_atime", f"use {', '.join(ATIME_OPTIONS)}")
+    if not set(mount.tmpfs_atime) <= set(fields.ATIME_OPTIONS):
+        raise refuse(f"{field}.tmpfs_atime", f"use {', '.join(fields.ATIME_OPTIONS)}")
     if mount.tmpfs_size_bytes < 0:
         raise refuse(f"{field}.tmpfs_size_bytes", "must not be negative")
     if mount.tmpfs_mode > MAX_TMPFS_MODE:

@@ -13,6 +13,7 @@ from swarm.specs.syntax.quantities import byte_count, count, truth
 from swarm.specs.syntax.values import MAX_UINT32
 from swarm.v1 import types_pb2 as types
 
+ATIME_OPTIONS = ("noatime", "nodiratime", "strictatime")  # of a tmpfs; the default is relatime
 PRIVATE, SLAVE, SHARED = ("rprivate", "private"), ("rslave", "slave"), ("rshared", "shared")
 PROPAGATIONS = (*PRIVATE, *SLAVE, *SHARED)  # of bind mounts
 _MOUNT_TYPES = {"bind": types.MOUNT_TYPE_BIND, "volume": types.MOUNT_TYPE_VOLUME, "tmpfs": types.MOUNT_TYPE_TMPFS}
