@@ -13,7 +13,7 @@ from swarm.basics.clock import seconds_of
 from swarm.monitoring.exposition import Histogram
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.services.restarts import exited_by_itself
+from orchestrator.core.queries.restarts import exited_by_itself
 from orchestrator.core.store import ObjectChange, Store
 
 _SECONDS = (0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0)

@@ -31,7 +31,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot
-from orchestrator.core.services.restarts import allows_restart
+from orchestrator.core.queries.restarts import allows_restart
 from orchestrator.core.store.states import is_ended, is_live, is_serving
 from orchestrator.core.store.task_table import slot_key
 from orchestrator.core.volumes.directories import directories_of

@@ -60,8 +60,8 @@ from orchestrator.core.controllers.service_view import ServiceState, Slot
 from orchestrator.core.controllers.stall_reason import is_of_earlier_run, remark_on, stall_reason
 from orchestrator.core.controllers.updates import failures
 from orchestrator.core.queries.pods import main_of, pods_of
+from orchestrator.core.queries.restarts import exited_by_itself, restart_at
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
-from orchestrator.core.services.restarts import exited_by_itself, restart_at
 from orchestrator.core.services.update_defaults import monitor_period
 from orchestrator.core.services.verdicts import start_failure
 from orchestrator.core.services.watching import WHY_WATCHED

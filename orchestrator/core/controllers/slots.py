@@ -55,8 +55,8 @@ from orchestrator.core.controllers.outages import (
 from orchestrator.core.controllers.pace import HandoverLimiter, gets_verdict, outlived_at
 from orchestrator.core.controllers.pods.tasks import has_prepared_sidecars
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceView, Slot, stop
+from orchestrator.core.queries.restarts import backoff, exited_by_itself, failures_up_to, restart_at
 from orchestrator.core.queries.update_status import is_paused
-from orchestrator.core.services.restarts import backoff, exited_by_itself, failures_up_to, restart_at
 from orchestrator.core.services.update_defaults import config_of, must_stop_first
 from orchestrator.core.store import Change, Create, Decision, Remove, SetDesiredState, earliest, kinds
 from orchestrator.core.store.states import (

@@ -43,9 +43,9 @@ from orchestrator.core.controllers.pods.updates import after_pod_failure, failed
 from orchestrator.core.controllers.service_view import ServiceState, ServiceView, Slot
 from orchestrator.core.controllers.slots import begin_update
 from orchestrator.core.queries.quorums import is_member, majority_of
+from orchestrator.core.queries.restarts import restart_at
 from orchestrator.core.queries.update_status import IN_PROGRESS, complete, set_status
 from orchestrator.core.services.failure_actions import keeping_later_edits
-from orchestrator.core.services.restarts import restart_at
 from orchestrator.core.services.rollbacks import stack_rollback_order
 from orchestrator.core.services.update_defaults import config_of, parallelism
 from orchestrator.core.services.verdicts import is_retried, unready_until, update_failure

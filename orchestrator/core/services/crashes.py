@@ -14,7 +14,7 @@ from swarm.basics.clock import seconds_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.services.restarts import (
+from orchestrator.core.queries.restarts import (
     STABLE_AFTER,
     exited_by_itself,
     failures_up_to,

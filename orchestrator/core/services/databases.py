@@ -20,7 +20,7 @@ from swarm.specs.storage.writers import common_data, written_data, written_paths
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.clones import clone_owning
-from orchestrator.core.services.restarts import exited_by_itself, running_seconds
+from orchestrator.core.queries.restarts import exited_by_itself, running_seconds
 from orchestrator.core.services.update_defaults import DATABASE_PORTS, monitor_period
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_confirmed_stopped, is_live

@@ -22,10 +22,10 @@ from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Release
 
+from orchestrator.core.queries.restarts import exited_by_itself, failures_up_to, restart_at, running_seconds
 from orchestrator.core.queries.servers import is_server
 from orchestrator.core.queries.update_status import is_paused, is_rollback
 from orchestrator.core.services.databases import has_opened_data, is_database
-from orchestrator.core.services.restarts import exited_by_itself, failures_up_to, restart_at, running_seconds
 from orchestrator.core.services.revisions import KEPT_REVISIONS
 from orchestrator.core.services.update_defaults import config_of, monitor_period
 from orchestrator.core.store import Snapshot

@@ -20,7 +20,7 @@ from orchestrator.console.pages.stack import stack_page
 from orchestrator.console.reading import Cluster, ServiceDetails, StackDetails
 from orchestrator.console.rights import ADMIN
 from orchestrator.core.controllers.progress import TaskCounts
-from orchestrator.core.services.restarts import exited_by_itself
+from orchestrator.core.queries.restarts import exited_by_itself
 from orchestrator.features.notifications.notifier import CHECK_INTERVAL
 from orchestrator.features.notifications.settling import DEBOUNCE_DELAY, Debouncer, Key, key_of, notable
 from tests.simulation.control_plane.health import LOOPS, TEAM, Crashing, findings_of, metrics_of

@@ -29,7 +29,7 @@ from orchestrator.core.controllers.runs import (
 )
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
 from orchestrator.core.controllers.slots import begin_update
-from orchestrator.core.services.restarts import exited_by_itself, restart_at
+from orchestrator.core.queries.restarts import exited_by_itself, restart_at
 from orchestrator.core.store import Change, Snapshot, Update
 from orchestrator.core.store.states import is_confirmed_stopped, is_ended
 

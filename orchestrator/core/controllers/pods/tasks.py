@@ -22,7 +22,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
 from orchestrator.core.queries.pods import listed_sidecars, sidecar_task
-from orchestrator.core.services.restarts import exited_by_itself, failures_up_to, restart_at
+from orchestrator.core.queries.restarts import exited_by_itself, failures_up_to, restart_at
 from orchestrator.core.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of, earliest
 from orchestrator.core.store.states import is_ended, is_healthy, is_live, is_wanted
 from orchestrator.core.store.task_table import slot_key

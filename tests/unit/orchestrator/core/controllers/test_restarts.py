@@ -23,7 +23,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.controllers.losses import ReplacementBudget
-from orchestrator.core.services.restarts import backoff, failures_up_to, restart_at
+from orchestrator.core.queries.restarts import backoff, failures_up_to, restart_at
 from orchestrator.core.store import Create, Snapshot
 
 END = 1_000
