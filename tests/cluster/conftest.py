@@ -57,15 +57,15 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
     """Marks the tests in tests/cluster, and arranges them for several workers.
 
-    A worker gets whole files, and all tests that need one of the slow fixtures `examples` and `shared_site`. Files that
-    do not use the shared lab come first: the longest tests are among them, and one that started last would keep the
-    other workers idle.
+    A worker gets whole files, and all tests that need one of the slow fixtures `examples`, `shared_site` and `scene`.
+    Files that do not use the shared lab come first: the longest tests are among them, and one that started last would
+    keep the other workers idle.
     """
     here = Path(__file__).parent
     ours = [item for item in items if item.path.is_relative_to(here)]
     for item in ours:
         item.add_marker(pytest.mark.cluster)
-        slow = [name for name in ("examples", "shared_site") if name in item.fixturenames]
+        slow = [name for name in ("examples", "shared_site", "scene") if name in item.fixturenames]
         item.add_marker(pytest.mark.xdist_group(slow[0] if slow else item.path.stem))
     sharing = {item.path for item in ours if "shared_lab" in item.fixturenames}
     items.sort(key=lambda item: (item.path in sharing, item.path.parent != here / "servers"))

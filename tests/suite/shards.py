@@ -82,6 +82,7 @@ SHARDS = (
     ),
     Shard("examples", "cluster/test_examples* cluster/test_kubernetes.py", "compose-examples/* orchestrator/stacks/*"),
     Shard("compatibility", "cluster/compatibility/test_*"),
+    Shard("like-docker", "cluster/like_docker/test_*", f"{_CORE} orchestrator/docker* orchestrator/cli/*"),
     Shard("upgrades", "cluster/test_upgrades.py", "orchestrator/manager/* agent/node/*"),
     Shard(
         "https",

@@ -1,0 +1,1 @@
+"""Holds our answers to Docker's, in a swarm with every kind of object."""
