@@ -61,7 +61,6 @@ from orchestrator.core.store import (
     kinds,
     merge_changes,
 )
-from orchestrator.core.store.changes import key_of_change
 from orchestrator.core.store.faults import STRICT, Faults, Guard
 from orchestrator.core.store.snapshot import apply_changes
 from orchestrator.core.store.states import is_serving
@@ -153,6 +152,7 @@ class ControlCore:
             self._versions |= bool(change.kind.versioned) or (change.kind is kinds.REVISION and change.new is None)
             if change.kind is kinds.SERVICE:
                 self.task_leases.touch_writers()
+                self.node_cache.touch_claims(snapshot, change.id)
                 self._discards = True
                 self._touch_services([change.id, *_in_quorum_with(snapshot, change.old)])
                 self._versions |= isinstance(change.old, Service) and any(route_secrets(change.old.spec.routes))
@@ -274,9 +274,7 @@ class ControlCore:
             changes += allocated
         self._placing_at = None
         if provisional.tasks.unplaced_count():
-            for kind, id_ in map(key_of_change, [each for each in changes if not isinstance(each, Create | Update)]):
-                if kind is kinds.TASK and id_ in snapshot.tasks:  # a task that this round stops counts less on its node
-                    self.node_cache.touch(snapshot.tasks[id_].node_id)
+            self.node_cache.touch_decided(snapshot, changes)
             if begun := self.volume_primaries.meet_new_tasks(provisional, now, self.faults, self.new_id):
                 provisional, changes = provisional.with_changes(begun), [*changes, *begun]
             placed = scheduler.step(provisional, now, self.node_cache, pending, self.faults)

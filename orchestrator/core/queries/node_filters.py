@@ -188,14 +188,14 @@ def whole_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
 
 
 def explain_one(reason: Reason, refusals: Refusals, demand: Demand) -> str:
-    """Why one node was refused, for example `has too little memory (100 MiB free of 1 GiB wanted)`."""
+    """Why one node was refused, for example `has too little memory (1 GiB wanted, 100 MiB free)`."""
     return reason.value[0] + _detail(reason, 1, refusals, demand)
 
 
 def explain(refusals: Refusals, demand: Demand) -> str:
     """Says why no node is suitable.
 
-    For example `no suitable node: 2 nodes are drained, 1 node has too little memory (512 MiB free of 1 GiB wanted)`."""
+    For example `no suitable node: 2 nodes are drained, 1 node has too little memory (1 GiB wanted, 512 MiB free)`."""
     if not refusals.counts:
         return "no suitable node: the swarm has no nodes"
     parts = []
@@ -211,10 +211,10 @@ def _detail(reason: Reason, count: int, refusals: Refusals, demand: Demand) -> s
     match reason:
         case Reason.MEMORY:
             free, wanted = max(0, refusals.most_memory), demand.resources.memory_bytes
-            detail = f"{most}{format_bytes(free)} free of {format_bytes(wanted)} wanted"
+            detail = f"{format_bytes(wanted)} wanted, {most}{format_bytes(free)} free"
         case Reason.CPU:
             free, wanted = max(0, refusals.most_cpus), demand.resources.nano_cpus
-            detail = f"{most}{free / 1e9:g} free of {wanted / 1e9:g} wanted"
+            detail = f"{wanted / 1e9:g} wanted, {most}{free / 1e9:g} free"
         case Reason.GENERIC:
             names = [*map(show_resource, demand.resources.generic), *map(show_shared, demand.resources.shared)]
             detail = f"{', '.join(names)} wanted"

@@ -10,6 +10,7 @@ from swarm.specs.containers.cdi import ANY_GPU, GPU_DRIVERS, is_gpu
 from swarm.specs.networking.ports import PortKey, port_key
 from swarm.v1.types_pb2 import Avoidance, GenericResource, Node, Resources, Task
 
+from orchestrator.core.queries.claims import Claim, claims_on, seniority
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.store import Snapshot
 
@@ -96,9 +97,31 @@ class NodeTally:
         for port in task.host_ports:
             self.host_ports[port_key(port)] = task.id
 
+    def hold(self, claim: Claim) -> list[GenericResource] | None:
+        """Counts a slot's claim, and returns its generic resources. None if others have taken that room meanwhile."""
+        wanted, memory = claim.resources, max(0, self.memory_bytes + self.node.description.memory_reserve_bytes)
+        fits = wanted.nano_cpus <= self.nano_cpus and wanted.memory_bytes <= memory
+        if not fits or not self.host_ports.keys().isdisjoint(claim.ports) or (devices := self.choose(wanted)) is None:
+            return None
+        self.held += devices
+        self.nano_cpus -= wanted.nano_cpus
+        self.memory_bytes -= wanted.memory_bytes
+        self.host_ports |= dict.fromkeys(claim.ports, claim.task.id)
+        return devices
+
+    def release(self, claim: Claim, devices: Iterable[GenericResource]) -> None:
+        """Undoes `hold`."""
+        for each in devices:
+            self.held.remove(each)
+        self.nano_cpus += claim.resources.nano_cpus
+        self.memory_bytes += claim.resources.memory_bytes
+        for port in claim.ports:
+            self.host_ports.pop(port, None)
+
 
 def tally(snapshot: Snapshot, node: Node, without: str = "") -> NodeTally:
-    """Counts the tasks and free resources of one node. Stopping tasks hold their resources until they have exited.
+    """Counts the tasks and free resources of one node. Stopping tasks hold their resources until they have exited,
+    and then their slots may claim them (`claims`).
 
     The tasks of the revision `without` hold nothing. For those with low priority, see `yielding`."""
     resources = node.description.resources
@@ -122,4 +145,7 @@ def tally(snapshot: Snapshot, node: Node, without: str = "") -> NodeTally:
         made.held += task.resources
         for port in task.host_ports:
             made.host_ports[port_key(port)] = task.id
+    for claim in sorted(claims_on(snapshot, node.id), key=seniority):
+        if claim.task.revision_id != without:
+            made.hold(claim)
     return made

@@ -8,13 +8,14 @@ Small services with the same placement share a tree. Their rankings differ only 
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterable, Iterator
 from contextlib import contextmanager
 
 from orchestrator.core.queries.node_filters import Demand, Refusals
 from orchestrator.core.queries.tallies import NodeTally, tally
 from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree
-from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
+from orchestrator.core.store.changes import key_of_change
 from orchestrator.core.store.faults import STRICT, Faults
 
 MAX_TREES = 32  # a tree of 3,000 nodes takes 1 MiB
@@ -36,6 +37,19 @@ class NodeCache:
     def touch(self, node_id: str) -> None:
         """Marks a node to be counted again, because it or one of its tasks has changed."""
         self._touched.add(node_id)
+
+    def touch_claims(self, snapshot: Snapshot, service_id: str) -> None:
+        """Marks the nodes of a changed service's exited tasks, because the service says whether their slots have claims."""
+        self._touched.update(snapshot.tasks.nodes_with_exited(service_id))
+
+    def touch_decided(self, snapshot: Snapshot, changes: Iterable[Change]) -> None:
+        """Marks the nodes that a round's changes concern before they are committed. `snapshot` is from before them."""
+        for change in changes:
+            kind, id_ = key_of_change(change)
+            if kind is kinds.SERVICE:
+                self.touch_claims(snapshot, id_)
+            elif kind is kinds.TASK and not isinstance(change, Create | Update) and id_ in snapshot.tasks:
+                self.touch(snapshot.tasks[id_].node_id)  # a task that stops counts less
 
     def count(self, snapshot: Snapshot, faults: Faults = STRICT) -> None:
         """Brings the tallies up to date. A node that cannot be counted gets no tasks."""

@@ -10,23 +10,21 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, Resources, Task
+from swarm.v1.types_pb2 import Resources, Task
 
+from orchestrator.core.queries.claims import last_placed
 from orchestrator.core.queries.pods import pod_of_task
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.store import Snapshot
-from orchestrator.core.store.task_table import slot_key
 
 
 def node_with_reserve(snapshot: Snapshot, task: Task, wanted: Resources) -> str:
     """The id of the node whose reserve an unplaced task may use. Empty if there is none."""
-    slot = snapshot.tasks.in_slot(task.service_id, slot_key(task))
-    placed = [each for each in reversed(slot) if each.node_id and each.status.state >= TASK_STATE_ASSIGNED]
-    last = pod_of_task(snapshot, placed[0]) if placed else None
-    if last is None:
+    placed = last_placed(snapshot, task)
+    if placed is None or (last := pod_of_task(snapshot, placed)) is None:
         return ""
     is_rollback = snapshot.revisions[task.revision_id].number < last.number
-    return placed[0].node_id if is_rollback or wanted.memory_bytes <= last.spec.task.reservations.memory_bytes else ""
+    return placed.node_id if is_rollback or wanted.memory_bytes <= last.spec.task.reservations.memory_bytes else ""
 
 
 def with_reserve(found: NodeTally) -> NodeTally:

@@ -3,6 +3,7 @@
 The scheduler groups tasks by revision and filters the nodes once for each group. If no node has room for a task, the task
 may still get the node of its predecessor in the slot. Then it starts after its predecessor has stopped (desired state READY),
 even if the service's tasks should start first. Only in that place may it use the memory that the host reserves (`reserve`).
+If the predecessor has exited, the slot still claims its place (`successors`).
 
 A task with volumes or host directories returns to the node where its slot ran last, because its data is there. If that node
 cannot run it, a task with data there waits, and others get another node (`slots`). No constraint changes that. A new task
@@ -39,7 +40,6 @@ from swarm.v1.types_pb2 import (
     NODE_STATE_READY,
     TASK_CAUSE_NO_SUITABLE_NODE,
     TASK_STATE_ASSIGNED,
-    TASK_STATE_COMPLETE,
     TASK_STATE_PENDING,
     TASK_STATE_READY,
     TASK_STATE_SHUTDOWN,
@@ -63,11 +63,13 @@ from orchestrator.core.scheduler.members import Crowds, destinations
 from orchestrator.core.scheduler.node_cache import STEP, NodeCache
 from orchestrator.core.scheduler.reserve import node_with_reserve, with_reserve
 from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree, avoided_nodes, failing_node
+from orchestrator.core.scheduler.successors import Groups, Successors
 from orchestrator.core.scheduler.yielding import displaced_by
-from orchestrator.core.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of, kinds
+from orchestrator.core.store import Change, Decision, SetDesiredState, SetTaskStatus, Snapshot, Update, copy_of, kinds
+from orchestrator.core.store.changes import key_of_change
 from orchestrator.core.store.decisions import Waiting, waiting_because
 from orchestrator.core.store.faults import STRICT, Faults
-from orchestrator.core.store.states import is_live
+from orchestrator.core.store.states import holds_place, is_live
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.task_table import slot_key
 from orchestrator.core.volumes import anonymous
@@ -115,15 +117,25 @@ def step(
     members: dict[MemberId, str] = {}
     tried: set[str] = set()  # no task may stop for one that was set aside
     wakes: list[float] = []
-    for revision, tasks in groups:
+    successors = Successors(snapshot, cache)
+    early = successors.hold_claims(groups, faults)
+    for turn, (revision, alike) in enumerate((*early, *groups)):
+        if not (tasks := [task for task in alike if task.id not in tried]):
+            continue
         with faults.guard(STEP, kinds.SERVICE, revision.service_id), cache.undone_on_error():
+            successors.release_claims(tasks)
             shared = (sharing or companions(snapshot, [revision]))[revision.id]
             group = _Group(snapshot, revision, cache, now, shared, dict(new_primaries), members)
-            changes += list(group.place(tasks))
-            displaced |= group.displaced
+            decided = list(group.place(tasks))
+            if turn < len(early) and successors.held:  # those that wait try again when the other claims have ended
+                decided = [change for change in decided if not isinstance(change, SetTaskStatus)]
+                tried.update(id_ for _, id_ in map(key_of_change, decided))
+            else:
+                displaced |= group.displaced
+                tried.update(task.id for task in tasks)
+            changes += decided
             wakes += group.wakes
             new_primaries = group.new_primaries
-            tried.update(task.id for task in tasks)
     changes += (SetDesiredState(id_, TASK_STATE_SHUTDOWN) for id_ in sorted(displaced))
     changes += map(Update, new_primaries.values())
     with faults.guard(STEP):
@@ -131,7 +143,7 @@ def step(
     return Decision(tuple(changes), min(filter(isfinite, wakes), default=None))
 
 
-def _groups(snapshot: Snapshot, waiting: Iterable[Task], faults: Faults) -> list[tuple[ServiceRevision, list[Task]]]:
+def _groups(snapshot: Snapshot, waiting: Iterable[Task], faults: Faults) -> Groups:
     """The tasks that are alike, with their revision, in the order in which they are placed."""
     by_pod: dict[tuple[str, ...], list[Task]] = {}
     for task in sorted(waiting, key=_order):
@@ -161,10 +173,6 @@ def _turn(snapshot: Snapshot, revision: ServiceRevision, task: Task) -> tuple[bo
 def _order(task: Task) -> tuple[int, str, int, str]:
     """Sorts the oldest tasks first. Tasks that are not committed yet have no index and come last."""
     return task.meta.created_index or 1 << 63, task.service_id, task.slot, task.id
-
-
-def _holds_place(task: Task) -> bool:
-    return TASK_STATE_ASSIGNED <= task.status.state < TASK_STATE_COMPLETE
 
 
 def _is_among(node_ids: Collection[str], found: NodeTally) -> bool:
@@ -483,13 +491,13 @@ class _Group:
 
     def _has_predecessor_on(self, task: Task, found: NodeTally) -> bool:
         slot = self.snapshot.tasks.in_slot(task.service_id, slot_key(task))
-        return any(other.node_id == found.node.id and _holds_place(other) for other in slot)
+        return any(other.node_id == found.node.id and holds_place(other) for other in slot)
 
     def _predecessor_with_room(self, task: Task, is_suitable: Callable[[NodeTally], bool]) -> Task | None:
         """The predecessor of a task in its slot, if its node will have room for the task after the predecessor has stopped."""
         for other in self.snapshot.tasks.in_slot(task.service_id, slot_key(task)):
             found = self.tallies.get(other.node_id)
-            if other.id == task.id or found is None or not _holds_place(other) or not is_suitable(found):
+            if other.id == task.id or found is None or not holds_place(other) or not is_suitable(found):
                 continue
             yields = bool(other.resources) and has_low_priority(self.snapshot, task.service_name)
             if (yields or task.desired_state != TASK_STATE_READY) and not is_live(other):

@@ -47,6 +47,11 @@ def is_live(task: Task) -> bool:
     return task.status.state < TASK_STATE_COMPLETE and is_wanted(task)
 
 
+def holds_place(task: Task) -> bool:
+    """Whether the task holds its reservations and host ports on a node. A stopping task still does."""
+    return TASK_STATE_ASSIGNED <= task.status.state < TASK_STATE_COMPLETE
+
+
 def is_confirmed_stopped(task: Task) -> bool:
     """Whether the task certainly runs on no host, so that its addresses are free and the store may remove it.
 

@@ -62,6 +62,11 @@ def _entries(task: Task) -> list[_Entry]:
             entries.append(("claims", node_id, id_))
     elif state in (TASK_STATE_FAILED, TASK_STATE_REJECTED):
         entries.append(("failed", f"{revision_id}/{status.recorded_at.seconds // _MINUTE}", node_id))
+    if wanted and state >= TASK_STATE_COMPLETE and not (task.run and state == TASK_STATE_COMPLETE):
+        needs_more = bool(task.host_ports or task.sidecars)
+        entries.append(("exited groups", node_id, (revision_id, needs_more)))
+        entries.append(("exited", f"{node_id}/{revision_id}/{needs_more}", id_))
+        entries.append(("exited on", task.service_id, node_id))
     return entries
 
 
@@ -141,6 +146,20 @@ class TaskTable(Table[Task]):
     def with_claims(self, node_id: str) -> Iterator[Task]:
         """The tasks that hold host ports or generic resources of the node."""
         return self._with_ids(self._tally("claims", node_id))
+
+    def exited_groups(self, node_id: str) -> Iterable[tuple[str, bool]]:
+        """The node's exited tasks that are still wanted, except for completed tasks of jobs.
+
+        They are grouped by revision, and by whether they need more than that reserves: host ports, or room for sidecars."""
+        return self._tally("exited groups", node_id)
+
+    def exited(self, node_id: str, revision_id: str, needs_more: bool) -> Iterator[Task]:
+        """The tasks of one of the `exited_groups`."""
+        return self._with_ids(self._tally("exited", f"{node_id}/{revision_id}/{needs_more}"))
+
+    def nodes_with_exited(self, service_id: str) -> Iterable[str]:
+        """The ids of the nodes whose `exited_groups` have tasks of the service."""
+        return self._tally("exited on", service_id)
 
     def states(self, service_id: str) -> Mapping[tuple[TaskState.ValueType, TaskState.ValueType, bool], int]:
         """How many tasks a service has, by observed state, desired state, and whether they are healthy."""

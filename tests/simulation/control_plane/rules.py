@@ -6,6 +6,7 @@ from collections import defaultdict
 from typing import TYPE_CHECKING
 
 from swarm.basics.clock import seconds_of
+from swarm.specs.networking.ports import port_key
 from swarm.specs.scheduling.modes import current_replicas, is_job, mode_name, replicas_of
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
@@ -27,11 +28,20 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.controllers.dependencies import unmet_dependency
 from orchestrator.core.controllers.disruption import lasting_hold
 from orchestrator.core.queries.pods import main_of
+from orchestrator.core.queries.priority import has_low_priority
+from orchestrator.core.queries.restarts import restart_at
 from orchestrator.core.scheduler.verdicts import verdicts
 from orchestrator.core.services.revisions import KEPT_REVISIONS
 from orchestrator.core.services.update_defaults import config_of, effective_update, monitor_period, parallelism
 from orchestrator.core.store import Snapshot, StoreObject, kinds
-from orchestrator.core.store.states import is_serving, is_unplaceable, is_wanted, needs_old_address
+from orchestrator.core.store.states import (
+    holds_place,
+    is_ended,
+    is_serving,
+    is_unplaceable,
+    is_wanted,
+    needs_old_address,
+)
 from orchestrator.core.store.tables import bare_address
 from orchestrator.core.store.task_table import SlotKey, slot_key
 from orchestrator.core.volumes.homes import volumes_with_primary
@@ -53,6 +63,17 @@ def _data_leaves(snapshot: Snapshot, service: Service, node_id: str) -> bool:
     return any(primary.node_id == node_id and primary.HasField("leaving_since") for primary in primaries)
 
 
+def _awaits_restart(snapshot: Snapshot, task: Task) -> bool:
+    if not (is_wanted(task) and is_ended(task)) or task.run:
+        return False
+    slot = snapshot.tasks.in_slot(task.service_id, slot_key(task))
+    return restart_at(task, slot, snapshot.revisions[task.revision_id].spec.task.restart) is not None
+
+
+def _memory_of(snapshot: Snapshot, task: Task) -> int:
+    return snapshot.revisions[task.revision_id].spec.task.reservations.memory_bytes
+
+
 class Rules:
     """The invariants. One object for each run: it remembers what it saw, to find objects that were changed in place."""
 
@@ -66,6 +87,8 @@ class Rules:
             if old is new:
                 continue
             self._remember(new)
+            if new is not None and holds_place(new) and not (old is not None and holds_place(old)):
+                self._respects_claims(after, new)
             if old is not None and new is not None:
                 self._task_moved(author, old, new)
             elif new is None and old is not None:
@@ -111,6 +134,20 @@ class Rules:
             assert owned_by_core == (author == "core"), f"{author} moved a task to {new.status.state}"
         if new.desired_state != old.desired_state:
             assert author == "core", f"{author} changed a desired state"
+
+    def _respects_claims(self, after: Snapshot, placed: Task) -> None:
+        """A slot that comes to a node gets neither the host ports nor the memory of a task that awaits its restart there."""
+        node = after.nodes.get(placed.node_id)
+        slot = after.tasks.in_slot(placed.service_id, slot_key(placed))
+        if node is None or placed.partner_id or sum(each.node_id == node.id for each in slot) > 1:
+            return
+        here = [each for each in after.tasks.on_node(node.id) if not has_low_priority(after, each.service_name)]
+        exited = [each for each in here if _awaits_restart(after, each)]
+        ports = {port_key(port) for each in exited for port in each.host_ports}
+        assert ports.isdisjoint(map(port_key, placed.host_ports)), f"{placed.id} took the port of an exited task"
+        if exited and placed in here and _memory_of(after, placed):
+            reserved = sum(_memory_of(after, each) for each in (*exited, *filter(holds_place, here)))
+            assert reserved <= node.description.resources.memory_bytes, f"{placed.id} took claimed memory"
 
     def _keeps_serving(self, world: World, service: Service, before: Snapshot, after: Snapshot) -> None:
         """An update, or a move, never takes a service with healthy tasks down."""

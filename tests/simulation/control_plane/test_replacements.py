@@ -130,7 +130,7 @@ def _only_place(spec: ServiceSpec) -> None:
     ("needs", "reason"),
     [
         (_host_port, "uses the host port already"),
-        (_memory, "has too little memory (1 GiB free of 3 GiB wanted)"),
+        (_memory, "has too little memory (3 GiB wanted, 1 GiB free)"),
         (_only_place, "has the maximum of replicas (1)"),
     ],
 )

@@ -16,6 +16,7 @@ from swarm.v1.types_pb2 import (
     ENDPOINT_MODE_DNSRR,
     FAILURE_ACTION_CONTINUE,
     FAILURE_ACTION_ROLLBACK,
+    NODE_CAUSE_LEFT,
     PUBLISH_MODE_HOST,
     REBALANCE_AUTO,
     RESTART_CONDITION_NONE,
@@ -535,7 +536,7 @@ def test_a_drain_ends_also_where_there_is_no_other_place() -> None:
     assert len(world.serving(web)) == 1
     (waiting,) = [task for task in world.tasks(web) if task.status.state == TASK_STATE_PENDING]
     assert waiting.status.message == (
-        "no suitable node: 1 node is drained, 1 node has too little memory (1 GiB free of 3 GiB wanted)"
+        "no suitable node: 1 node is drained, 1 node has too little memory (3 GiB wanted, 1 GiB free)"
     )
     world.set_availability("n1", AVAILABILITY_ACTIVE)
     world.run(10)
@@ -592,6 +593,22 @@ def test_a_global_service_runs_once_on_each_node_that_qualifies() -> None:
     world.heal("n3")
     world.run(10)
     assert sorted(task.node_id for task in world.serving(web)) == ["n2", "n3", "n5"]
+
+
+def test_a_global_task_is_given_up_if_its_node_has_left_but_not_if_it_is_down() -> None:
+    world = World(24, nodes=3)
+    spec = service_spec(0)
+    getattr(spec.mode, "global").SetInParent()
+    web = world.create_service("web", spec)
+    world.run(10)
+    world.cut("n1")
+    world.cut("n2")
+    world.run(10)
+    left = copy_of(world.snapshot.nodes["n2"])
+    left.status.cause = NODE_CAUSE_LEFT
+    world.commit("dispatcher", [Update(left)])
+    world.run(1)
+    assert sorted(task.node_id for task in world.tasks(web) if task.desired_state == TASK_STATE_RUNNING) == ["n1", "n3"]
 
 
 def test_a_global_service_has_a_port_of_each_host() -> None:

@@ -1,7 +1,7 @@
 """Global services have one slot on every suitable node.
 
-A node is suitable if it meets the constraints, can run the image and is not drained. A paused node keeps its task but gets
-no new one. If a node is down, its slot stays, and the task continues when the node returns.
+A node is suitable if it meets the constraints, can run the image, is not drained and has not left the swarm. A paused node
+keeps its task but gets no new one. If a node is down, its slot stays, and the task continues when the node returns.
 
 An update that excludes a task's node keeps that task until the new spec has found a node.
 """
@@ -12,7 +12,7 @@ from collections.abc import Collection, Hashable, Iterable, Sequence
 from weakref import WeakKeyDictionary
 
 from swarm.basics.names import UNFINISHED_DEPLOY
-from swarm.rules.task_causes import cause_of
+from swarm.rules.task_causes import cause_of, has_left
 from swarm.specs.images.platforms import runs_on
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.scheduling.modes import mode_name
@@ -74,7 +74,7 @@ class Global(Mode):
         go, stay = [], []
         for slot in slots:
             node = view.snapshot.nodes.get(str(slot.key))
-            if node is None or node.spec.availability == AVAILABILITY_DRAIN:
+            if node is None or _is_given_up(node):
                 go.append(slot)
             elif node.status.state == NODE_STATE_READY:
                 stay.append(slot)
@@ -167,10 +167,14 @@ def _allowed(snapshot: Snapshot, nodes: Iterable[Node], spec: ServiceSpec) -> di
     return {
         node.id: node
         for node in nodes
-        if node.spec.availability != AVAILABILITY_DRAIN
+        if not _is_given_up(node)
         and all(constraint.allows(node) for constraint in constraints)
         and runs_on(placement.platforms, node.description)
     }
+
+
+def _is_given_up(node: Node) -> bool:
+    return node.spec.availability == AVAILABILITY_DRAIN or has_left(node)
 
 
 def _should_run(node: Node, used: Collection[SlotKey]) -> bool:

@@ -190,8 +190,8 @@ async def test_each_node_says_why_it_gets_no_other_task(api: Api) -> None:
     answer = await explained(api)
     assert {node.node_name: (node.tasks, node.refusal or node.next) for node in answer.nodes} == {
         "host1": (0, "does not meet the constraint (node.role == worker)"),
-        "w1": (0, "has too little memory (512 MiB free of 1 GiB wanted)"),
-        "w2": (1, "has too little memory (0 B free of 1 GiB wanted)"),
+        "w1": (0, "has too little memory (1 GiB wanted, 512 MiB free)"),
+        "w2": (1, "has too little memory (1 GiB wanted, 0 B free)"),
         "w3": (0, True),
         "w4": (0, "is drained"),
     }

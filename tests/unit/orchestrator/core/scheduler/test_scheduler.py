@@ -256,7 +256,7 @@ def test_what_does_not_fit_waits_and_says_why() -> None:
     ]
     snap, changes = run(snapshot(web, *nodes, task(1, web)))
     assert message(snap) == (
-        "no suitable node: 2 nodes are drained, 1 node has too little memory (512 MiB free of 1 GiB wanted)"
+        "no suitable node: 2 nodes are drained, 1 node has too little memory (1 GiB wanted, 512 MiB free)"
     )
     assert isinstance(changes[0], SetTaskStatus)
     assert run(snap)[1] == [], "the same message is not written twice"
@@ -269,7 +269,7 @@ def test_what_does_not_fit_waits_and_says_why() -> None:
         ([node("n1", state=NODE_STATE_DOWN), node("n2", state=NODE_STATE_DOWN)], "2 nodes are not ready"),
         ([node("n1", availability=AVAILABILITY_PAUSE)], "1 node is paused"),
         ([with_full_disk("n1")], "1 node has a full disk"),
-        ([node("n1", cpus=0.5)], "1 node has too little CPU (0.5 free of 1 wanted)"),
+        ([node("n1", cpus=0.5)], "1 node has too little CPU (1 wanted, 0.5 free)"),
         ([node("n1", zone="b")], "1 node does not meet the constraint (node.labels.zone == a)"),
     ],
 )

@@ -1,0 +1,90 @@
+"""Says what a slot claims of a node between two of its tasks. Pure.
+
+A task holds its reservations and host ports until it exits. Its slot then claims them for the next task, so that a task that
+waits for the same room does not get it. While the exited task awaits its restart, the node's tally holds the claim (`tallies`).
+Once the successor exists, the scheduler does (`scheduler.successors`).
+
+No claim is stored. It follows from the slot's tasks, so a new leader knows it too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from swarm.specs.networking.ports import PortKey, port_key
+from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, Resources, Task
+
+from orchestrator.core.queries.pods import listed_sidecars, whole_pod
+from orchestrator.core.queries.priority import has_low_priority
+from orchestrator.core.queries.restarts import restart_at
+from orchestrator.core.queries.update_status import IN_PROGRESS
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import holds_place
+from orchestrator.core.store.task_table import slot_key
+
+
+@dataclass(frozen=True)
+class Claim:
+    """What an exited task and its sidecars have left on their node."""
+
+    task: Task
+    resources: Resources
+    ports: Sequence[PortKey]
+    is_whole: bool  # False while a sidecar still holds its part
+
+
+def claim_of(snapshot: Snapshot, exited: Task) -> Claim | None:
+    """None if the task has left nothing, or must never keep another task from a node."""
+    if (revision := snapshot.revisions.get(exited.revision_id)) is None:
+        return None
+    sidecars = listed_sidecars(snapshot, exited).values()
+    stopped = [each for each in sidecars if not _still_runs(snapshot, each.service_id, exited)]
+    resources = whole_pod(revision, stopped).spec.task.reservations
+    if not (resources.ByteSize() or exited.host_ports) or has_low_priority(snapshot, exited.service_name):
+        return None
+    return Claim(exited, resources, [port_key(port) for port in exited.host_ports], len(stopped) == len(sidecars))
+
+
+def _still_runs(snapshot: Snapshot, sidecar_id: str, partner: Task) -> bool:
+    slot = snapshot.tasks.in_slot(sidecar_id, slot_key(partner))
+    return any(task.partner_id == partner.id and holds_place(task) for task in slot)
+
+
+def claim_for(snapshot: Snapshot, successor: Task) -> Claim | None:
+    """The claim of an unplaced task's slot. None while its predecessor holds the place itself."""
+    last = None if successor.opens_slot else last_placed(snapshot, successor)
+    return None if last is None or holds_place(last) else claim_of(snapshot, last)
+
+
+def last_placed(snapshot: Snapshot, task: Task) -> Task | None:
+    """The newest task of this task's slot that got a node."""
+    slot = snapshot.tasks.in_slot(task.service_id, slot_key(task))
+    return next((each for each in reversed(slot) if each.node_id and each.status.state >= TASK_STATE_ASSIGNED), None)
+
+
+def claims_on(snapshot: Snapshot, node_id: str) -> Iterator[Claim]:
+    """The claims of the node's exited tasks that will get a successor, and have none yet."""
+    for revision_id, needs_more in snapshot.tasks.exited_groups(node_id):
+        revision = snapshot.revisions.get(revision_id)
+        if revision is not None and (needs_more or revision.spec.task.reservations.ByteSize()):
+            for task in snapshot.tasks.exited(node_id, revision_id, needs_more):
+                if _gets_successor(snapshot, task) and (claim := claim_of(snapshot, task)):
+                    yield claim
+
+
+def _gets_successor(snapshot: Snapshot, exited: Task) -> bool:
+    """An update or a rollback replaces a task whatever its restart policy says. A job's task is retried only during its run."""
+    service = snapshot.services.get(exited.service_id)
+    if service is None or service.stopped:
+        return False
+    if exited.run and not any(run.number == exited.run and not run.HasField("ended_at") for run in service.runs):
+        return False
+    slot = snapshot.tasks.in_slot(service.id, slot_key(exited))
+    policy = snapshot.revisions[exited.revision_id].spec.task.restart
+    return service.update_status.state in IN_PROGRESS or restart_at(exited, slot, policy) is not None
+
+
+def seniority(claim: Claim) -> tuple[int, str]:
+    """Sorts claims to the same room: the newest task had it last."""
+    return -claim.task.meta.created_index, claim.task.id

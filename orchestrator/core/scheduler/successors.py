@@ -1,0 +1,68 @@
+"""Holds the claims of slots during one step of the scheduler, until their new tasks have had their turn (`queries.claims`).
+
+These tasks get an early turn. If one finds no place even then, its claim ends, so that no room stays empty for a task that
+cannot use it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+
+from swarm.v1.types_pb2 import GenericResource, ServiceRevision, Task
+
+from orchestrator.core.queries.claims import Claim, claim_for, seniority
+from orchestrator.core.queries.node_filters import Refusals, whole_demand
+from orchestrator.core.scheduler.node_cache import STEP, NodeCache
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.faults import Faults
+
+Groups = Sequence[tuple[ServiceRevision, list[Task]]]
+
+
+@dataclass
+class Successors:
+    """The waiting tasks whose slots have a claim."""
+
+    snapshot: Snapshot
+    cache: NodeCache
+    held: dict[str, tuple[Claim, list[GenericResource]]] = field(default_factory=dict)  # by the id of the successor
+
+    def hold_claims(self, groups: Groups, faults: Faults) -> Groups:
+        """Counts the claims in the tallies, and returns the tasks with an early turn.
+
+        That includes sidecars, because no tally counts the room that their partners have found for them."""
+        claims: dict[str, Claim] = {}
+        for revision, tasks in groups:
+            with faults.guard(STEP, kinds.SERVICE, revision.service_id):
+                claims |= self._usable_claims(revision, tasks)
+        for task_id, claim in sorted(claims.items(), key=lambda item: seniority(item[1])):
+            node_id = claim.task.node_id
+            if (devices := self.cache.tallies[node_id].hold(claim)) is not None:
+                self.held[task_id] = claim, devices
+                self.cache.changed(node_id)
+                self.cache.touch(node_id)  # the next step begins without it
+        if not self.held:
+            return []
+        return [(whole, [each for each in tasks if each.id in self.held or each.partner_id]) for whole, tasks in groups]
+
+    def _usable_claims(self, revision: ServiceRevision, tasks: Iterable[Task]) -> dict[str, Claim]:
+        """The claims to nodes that may still run the tasks."""
+        claims = {task.id: claim for task in tasks if (claim := claim_for(self.snapshot, task))}
+        if not claims:
+            return {}
+        demand = whole_demand(self.snapshot, revision.service_id, revision.spec.task)
+        return {
+            task_id: claim
+            for task_id, claim in claims.items()
+            if (found := self.cache.tallies.get(claim.task.node_id)) is not None
+            and not demand.static_refusal(found.node, Refusals(), has_data=True)
+        }
+
+    def release_claims(self, tasks: Iterable[Task]) -> None:
+        """Frees the room for the turn of these tasks. A pod cannot use its room before its old sidecars have stopped."""
+        for task in tasks:
+            if task.id in self.held and self.held[task.id][0].is_whole:
+                claim, devices = self.held.pop(task.id)
+                self.cache.tallies[claim.task.node_id].release(claim, devices)
+                self.cache.changed(claim.task.node_id)
