@@ -19,7 +19,7 @@ from typing import NamedTuple
 from swarm.basics.errors import InternalError, InvalidArgument, ResourceExhausted, is_disk_full
 from swarm.specs.containers.file_paths import files_of, mode_of
 from swarm.specs.containers.files import MAX_UNPACKED_BYTES
-from swarm.specs.templates import Values, expanded_command, expanded_file
+from swarm.specs.templates import Values, expanded_command, expanded_file, task_budget
 from swarm.v1 import types_pb2 as types
 
 from agent.host import mounting
@@ -75,24 +75,23 @@ async def _contents(
     configs = [(await objects.get(types.Config, used.id, TIMEOUT)).spec for used in container.configs]
     environment = dict(entry.partition("=")[::2] for entry in container.env)
     raw = {"secret": _by_target(container.secrets, secrets), "config": _by_target(container.configs, configs)}
+    budget = task_budget()
 
-    def call(kind: str, name: str) -> bytes:
-        if kind == "env":
-            return environment.get(name, "").encode()
-        if name not in raw[kind]:
-            raise InvalidArgument(
-                f'a placeholder names the {kind} "{name}", which the service does not use; add it there'
-            )
-        return raw[kind][name]
+    def lookup(kind: str, name: str) -> bytes | None:
+        return environment.get(name, "").encode() if kind == "env" else raw[kind].get(name)
 
-    def content(spec: types.FileSpec) -> bytes:
-        return expanded_file(spec.data, values, call) if spec.template_driver else spec.data
+    async def content(spec: types.FileSpec) -> bytes:
+        if not spec.template_driver:
+            return spec.data
+        subject = f'the template of "{spec.name}"'
+        return await asyncio.to_thread(expanded_file, spec.data, subject, values, lookup, budget)
 
     variables = {}
     for used in container.secret_variables:
         secret = await objects.get(types.Secret, used.id, TIMEOUT)
-        variables[used.target] = environment[used.target] = _value(used, content(secret.spec))
-    return [content(spec) for spec in (*secrets, *configs)], variables, expanded_command(container, values, call)
+        variables[used.target] = environment[used.target] = _value(used, await content(secret.spec))
+    contents = [await content(spec) for spec in (*secrets, *configs)]
+    return contents, variables, expanded_command(container, values, lookup, budget)
 
 
 def _value(variable: types.FileReference, content: bytes) -> str:

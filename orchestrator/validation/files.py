@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from swarm.specs.syntax.checks import refuse
-from swarm.specs.templates import SAMPLE, expanded_file
+from swarm.specs.templates import SAMPLE, expanded_file, task_budget
 from swarm.v1 import types_pb2
 
 MAX_OBJECT_NAME = 64  # characters; more than in a DNS label, because these names are not used in DNS
@@ -22,7 +22,7 @@ def check_file_spec(minimum: int, maximum: int) -> Callable[[types_pb2.FileSpec]
         if len(spec.data) > maximum:
             raise refuse("data", f"is {len(spec.data)} bytes large; at most {maximum >> 10} KiB are allowed")
         if spec.template_driver == "golang":
-            expanded_file(spec.data, SAMPLE, lambda kind, name: b"")
+            expanded_file(spec.data, f'the template of "{spec.name}"', SAMPLE, lambda kind, name: b"", task_budget())
         elif spec.template_driver:
             raise refuse("template_driver", f"{spec.template_driver!r} is not known; say golang, or nothing")
 

@@ -7,13 +7,14 @@ sentence that `service ps` shows.
 from __future__ import annotations
 
 import enum
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
 from swarm.basics.names import DISK_FULL, some_of
 from swarm.rules.feature_levels import Need, needed_level
 from swarm.specs.containers.cdi import show_shared
 from swarm.specs.containers.devices import show_resource
+from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.images.platforms import runs_on, show_platform, show_platforms
 from swarm.specs.networking.ports import port_key
 from swarm.specs.scheduling.constraints import Constraint, parse_constraint
@@ -33,7 +34,7 @@ from orchestrator.core.queries.mesh_keys import KeyNeed, key_for_tasks
 from orchestrator.core.queries.plugins import driver_on, plugins_of
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.tallies import NodeTally
-from orchestrator.core.store import Snapshot
+from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name
 
 
@@ -176,6 +177,7 @@ def demand_of(spec: TaskSpec, key: KeyNeed | None = None) -> Demand:
 def whole_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
     """The demand of a task spec, including what the tasks' networks, volumes and team require."""
     demand = replace(demand_of(spec, key_for_tasks(snapshot, service_id, spec)), plugins=plugins_of(snapshot, spec))
+    demand = replace(demand, version=max((demand.version, *_needs_of_templates(snapshot, spec))))
     service = snapshot.services.get(service_id)
     if service and has_low_priority(snapshot, service.spec.name):  # see `yielding`
         demand = replace(
@@ -185,6 +187,16 @@ def whole_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
     if team is None:
         return demand
     return replace(demand, constraints=[*demand.constraints, *map(parse_constraint, team.spec.constraints)])
+
+
+def _needs_of_templates(snapshot: Snapshot, spec: TaskSpec) -> Iterator[Need]:
+    for container in containers_of(spec):
+        secrets = (*container.secrets, *container.secret_variables)
+        for kind, references in ((kinds.SECRET, secrets), (kinds.CONFIG, container.configs)):
+            for used in references:
+                file = snapshot.table(kind).get(used.id)
+                if file is not None and file.spec.template_driver:
+                    yield Need(needed_level(file.spec).level, f'the template of "{used.name}"')
 
 
 def explain_one(reason: Reason, refusals: Refusals, demand: Demand) -> str:

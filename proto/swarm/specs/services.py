@@ -361,17 +361,18 @@ def name_of_image(image: str) -> str:
 
 def check_service_spec(spec: types.ServiceSpec) -> None:
     """Checks a spec without looking at the rest of the cluster. Raises InvalidArgument for the first problem."""
-    from swarm.specs.templates import SAMPLE, expand_container, expanded_command
+    from swarm.specs.templates import SAMPLE, expand_container, expanded_command, task_budget
 
     check_count("ports", len(spec.ports), MAX_PORTS)  # first, because this error is clearer than the one about size
     if spec.ByteSize() > MAX_SPEC_BYTES:
         raise refuse("spec", f"is {spec.ByteSize()} bytes large; at most {MAX_SPEC_BYTES} are allowed")
     expanded = types.ServiceSpec()
     expanded.CopyFrom(spec)
+    budget = task_budget()
     for container in containers_of(expanded.task):
+        container.CopyFrom(expand_container(container, SAMPLE, budget))
         with in_field("task.container"):
-            container.CopyFrom(expand_container(container, SAMPLE))
-            expanded_command(container, SAMPLE, lambda kind, name: b"")
+            expanded_command(container, SAMPLE, lambda kind, name: b"", budget)
     for setting in settings():
         setting.check(expanded)
     _check_together(spec)

@@ -1,18 +1,30 @@
-"""Fills in Docker Swarm's placeholders like `{{.Task.Slot}}`. They can appear in a service's environment, host name and
-mount sources, and in secrets and configs that enable them.
+"""Fills in Docker Swarm's placeholders like `{{.Task.Slot}}`.
 
-The agent fills them in for each task. The managers check them when a service is written, so that users see a misspelled
-placeholder as an error.
+Variables, host names, templated commands, and the secrets and configs that enable it are whole Go templates. Mount sources and
+log tags have single placeholders only, because the managers must tell from a mount's source what a task can reach.
+
+The agent fills them in for each task. The managers check them with `SAMPLE` when a service is written, so that users see a
+misspelled placeholder as an error.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, replace
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
 
 from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import MAX_HOST_NAME, OWN_PLACEHOLDERS, is_host_name, is_volume_name, task_name
+from swarm.specs.syntax.checks import in_field
+from swarm.specs.template_levels import is_plain, trims
+from swarm.text.go_templates.evaluation import Dialect, Template
+from swarm.text.go_templates.functions import Functions
+from swarm.text.go_templates.limits import Budget, TemplateError
+from swarm.text.go_templates.printing import as_bytes, from_bytes, quoted, valid_unicode
+from swarm.text.go_templates.syntax import STRING, Action, parts_of, unquoted
 from swarm.v1 import types_pb2 as types
 
 # Names and semantics: docs.docker.com/engine/reference/commandline/service_create, "Create services using templates".
@@ -20,10 +32,22 @@ PLACEHOLDERS = (
     ".Service.ID", ".Service.Name", ".Service.Labels.KEY", ".Node.ID", ".Node.Hostname", ".Node.Platform.OS",
     ".Node.Platform.Architecture", ".Task.ID", ".Task.Name", ".Task.Slot", *OWN_PLACEHOLDERS,
 )  # fmt: skip
-_ACTION = re.compile(r"\{\{-?\s*(.*?)\s*-?\}\}", re.DOTALL)
-_LABEL = re.compile(r'(?:index\s+\.Service\.Labels\s+"([^"]*)"|\.Service\.Labels\.([A-Za-z0-9_]+))')
-_CALL = re.compile(r'(secret|config|env)\s+"([^"\\]*)"')  # only in secrets and configs
-_TEXT = re.compile(r'"([^"\\]*)"|`([^`]*)`')  # {{"{{"}} stands for two literal braces
+# For the variables of a container together, and again for its files. Each character of a template adds a step, so only
+# loops can use them up.
+MAX_STEPS = 20_000
+MAX_CHARACTERS = 16 << 20
+MAX_NAME_STEPS = 2_000  # the managers evaluate the names of every task
+MAX_NAME_CHARACTERS = 1 << 20
+_ACTION = re.compile(r"\{\{-?\s*(.*?)\s*-?\}\}", re.DOTALL)  # in a text for which `is_plain` holds
+_OF_SERVICE = re.compile(
+    rf"{STRING}|index\s+\$?\.Service\.Labels\s+(?P<key>{STRING})"
+    r"|(?<![\w)])\$?(?P<path>\.Service\.(?:ID|Name|Labels\.(?P<name>\w+))|\.Task\.Slot)\b"
+)
+_ESCAPE = "to pass the application's own template on, put it into {{`…`}}"
+
+Lookup = Callable[
+    [str, str], bytes | None
+]  # for `secret "NAME"`, `config "NAME"` and `env "NAME"`; None if it has none
 
 
 @dataclass(frozen=True)
@@ -32,12 +56,12 @@ class Values:
 
     plain: Mapping[str, str]
     labels: Mapping[str, str] = field(default_factory=dict)  # labels of the service
-    missing_label: str = ""
-    call: Callable[[str, str], str] | None = None  # the values of `secret "NAME"`, `config "NAME"` and `env "NAME"`
+    is_sample: bool = False  # then every label exists
 
 
 # Sample values for checks. They are valid wherever a name is required.
-SAMPLE = Values({name: "11" for name in PLACEHOLDERS if name != ".Service.Labels.KEY"}, missing_label="11")
+_SAMPLE_TEXT = "11"
+SAMPLE = Values({name: _SAMPLE_TEXT for name in PLACEHOLDERS if name != ".Service.Labels.KEY"}, is_sample=True)
 
 
 def values_of(
@@ -65,9 +89,78 @@ def values_of(
     )
 
 
+@dataclass(frozen=True)
+class _Group:
+    """The placeholders that begin with `path`, such as `.Task`."""
+
+    path: str
+    values: Values
+
+    def __str__(self) -> str:
+        raise ValueError(f"{self.path or '.'} is a group of placeholders; add {self._members()}")
+
+    def member(self, name: str) -> object:
+        path, values = f"{self.path}.{name}", self.values
+        if path == ".Service.Labels":
+            return defaultdict(lambda: _SAMPLE_TEXT * values.is_sample, values.labels)
+        if path in values.plain:
+            return values.plain[path]
+        if any(each.startswith(f"{path}.") for each in values.plain):
+            return _Group(path, values)
+        raise ValueError(
+            f"{path[:40]} is not a placeholder" + f" ({self.path} has {self._members()})" * bool(self.path)
+        )
+
+    def _members(self) -> str:
+        paths = (each for each in (*self.values.plain, ".Service.Labels") if each.startswith(f"{self.path}."))
+        return ", ".join(dict.fromkeys("." + each.removeprefix(self.path).split(".")[1] for each in paths))
+
+
+def _field(value: Any, name: str) -> object:
+    if isinstance(value, _Group):
+        return value.member(name)
+    if isinstance(value, defaultdict):
+        return value[name]
+    raise ValueError(f"only a group of placeholders has fields such as .{name[:40]}")
+
+
+def _join(separator: str, *texts: str) -> Iterator[str]:
+    """In Docker's services the separator comes first, unlike in `--format`."""
+    for number, text in enumerate(texts):
+        yield (separator if number else "") + text
+
+
+def _evaluated(text: str, values: Values, budget: Budget, subject: str, functions: Functions | None = None) -> str:
+    """Raises InvalidArgument, which names the `subject`. Only the writer of a template sees its text in the error."""
+    if "{{" not in text:
+        return text
+    try:
+        template = Template(text, Dialect(_field, {"join": _join, **(functions or {})}), budget)
+        if values.is_sample:
+            template.check_fields(_Group("", values))
+        return template.render(_Group("", values))
+    except TemplateError as error:
+        if values.is_sample and error.depends_on_values:
+            return text.partition("{{")[0] + _SAMPLE_TEXT
+        place = f"{subject}, line {error.line}" if "\n" in text else subject
+        problem = f"{error}; {_ESCAPE}" if values.is_sample else error.problem
+        raise InvalidArgument(f"{place}: {problem}") from None
+
+
 def expanded(text: str, values: Values) -> str:
-    """Fills in the placeholders. Raises InvalidArgument if one is unknown."""
-    return _ACTION.sub(lambda found: _value(found, values), text) if "{{" in text else text
+    """Fills in the single placeholders of a mount's source or a log tag. The text between them is never trimmed.
+
+    Raises InvalidArgument for anything else."""
+    if "{{" not in text:
+        return text
+    subject = repr(text[:80])
+    if not is_plain(text):
+        raise InvalidArgument(f"{subject} may have only single placeholders, such as {{{{.Task.Slot}}}}")
+
+    def value(found: re.Match[str]) -> str:
+        return values.plain.get(found[1]) or _evaluated(found[0], values, Budget(), subject)
+
+    return _ACTION.sub(value, text)
 
 
 def is_for_slot(volume: str) -> bool:
@@ -88,52 +181,76 @@ def in_service(text: str, service: str) -> str:
 
 def as_first_replica(text: str, service: types.Service) -> str:
     """Fills in the placeholders of the service, for a task of another service. Those of tasks and nodes stay."""
-    values = values_of(
-        types.Task(service_id=service.id, service_name=service.spec.name), service.spec, types.NodeDescription()
-    )
+    values = Values({".Service.ID": service.id, ".Service.Name": service.spec.name}, dict(service.spec.labels))
+    is_global = service.spec.mode.WhichOneof("mode") in ("global", "global_job")
 
-    def fill(found: re.Match[str]) -> str:
-        if found[1] == ".Task.Slot" and service.spec.mode.WhichOneof("mode") in ("global", "global_job"):
+    def in_action(found: re.Match[str]) -> str:
+        if found["key"] or found["name"]:
+            return quoted(values.labels.get(found["name"] or unquoted(found["key"]), ""))
+        if found["path"] == ".Task.Slot":
+            return ".Node.ID" if is_global else found[0]
+        return quoted(values.plain[found["path"]]) if found["path"] else found[0]
+
+    def placeholder(found: re.Match[str]) -> str:
+        if found[1] == ".Task.Slot" and is_global:
             return "{{.Node.ID}}"
-        return _value(found, values).replace("{{", '{{"{{"}}') if ".Service." in found[1] else found[0]
+        return _literal(expanded(found[0], values)) if ".Service." in found[1] else found[0]
 
-    return _ACTION.sub(fill, text)
-
-
-def _value(found: re.Match[str], values: Values) -> str:
-    name = found[1]
-    if name in values.plain:
-        return values.plain[name]
-    if label := _LABEL.fullmatch(name):
-        return values.labels.get(label[1] or label[2], values.missing_label)
-    if literal := _TEXT.fullmatch(name):
-        return literal[1] or literal[2] or ""
-    calls = ""
-    if values.call is not None:
-        if call := _CALL.fullmatch(name):
-            return values.call(call[1], call[2])
-        calls = ', secret "NAME", config "NAME", env "NAME"'
-    raise InvalidArgument(
-        f"{found[0][:80]!r} is not a placeholder; use one of {', '.join(PLACEHOLDERS)}{calls}"
-        ' (write {{"{{"}} for two literal braces)'
-    )
+    if is_plain(text) and not trims(text):
+        return _ACTION.sub(placeholder, text)
+    parts = []
+    for part in parts_of(text, Budget()):
+        action = _OF_SERVICE.sub(in_action, text[part.start : part.end]) if isinstance(part, Action) else ""
+        if ".Service" in re.sub(STRING, "", action):  # no literal can stand for all labels
+            subject = f"a template of {service.spec.name!r} that reads all labels cannot use the task or the node here"
+            return _literal(valid_unicode(_evaluated(text, values, task_budget(), subject)))
+        parts.append(action or str(part))
+    return "".join(parts)
 
 
-def expanded_file(data: bytes, values: Values, call: Callable[[str, str], bytes]) -> bytes:
-    """Fills in the placeholders of a secret or config. `call(kind, name)` returns the value of `secret "NAME"`,
-    `config "NAME"` or `env "NAME"`. Raises InvalidArgument if a placeholder is unknown."""
-
-    def text(kind: str, name: str) -> str:
-        return call(kind, name).decode(errors="surrogateescape")
-
-    filled = expanded(data.decode(errors="surrogateescape"), replace(values, call=text))
-    return filled.encode(errors="surrogateescape")
+def _literal(text: str) -> str:
+    return text.replace("{{", '{{"{{"}}')
 
 
-def expanded_command(container: types.ContainerSpec, values: Values, call: Callable[[str, str], bytes]) -> list[str]:
+def task_budget() -> Budget:
+    return Budget(MAX_STEPS, MAX_CHARACTERS)
+
+
+def expanded_file(data: bytes, subject: str, values: Values, lookup: Lookup, budget: Budget) -> bytes:
+    """Evaluates a secret or config. Raises InvalidArgument, which names the `subject`."""
+    text = from_bytes(data)
+
+    def content(kind: str, name: str) -> str:
+        found = lookup(kind, name)
+        if found is None:
+            shown = f'the {kind} "{name}"' if f'"{name}"' in text else f"a {kind}"  # a computed name may be a secret
+            raise ValueError(f"a placeholder names {shown}, which the service does not use; add it there")
+        return from_bytes(found)
+
+    functions = {kind: partial(content, kind) for kind in ("secret", "config", "env")}
+    budget.steps += len(text)
+    return as_bytes(_evaluated(text, values, budget, subject, functions))
+
+
+def expanded_command(container: types.ContainerSpec, values: Values, lookup: Lookup, budget: Budget) -> list[str]:
     """The words of a templated command and its arguments; otherwise none. See `expanded_file`."""
     words = (*container.command, *container.args) if container.templated_command else ()
-    return [expanded_file(word.encode(), values, call).decode(errors="replace") for word in words]
+    return [
+        expanded_file(word.encode(), "the command", values, lookup, budget).decode(errors="replace") for word in words
+    ]
+
+
+def expanded_host_name(template: str, values: Values) -> str:
+    """Empty if the template chooses no name. Raises InvalidArgument, also if the result is not a valid host name."""
+    name = _evaluated(template, values, Budget(MAX_NAME_STEPS, MAX_NAME_CHARACTERS), "the host name")
+    if name not in ("", template) and not is_host_name(name):
+        reason = (
+            f"has {len(name)} characters; Linux allows {MAX_HOST_NAME}"
+            if len(name) > MAX_HOST_NAME
+            else "may have letters, digits, '-' and '.' only"
+        )
+        raise InvalidArgument(f"the host name {template[:200]!r} becomes {name[:200]!r}, which {reason}")
+    return name
 
 
 def has_placeholders(container: types.ContainerSpec) -> bool:
@@ -143,27 +260,33 @@ def has_placeholders(container: types.ContainerSpec) -> bool:
     )
 
 
-def expand_container(container: types.ContainerSpec, values: Values) -> types.ContainerSpec:
+def expand_container(
+    container: types.ContainerSpec, values: Values, budget: Budget | None = None
+) -> types.ContainerSpec:
     """The container with all placeholders filled in, or the same object if it has none. Raises InvalidArgument if a
     result is not a valid host name or volume name."""
     if not has_placeholders(container):
         return container
     filled = types.ContainerSpec()
     filled.CopyFrom(container)
-    filled.hostname = expanded(container.hostname, values)
-    if filled.hostname != container.hostname and not is_host_name(filled.hostname):
-        reason = (
-            f"has {len(filled.hostname)} characters; Linux allows {MAX_HOST_NAME}"
-            if len(filled.hostname) > MAX_HOST_NAME
-            else "may have letters, digits, '-' and '.' only"
-        )
-        raise InvalidArgument(f"the host name {container.hostname!r} becomes {filled.hostname!r}, which {reason}")
-    filled.env[:] = [expanded(entry, values) for entry in container.env]
-    for mount in filled.mounts:
-        template, mount.source = mount.source, expanded(mount.source, values)
-        if any(found[1] in OWN_PLACEHOLDERS for found in _ACTION.finditer(template)):
-            raise InvalidArgument(f"the mount {template!r} cannot have this placeholder; use .Task.Slot or .Node.ID")
-        is_named = mount.type == types.MOUNT_TYPE_VOLUME and mount.source != template
-        if is_named and not is_volume_name(mount.source):
-            raise InvalidArgument(f"the volume {template!r} becomes {mount.source!r}, which is not a valid volume name")
+    with in_field("task.container.hostname"):
+        filled.hostname = expanded_host_name(container.hostname, values)
+    with in_field("task.container.env"):
+        budget = budget or task_budget()
+        budget.steps += sum(map(len, container.env))
+        for number, entry in enumerate(container.env):
+            subject = f"the variable {entry.partition('=')[0][:80]}"
+            filled.env[number] = valid_unicode(_evaluated(entry, values, budget, subject))
+    with in_field("task.container.mounts"):
+        for mount in filled.mounts:
+            mount.source = _expanded_source(mount, values)
     return filled
+
+
+def _expanded_source(mount: types.Mount, values: Values) -> str:
+    template, source = mount.source, expanded(mount.source, values)
+    if any(found[1] in OWN_PLACEHOLDERS for found in _ACTION.finditer(template)):
+        raise InvalidArgument(f"the mount {template!r} cannot have this placeholder; use .Task.Slot or .Node.ID")
+    if mount.type == types.MOUNT_TYPE_VOLUME and source != template and not is_volume_name(source):
+        raise InvalidArgument(f"the volume {template!r} becomes {source!r}, which is not a valid volume name")
+    return source

@@ -18,11 +18,12 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
+from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import task_name
 from swarm.rules.routing import route_ports
 from swarm.rules.task_causes import is_out_of_service
 from swarm.specs.containers.health import has_check
-from swarm.specs.templates import expanded, values_of
+from swarm.specs.templates import expanded_host_name, values_of
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -122,7 +123,10 @@ def _hostname(task: types.Task, node: types.Node | None, revision: types.Service
     template = revision.spec.task.container.hostname if revision is not None else ""
     if revision is not None and "{{" in template:
         values = values_of(task, revision.spec, node.description if node is not None else types.NodeDescription())
-        template = expanded(template, values)
+        try:
+            template = expanded_host_name(template, values)
+        except InvalidArgument:  # its node rejects the task, and says why
+            template = ""
     return template or task_name(task.service_name, task.slot, task.node_id)
 
 

@@ -48,7 +48,7 @@ def _files(value: str, where: str) -> None:
 
 def _tag(value: str, where: str) -> None:
     check_text(where, value)
-    expanded(value, Values({**SAMPLE.plain, **dict.fromkeys(TAG_PLACEHOLDERS, "1")}, missing_label="1"))
+    expanded(value, Values({**SAMPLE.plain, **dict.fromkeys(TAG_PLACEHOLDERS, "1")}, is_sample=True))
 
 
 def _pattern(value: str, where: str) -> Callable[[str], object]:

@@ -107,7 +107,7 @@ async def test_a_placeholder_for_a_file_that_the_service_lacks_is_an_error(
     deliver(host, template)
     tasks.apply(mirror_of(make_revision(container), make_task()))
     status = await host.sink.until("t1", types.TASK_STATE_REJECTED)
-    assert status.error == 'a placeholder names the config "none", which the service does not use; add it there'
+    assert status.error.startswith('the template of "key": a placeholder names the config "none", which the service')
 
 
 async def test_files_of_tasks_that_are_gone_are_removed_at_the_next_start(host: FakeHost) -> None:

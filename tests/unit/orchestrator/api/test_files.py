@@ -112,7 +112,9 @@ def test_the_size_is_limited(run: Run, write: Callable[..., str], kind: str, con
 
 def test_placeholders_are_checked_if_there_shall_be_any(run: Run, write: Callable[..., str]) -> None:
     file = write('{{.Task.Slott}} {{ secret "x" }}')
-    assert "'{{.Task.Slott}}' is not a placeholder" in run("secret", "create", "--template-driver", "golang", "a", file)
+    assert "of \"a\": '{{.Task.Slott}}': .Task.Slott is not" in run(
+        "secret", "create", "--template-driver", "golang", "a", file
+    )
     assert not run("secret", "create", "a", file).startswith("Error")
     file = write(b'\xff{{.Task.Slot}} {{ secret "x" }} {{ config "y" }} {{ env "Z" }}')
     assert not run("config", "create", "--template-driver", "golang", "b", file).startswith("Error")

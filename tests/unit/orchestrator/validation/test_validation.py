@@ -183,9 +183,9 @@ BAD_SERVICES: list[tuple[Spoil, str]] = [
     (lambda spec: mount(spec, "VOLUME", source="a/b", target="/data"), "'a/b' is not a volume name"),
     (
         lambda spec: mount(spec, "VOLUME", source="{{.Task.Slott}}", target="/data"),
-        "'{{.Task.Slott}}' is not a placeholder",
+        ".Task.Slott is not a placeholder",
     ),
-    (lambda spec: spec.task.container.env.append("A={{ user }}"), "task.container: '{{ user }}' is not a placeholder"),
+    (lambda spec: spec.task.container.env.append("A={{ user }}"), "env: the variable A: '{{ user }}': there is no"),
     (lambda spec: mount(spec, "VOLUME", source="ab", target="/"), "cannot be mounted over"),
     (lambda spec: mount(spec, "VOLUME", source="ab", target="//./"), "cannot be mounted over"),
     (lambda spec: mount(spec, "TMPFS", source="ab", target="/t"), "a tmpfs mount has no source"),

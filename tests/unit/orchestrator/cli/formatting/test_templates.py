@@ -96,7 +96,7 @@ def test_settings_of_services_have_the_names_of_dockers_api() -> None:
         ("{{end}}", "closes nothing"),
         ("{{.ID", "without }}"),
         ("{{shout .ID}}", "no function 'shout'"),
-        ("{{index .PublishedPorts 7}}", "index"),
+        ("{{index .PublishedPorts 7}}", "too short"),
     ],
 )
 def test_a_wrong_template_is_explained(template: str, hint: str) -> None:

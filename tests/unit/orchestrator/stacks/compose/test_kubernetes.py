@@ -15,7 +15,7 @@ import yaml
 from swarm.basics.errors import InvalidArgument
 from swarm.specs.containers.settings import show_mount
 from swarm.specs.https.routes import show_route
-from swarm.specs.templates import SAMPLE, expand_container, expanded_command
+from swarm.specs.templates import SAMPLE, expand_container, expanded_command, task_budget
 
 from orchestrator.cli.commands.stack.files import as_compose_file
 from orchestrator.cli.flags.text_files import list_directory, read_text_if_there
@@ -120,7 +120,11 @@ def test_a_secret_that_the_files_lack_is_external_and_stays_out_of_the_command()
     made = stack(pod("envFrom: [{secretRef: {name: o}}], command: [run, 'a b=$(A)', '{{a}}']") + maker)
     assert made.external == [("secret", "s_o.A")]
     container = made.services[0].task.container
-    assert expanded_command(container, SAMPLE, lambda kind, name: b"sesame") == ["run", "a b=sesame", "{{a}}"]
+    assert expanded_command(container, SAMPLE, lambda kind, name: b"sesame", task_budget()) == [
+        "run",
+        "a b=sesame",
+        "{{a}}",
+    ]
 
 
 def test_a_suspended_job_has_no_tasks() -> None:

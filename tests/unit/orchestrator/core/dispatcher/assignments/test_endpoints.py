@@ -40,3 +40,5 @@ def test_a_tasks_own_host_name_is_sent_with_its_placeholders_filled_in() -> None
     )  # fmt: skip
     assert [endpoint.hostname for endpoint in endpoints_of(task, node, revision, "", serving=True)] == ["host-a-3"]
     assert [endpoint.hostname for endpoint in endpoints_of(task, node, None, "", serving=True)] == ["web.3"]
+    revision.spec.task.container.hostname = "{{slice .Node.Hostname 0 20}}"  # fails on this node only
+    assert [endpoint.hostname for endpoint in endpoints_of(task, node, revision, "", serving=True)] == ["web.3"]
