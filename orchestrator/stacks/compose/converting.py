@@ -31,7 +31,7 @@ from orchestrator.stacks.compose.builds import build_only_secrets, builds_of, im
 from orchestrator.stacks.compose.encrypted import DataKey, Decrypter
 from orchestrator.stacks.compose.extensions import check_extensions
 from orchestrator.stacks.compose.finishing import dependencies, network_partner
-from orchestrator.stacks.compose.gaps import settle_gaps
+from orchestrator.stacks.compose.gaps import settle_gaps, stated_gaps
 from orchestrator.stacks.compose.keys import IPV4_ONLY, MODEL, PRE_STOP, SERVICE
 from orchestrator.stacks.compose.loading import Project
 from orchestrator.stacks.compose.mounts import Mounts
@@ -144,6 +144,7 @@ def _check_keys(model: Node, problems: Problems) -> None:
         problems.check()
     check_extensions(model, problems)
     find_openings(model, problems)
+    problems.gaps += stated_gaps(model)
 
 
 def _own_commands(model: Node) -> Iterator[Node]:

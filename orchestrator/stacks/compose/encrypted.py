@@ -19,6 +19,7 @@ from swarm.specs.containers.secret_variables import SCHEME
 from swarm.specs.syntax.checks import MAX_NAME
 from swarm.specs.syntax.env_files import Value, decoded, secret_entries
 
+from orchestrator.stacks.compose.finishing import derived_name
 from orchestrator.stacks.compose.interpolation import interpolated
 from orchestrator.stacks.compose.nodes import Node, Problems, is_manifest
 from orchestrator.stacks.compose.syntaxes import from_base64
@@ -93,9 +94,7 @@ class EncryptedValues:
             place = (os.path.relpath(value.source, directory) if value.source != "-" else "-", *value.path)
             readable = re.sub(r"[^A-Za-z0-9_]", "-", value.path[-1])[: max(0, MAX_NAME - len(stack) - _DIGEST - 2)]
             key = f"{readable}-{sha256(repr(place).encode()).hexdigest()[:_DIGEST]}"
-            secrets[key] = node.with_value(
-                {"name": node.with_value(f"{stack}_{key}"), "content": node.with_value(text)}
-            )
+            secrets[key] = node.with_value({"name": derived_name(node, stack, key), "content": node.with_value(text)})
             return node.with_value(SCHEME + key)
 
         def replaced(node: Node, key: str) -> Node:

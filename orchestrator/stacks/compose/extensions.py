@@ -54,14 +54,18 @@ class _Key(NamedTuple):
         return f"under {'.'.join(self.path[1:])}"
 
 
+class _ForeignKey(NamedTuple):
+    path: tuple[str, ...]  # of its mapping
+    node: Node
+    near: list[_Key]
+    is_here: bool  # the nearest key belongs in its mapping
+    has_guards: bool
+    is_own: bool  # its anchor shows that it is the user's
+
+
 def check_extensions(model: Node, problems: Problems) -> None:
-    for path, record, parent, name in _foreign_keys(model, MODEL, ()):
-        node = parent.value[name]
-        near = _near(name.lower(), node, record)
-        is_here = bool(near) and near[0].record is record
-        has_guards = bool(path and _GUARD.search(str(plain(node))))
-        stands_in = bool(path) and is_here and near[0].name not in parent.value
-        if node.has_anchor and not (has_guards or stands_in):
+    for path, node, near, is_here, has_guards, is_own in _examined(model):
+        if is_own:
             continue
         if near:
             advice = f"do you mean {near[0].name}?" if is_here else _where(near)
@@ -72,6 +76,23 @@ def check_extensions(model: Node, problems: Problems) -> None:
                 problems.gaps.append(_narrowed(gap, path, model))
         elif alike := _with_fields_of(node):
             problems.warn(node, f"ignored: {_where(alike)}")
+
+
+def anchors_like_keys(model: Node) -> Iterator[Node]:
+    """The user's own keys that would be refused without their anchors."""
+    yield from (each.node for each in _examined(model) if each.is_own and each.near)
+    if (context := model.child("x-context")).has_anchor and isinstance(context.value, dict):
+        yield context
+
+
+def _examined(model: Node) -> Iterator[_ForeignKey]:
+    for path, record, parent, name in _foreign_keys(model, MODEL, ()):
+        node = parent.value[name]
+        near = _near(name.lower(), node, record)
+        is_here = bool(near) and near[0].record is record
+        has_guards = bool(path and _GUARD.search(str(plain(node))))
+        stands_in = bool(path) and is_here and near[0].name not in parent.value
+        yield _ForeignKey(path, node, near, is_here, has_guards, node.has_anchor and not (has_guards or stands_in))
 
 
 def _foreign_keys(

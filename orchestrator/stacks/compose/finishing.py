@@ -4,6 +4,7 @@ services refer to."""
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 
 from swarm.basics.errors import InvalidArgument
 from swarm.specs.syntax.checks import MAX_NAME
@@ -70,7 +71,7 @@ def _service(service: Node, variables: Mapping[str, str], read_env: ReadEnv, pro
         found["networks"] = service.with_value({"default": service.with_value(None)})
     if partner := network_partner(service):
         mode = found["network_mode"]
-        started = mode.with_value({"condition": mode.with_value("service_started"), "required": mode.with_value(True)})
+        started = mode.with_value({"required": mode.with_value(True), "condition": mode.with_value("service_started")})
         written = found.get("depends_on", mode.with_value({}))
         found["depends_on"] = written.with_value({partner: started, **written.value})
     return service.with_value(found)
@@ -111,8 +112,14 @@ def _named(kind: str, key: str, entry: Node, stack: str, problems: Problems) -> 
                     fields[other],
                     "cannot be combined with external: the stack does not create external objects; keep one",
                 )
-    name = fields.get("name", entry.with_value(key if is_external else f"{stack}_{key}"))
-    return entry.with_value({"name": name, **fields})
+    return entry.with_value(
+        {"name": entry.with_value(key) if is_external else derived_name(entry, stack, key), **fields}
+    )
+
+
+def derived_name(entry: Node, stack: str, key: str) -> Node:
+    """The name of an object that the files do not name."""
+    return replace(entry, value=f"{stack}_{key}", is_derived=True)
 
 
 def _check_references(key: str, service: Node, model: Mapping[str, Node], problems: Problems) -> None:

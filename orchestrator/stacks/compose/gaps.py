@@ -7,7 +7,9 @@ reports it. A gap that opens routes or ports exists already if all of them are o
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
+from typing import Any
 
 from swarm.basics.names import GAPS_LABEL
 from swarm.specs.gaps import SEPARATOR, gaps_of
@@ -16,29 +18,64 @@ from swarm.specs.storage.volumes import volume_mounts
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import PORT_PROTOCOL_UDP, ServiceSpec
 
-from orchestrator.stacks.compose.nodes import Entrance, Gap, Problems
+from orchestrator.stacks.compose.keys import GAPS
+from orchestrator.stacks.compose.nodes import Entrance, Gap, Node, Problems
 from orchestrator.stacks.compose.project_files import Deployed
 
 MAX_NAME = 120  # characters of one gap in the label
+UNLESS_RUNNING = "`deploy` refuses this, unless the stack already runs that way"
 _EVERYBODY = "0.0.0.0/0"
 
 
 def settle_gaps(specs: Mapping[str, ServiceSpec], deployed: Callable[[], Deployed], problems: Problems) -> None:
     """Turns each gap into an error, or into a warning and a label. `specs`: by their keys in the files."""
     for gap in problems.gaps:
-        concerned = [spec for key, spec in specs.items() if gap.services is None or key in gap.services]
-        if gap.opens:
-            concerned = [spec for spec in concerned if _opened(gap, spec)]
+        concerned = list(_concerned(gap, specs).values())
         if not concerned and gap.services is not None:
             continue
         if not problems.needs_inputs:  # only a swarm knows what runs
-            problems.warn(gap.node, f"`deploy` refuses this, unless the stack already runs that way: {gap.message}")
+            problems.warn(gap.node, f"{UNLESS_RUNNING}: {gap.message}")
         elif _exists(gap, concerned, deployed()):
             problems.warn(gap.node, f"accepted only because the stack already runs that way: {gap.message}")
             for spec in concerned:
                 spec.labels[GAPS_LABEL] = SEPARATOR.join(sorted({*gaps_of(spec), _name(gap)}))
         else:
             problems.error(gap.node, gap.message)
+
+
+def gap_entries(gaps: Iterable[Gap], specs: Mapping[str, ServiceSpec]) -> Iterator[dict[str, Any]]:
+    """The entries of `x-gaps`. They keep the gaps of manifests, which their translation would not show."""
+    for gap in gaps:
+        concerned = _concerned(gap, specs)
+        if concerned or gap.services is None:
+            opened = sorted({each for spec in concerned.values() for each in _opened(gap, spec)}) if gap.opens else []
+            entry = {"key": gap.node.key, "message": gap.message}
+            details: dict[str, Any] = {
+                "services": gap.services and list(concerned),
+                "field": gap.field,
+                "volume": gap.volume,
+            }
+            details["opens"] = [each._asdict() for each in opened]
+            yield entry | {name: value for name, value in details.items() if value}
+
+
+def stated_gaps(model: Node) -> Iterator[Gap]:
+    """The reverse of `gap_entries`."""
+    for entry in model.child(GAPS).value or ():
+        opened = {Entrance(*map(each.get, Entrance._fields)) for each in entry.get("opens") or ()}
+        yield Gap(
+            replace(entry, key=entry.get("key")),
+            entry.get("message"),
+            entry.get("services"),
+            opened.__contains__ if opened else None,
+            entry.get("field") or "",
+            entry.get("volume") or "",
+        )
+
+
+def _concerned(gap: Gap, specs: Mapping[str, ServiceSpec]) -> dict[str, ServiceSpec]:
+    named = {key: spec for key, spec in specs.items() if gap.services is None or key in gap.services}
+    return {key: spec for key, spec in named.items() if not gap.opens or _opened(gap, spec)}
 
 
 def _exists(gap: Gap, concerned: list[ServiceSpec], deployed: Deployed) -> bool:

@@ -37,6 +37,7 @@ from orchestrator.stacks.compose.shapes import (
     Texts,
 )
 
+PROJECT_DIRECTORY, GAPS = "x-project-directory", "x-gaps"  # `stack config` prints these
 LOCAL_ONLY = "this is for local development"
 IPV4_ONLY = "overlay networks have only IPv4 addresses"
 _FOR_WINDOWS = "this is for Windows; leave it out"
@@ -511,10 +512,19 @@ _FILE = {
 
 INCLUDE = Record({"path": Texts(), "project_directory": File(), "env_file": Texts()}, "path", ("path",))
 
+GAP = Record({
+    "key": Text(), "message": Text(), "services": Texts(), "field": Text(), "volume": Text(),
+    "opens": Items(Record(
+        {"target": Number(), "protocol": Text(), "published": Number(), "route": Text()}, required=("target",)
+    )),
+}, required=("key", "message"))  # fmt: skip
+
 MODEL = Record(
     {
         "name": Text(),
         "version": Text(),
+        PROJECT_DIRECTORY: Text(syntaxes.absolute_path).for_manifests(),
+        GAPS: Items(GAP).for_manifests(),
         "include": Items(INCLUDE),
         "x-context": Shape().about("The only contexts in which the stack may be deployed"),
         "x-release": POLICY.about("How each change reaches production: rehearsal, checks, proof of backups"),

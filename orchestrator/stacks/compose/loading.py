@@ -8,6 +8,7 @@ Kubernetes manifests refer to each other, so all of them become one document. It
 
 from __future__ import annotations
 
+import os.path
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -20,13 +21,14 @@ from orchestrator.stacks.compose.encrypted import EncryptedValues
 from orchestrator.stacks.compose.finishing import finished
 from orchestrator.stacks.compose.installed import Installed
 from orchestrator.stacks.compose.interpolation import environment_file, interpolated, interpolated_tree
-from orchestrator.stacks.compose.keys import MODEL, SERVICE
+from orchestrator.stacks.compose.keys import MODEL, PROJECT_DIRECTORY, SERVICE
 from orchestrator.stacks.compose.nodes import Node, Problems, is_manifest, parse
 from orchestrator.stacks.compose.shapes import ReadContext, without_tags
 from orchestrator.stacks.model import short_name
 
 FILE_NAMES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 OVERRIDE_NAMES = tuple(name.replace(".", ".override.") for name in FILE_NAMES)  # any of them fits any of the others
+NAME_VARIABLE = "COMPOSE_PROJECT_NAME"
 ReadText = Callable[[str], str | None]  # of a path; None if no such file is there
 _NAME = re.compile(r"[a-z0-9][a-z0-9_-]*")
 
@@ -48,6 +50,10 @@ class Project:
         """What the swarm calls the service with this key."""
         return f"{self.name}_{short_name(key)}"
 
+    def has_path(self, path: str) -> bool:
+        """Whether an absolute path means files of the project, and not a directory of the node."""
+        return path in self.local_paths or f"{path}/".startswith(f"{self.directory}/")
+
 
 @dataclass(frozen=True)
 class Workspace:
@@ -59,6 +65,7 @@ class Workspace:
     list_directory: Callable[[str], Sequence[str] | None] = lambda path: None  # the names of its files; None for a file
     installed: Callable[[str], Installed] = lambda stack: Installed()
     default_name: str = ""  # of a stack without a name; empty: that of its directory
+    name_in_texts: str = ""  # what variables and manifests get in place of the stack's name
 
 
 def load(
@@ -73,12 +80,13 @@ def load(
     variables = {**loader.variables(workspace.directory / ".env", workspace.environment), **workspace.environment}
     paths = _paths(files, workspace, variables)
     directory = workspace.directory if paths[0] == "-" else Path(paths[0]).parent
+    directory = loader.directory(paths[0], directory, variables)
     variables = {**loader.variables(directory / ".env", variables), **variables}
-    own_name = name or variables.get("COMPOSE_PROJECT_NAME", "") or loader.name(paths, variables)
+    own_name = name or variables.get(NAME_VARIABLE, "") or loader.name(paths, variables)
     name = own_name or workspace.default_name or re.sub(r"[^a-z0-9_-]", "", directory.name.lower()).lstrip("_-")
     if not _NAME.fullmatch(name):
         raise InvalidArgument(f"{name!r} cannot be the name of a stack: write lower-case letters, digits, '-' and '_'")
-    variables["COMPOSE_PROJECT_NAME"] = name
+    variables[NAME_VARIABLE] = workspace.name_in_texts or name
     model = loader.project(paths, directory, variables)
     if not problems.errors:
         chosen = [*profiles, *filter(None, variables.get("COMPOSE_PROFILES", "").split(","))]
@@ -142,11 +150,18 @@ class _Loader:
         names = [document.get("name") for path in paths for document in self._documents(path)]
         return next((interpolated(str(name), variables) for name in reversed(names) if name), "")
 
+    def directory(self, path: str, default: Path, variables: Mapping[str, str]) -> Path:
+        """Where the relative paths of a file start."""
+        stated = (str(document.child(PROJECT_DIRECTORY).value) for document in self._documents(path))
+        return next(
+            (Path(os.path.normpath(interpolated(text, variables))) for text in stated if text[:1] == "/"), default
+        )
+
     def project(
         self, paths: Sequence[str], directory: Path, variables: Mapping[str, str], including: tuple[str, ...] = ()
     ) -> Node:
         """Merges the files. `including`: the files that led here."""
-        model = self._of_manifests(paths, directory, variables["COMPOSE_PROJECT_NAME"])
+        model = self._of_manifests(paths, directory, variables[NAME_VARIABLE])
         for path in paths:
             if path in including:
                 raise InvalidArgument(f"{path} includes itself: {' → '.join((*including, path))}; remove one include")
@@ -180,7 +195,7 @@ class _Loader:
 
     def _long(self, path: str, directory: Path, variables: Mapping[str, str]) -> list[Node]:
         """The Compose documents of a file, each in the long form."""
-        context = ReadContext(directory, self._home, self._problems, self.local_paths)
+        context = ReadContext(self.directory(path, directory, variables), self._home, self._problems, self.local_paths)
         found = []
         if not self._documents(path) and (path == "-" or not self.has_manifests):  # a manifest may be commented out
             raise InvalidArgument(f"{self._shown(path)} is empty")

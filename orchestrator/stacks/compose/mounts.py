@@ -15,6 +15,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1.types_pb2 import TaskSpec
 
 from orchestrator.stacks.compose.builds import image_of
+from orchestrator.stacks.compose.gaps import UNLESS_RUNNING
 from orchestrator.stacks.compose.loading import Project
 from orchestrator.stacks.compose.nodes import Node, Problems, plain
 from orchestrator.stacks.compose.project_files import MountingService, ProjectFiles
@@ -39,7 +40,7 @@ class Mounts:
             with self._problems.at(mount):
                 is_on_node = (mount.get("bind") or {}).get("x-on-node")
                 is_of_project = (
-                    mount.get("type") == "bind" and not is_on_node and self._is_of_project(mount.get("source"))
+                    mount.get("type") == "bind" and not is_on_node and self._project.has_path(mount.get("source"))
                 )
                 is_replaced = is_of_project and (not self._names_node() or self._files.has_volume(mount, service))
                 if (chosen := _propagation(mount)) and (is_replaced or mount.get("type") != "bind"):
@@ -49,8 +50,10 @@ class Mounts:
                     )
                 if is_replaced:
                     yield from self._files.mount(mount, service)
-                else:
-                    yield "mount", [self._mount(mount)]
+                    continue
+                if is_of_project:
+                    self._check_already_mounted(mount, service.name)
+                yield "mount", [self._mount(mount)]
 
     def _mount(self, mount: Node) -> str:
         kind, source = mount.get("type"), mount.get("source")
@@ -80,7 +83,7 @@ class Mounts:
         declared = self._project.model.get("volumes")[source] or {}
         driver_options = declared.get("driver_opts") or {}
         device = driver_options.get("device", "")
-        is_local = not device.startswith("/") or (self._is_of_project(device) and not self._names_node())
+        is_local = not device.startswith("/") or (self._project.has_path(device) and not self._names_node())
         has_plugin = declared.get("driver") not in (None, "", "local")
         if "bind" in driver_options.get("o", "").split(",") and is_local and not has_plugin:
             raise InvalidArgument(
@@ -101,11 +104,22 @@ class Mounts:
             words += _pairs("volume-label", {OWNER_LABEL: labels[OWNER_LABEL]})
         return ",".join(words)
 
-    def _is_of_project(self, source: str) -> bool:
-        return source in self._project.local_paths or f"{source}/".startswith(f"{self._project.directory}/")
+    def _check_already_mounted(self, mount: Node, service: str) -> None:
+        """The node may lack the project's path, and would give the service an empty directory."""
+        source = mount.get("source")
+        tasks = (spec.task for spec in self._files.deployed().services if spec.name == service)
+        if any(source in _sources_in(task, source) for task in tasks):
+            return
+        message = (
+            f"a constraint names the node, so the service would get {source} of that node instead of the project's files; "
+            "write the mount in its long form with bind.x-on-node: true if you mean that, or choose the node by a label"
+        )
+        if self._problems.needs_inputs:
+            raise InvalidArgument(message)
+        self._problems.warn(mount, f"{UNLESS_RUNNING}: {message}")
 
     def _names_node(self) -> bool:
-        """Whether a constraint names the node. The project's paths are then on that node, not on the user's machine."""
+        """Whether a constraint names the node. The project's paths may then be on that node."""
         constraints = ((self._service.get("deploy") or {}).get("placement") or {}).get("constraints") or []
         return any(text.replace(" ", "").startswith(("node.hostname==", "node.id==")) for text in constraints)
 

@@ -9,6 +9,7 @@ import re
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from itertools import islice
 from typing import Any, NamedTuple
 
 import yaml
@@ -19,6 +20,7 @@ MAX_NODES = 50_000  # aliases can multiply a small text
 MAX_DEPTH = 60
 MAX_REPEATS = 3  # lines with the same warning
 _NULL, _MERGE = "tag:yaml.org,2002:null", "tag:yaml.org,2002:merge"
+_TOO_LARGE = f"the file has more than {MAX_NODES:,} values, with what its aliases repeat; split it into several stacks"
 _TEMPLATE = "a value cannot begin with '{{'; put it in quotes, or render the chart with `helm template`"
 
 
@@ -35,6 +37,7 @@ class Node:
     has_anchor: bool = False  # the file defines a YAML anchor in this value
     has_lines: bool = False  # the words of this command were written on several lines
     unset: tuple[str, ...] = ()  # the variables of this value that are not set
+    is_derived: bool = False  # the files do not have this name; it is made of the stack's name
 
     @property
     def place(self) -> str:
@@ -150,6 +153,7 @@ def parse(text: str, file: str, problems: Problems) -> list[Node]:
     """The documents of a YAML text, without empty ones. Raises InvalidArgument."""
     loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
     try:
+        _check_size(yaml.parse(text, Loader=loader), file)
         documents = [document for document in yaml.compose_all(text, Loader=loader) if document.tag != _NULL]
     except yaml.MarkedYAMLError as error:
         line, problem = _syntax_error(text, error)
@@ -163,6 +167,13 @@ def parse(text: str, file: str, problems: Problems) -> list[Node]:
             raise InvalidArgument(f"{file}:{node.line}: {node.key}: the key appears twice; keep one")
         problems.warn(node, "the key appears twice; the earlier value is ignored")
     return built
+
+
+def _check_size(events: Iterator[yaml.Event], file: str) -> None:
+    """Stops reading as soon as the text has too many values. Each value may have a key."""
+    nodes = (event for event in events if isinstance(event, yaml.NodeEvent))
+    if beyond := next(islice(nodes, 2 * MAX_NODES, None), None):
+        raise InvalidArgument(f"{file}:{beyond.start_mark.line + 1 if beyond.start_mark else 1}: {_TOO_LARGE}")
 
 
 def _syntax_error(text: str, error: yaml.MarkedYAMLError) -> tuple[int, str]:
@@ -199,10 +210,7 @@ class _Builder:
                 f"{self._file}:{line}: {place}: more than {MAX_DEPTH} levels are nested here; does an alias contain itself?"
             )
         if self._count > MAX_NODES:
-            raise InvalidArgument(
-                f"{self._file}:{line}: {place}: the file has more than {MAX_NODES:,} values, with what its aliases repeat; "
-                "split it into several stacks"
-            )
+            raise InvalidArgument(f"{self._file}:{line}: {place}: {_TOO_LARGE}")
         value: Any = source.value
         if source.tag == RESET:
             value = None

@@ -37,14 +37,21 @@ def find_openings(model: Node, problems: Problems) -> None:
                 problems.gaps.append(Gap(node, f"this would have no effect: do you mean {ENCRYPTED_OPTION}?", users))
 
 
-def _blank_address(service: str, port: Node) -> list[Gap]:
-    """A variable may also hold the address with its colon, as in `${BIND}8080:80`."""
+def blank_variable(port: Node) -> str:
+    """The unset variable that has left a port without its address, or else empty.
+
+    A variable may also hold the address with its colon, as in `${BIND}8080:80`."""
     published = str(port.get("published") or "0")
     unset = port.child("host_ip").unset or (port.unset if published != "0" else ())
-    if not unset or port.get("host_ip") or not published.isdecimal():
+    return unset[0] if unset and not port.get("host_ip") and published.isdecimal() else ""
+
+
+def _blank_address(service: str, port: Node) -> list[Gap]:
+    if not (variable := blank_variable(port)):
         return []
     message = (
-        f"the variable {unset[0]} is not set, so the port would be open on all addresses; "
+        f"the variable {variable} is not set, so the port would be open on all addresses; "
         "set it, or write the address 0.0.0.0 if you want that"
     )
-    return [Gap(port, message, {service}, Entrance(port.get("target"), port.get("protocol"), int(published)).__eq__)]
+    entrance = Entrance(port.get("target"), port.get("protocol"), int(port.get("published") or 0))
+    return [Gap(port, message, {service}, entrance.__eq__)]

@@ -277,7 +277,7 @@ class ProjectFiles:
             return "the image has these files, so remove the mount, or name a volume if the service writes there"
         if is_context:
             return f"add `COPY . {target}` to the Dockerfile, and remove the mount"
-        return "put them into an image or a volume, or choose the node with the constraint node.hostname==NAME"
+        return "put them into an image or a volume, or write bind.x-on-node: true if the node has them"
 
     # --------------------------------------------------------------------------------------------------------- copies
 

@@ -412,10 +412,11 @@ class Record(Shape):
             return self.fields[key]
         if key.startswith("x-"):
             return Shape()
-        near = difflib.get_close_matches(key, self.fields, 1)
+        offered = [name for name, shape in self.fields.items() if not shape.is_for_manifests]
+        near = difflib.get_close_matches(key, offered, 1)
         hint = f"; do you mean {near[0]}?" if near else "; remove it, or begin its name with x-"
-        if not near and len(self.fields) <= MAX_SHOWN:
-            hint = f"; possible are {', '.join(self.fields)}"
+        if not near and len(offered) <= MAX_SHOWN:
+            hint = f"; possible are {', '.join(offered)}"
         raise InvalidArgument(f"{key!r} is not known here{hint}")
 
     def merged(self, old: Node, new: Node) -> Node:

@@ -162,6 +162,11 @@ def from_base64(text: str) -> bytes:
         raise InvalidArgument("is not base64; encode the value with `base64`") from None
 
 
+def absolute_path(text: str, where: str) -> None:
+    if not text.startswith("/"):
+        raise InvalidArgument(f"{text[:80]!r} is not an absolute path; write one, or leave the key out")
+
+
 def file_mode(text: str, where: str) -> None:
     if not re.fullmatch(r"0o?[0-7]{1,4}", text):
         raise InvalidArgument(f"{text!r} is not a file mode; write it in octal and with a leading 0, as 0440")

@@ -22,9 +22,12 @@ from orchestrator.client import contexts
 from orchestrator.client.stacks.installed import read_installed
 from orchestrator.client.target import Target
 from orchestrator.stacks.compose.converting import converted
+from orchestrator.stacks.compose.gaps import gap_entries
 from orchestrator.stacks.compose.installed import Installed
+from orchestrator.stacks.compose.keys import GAPS
 from orchestrator.stacks.compose.loading import Project, Workspace, load
 from orchestrator.stacks.compose.nodes import Gap, Problems
+from orchestrator.stacks.compose.printing import escaped, printed
 from orchestrator.stacks.execution import refuse
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.offline import offline_refusals, offline_warnings
@@ -97,29 +100,33 @@ def read_stack(
     return stack
 
 
-def read_without_swarm(options: FileFlags, name: str) -> Project:
-    """The model of the files. Prints the warnings.
+def read_without_swarm(options: FileFlags, name: str) -> dict[str, Any]:
+    """The files as one document. Prints the warnings.
 
     Raises what `deploy` would raise in every swarm and on every machine. `deploy` never names a stack after its
     directory, so that name must cause no error."""
     workspace = _workspace(lambda stack: Installed())
     # Whether the directory's name fits depends on the files: it becomes a part of the names of objects and images.
     with suppress(SwarmError):
-        project = _checked(options, name, workspace, problems := Problems(needs_inputs=False))
+        document = _checked(options, name, workspace, problems := Problems(needs_inputs=False))
         show_warnings(problems.shown_warnings())
-        return project
+        return document
     with reported_problems(needs_inputs=False) as problems:
-        project = _checked(options, name, replace(workspace, default_name=_ANY_NAME), problems)
-        problems.warnings.append(f"the directory's name does not fit this stack, so it is called {_ANY_NAME!r} here")
-        return project
+        return _checked(options, name, replace(workspace, default_name=_ANY_NAME), problems)
 
 
-def _checked(options: FileFlags, name: str, workspace: Workspace, problems: Problems) -> Project:
+def _checked(options: FileFlags, name: str, workspace: Workspace, problems: Problems) -> dict[str, Any]:
     project = _load(options, name, workspace, problems)
+    of_manifests = list(problems.gaps)  # `converted` finds the others, and will find them in the output too
     stack = converted(project, os.environ, user_files(), problems)
     refuse(offline_refusals(stack))
     problems.warnings += [*_without_services(stack), *(() if _is_empty(stack) else offline_warnings(stack))]
-    return project
+    document = printed(project, workspace, partial(_load, options, name), problems)
+    by_name = {spec.name: spec for spec in stack.services}
+    specs = {key: by_name[project.service_name(key)] for key in document["services"]}
+    for entry in gap_entries(of_manifests, specs):
+        document.setdefault(GAPS, []).append(entry)
+    return document
 
 
 def _workspace(installed: Callable[[str], Installed]) -> Workspace:
@@ -175,12 +182,3 @@ def reported_problems(*, needs_inputs: bool = True) -> Iterator[Problems]:
         yield problems
     finally:
         show_warnings(problems.shown_warnings())
-
-
-def escaped(value: Any) -> Any:
-    """With `$$` for each dollar sign, so that the output can be read as a Compose file again."""
-    if isinstance(value, dict):
-        return {key: escaped(child) for key, child in value.items()}
-    if isinstance(value, list):
-        return [escaped(child) for child in value]
-    return value.replace("$", "$$") if isinstance(value, str) else value

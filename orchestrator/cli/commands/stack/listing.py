@@ -19,7 +19,6 @@ from orchestrator.cli.commands.stack.files import (
     ProjectName,
     StackName,
     as_compose_file,
-    escaped,
     read_without_swarm,
 )
 from orchestrator.cli.formatting import output
@@ -29,7 +28,7 @@ from orchestrator.cli.objects.task_table import TaskListOptions, print_tasks
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import list_services
 from orchestrator.client.stacks.current import of_stack
-from orchestrator.stacks.compose.nodes import plain
+from orchestrator.stacks.compose.printing import escaped
 from orchestrator.stacks.compose.schema import compose_schema
 
 
@@ -44,7 +43,7 @@ class ConfigFlags(FileFlags):
 @takes(ConfigFlags)
 def config(name: ProjectName = "", *, options: ConfigFlags) -> None:
     """Print the merged Compose files, with variables filled in and every key in its long form."""
-    document = plain(read_without_swarm(options, name).model)
+    document = read_without_swarm(options, name)
     if options.format == "json":
         output.print_json(escaped(document))
     else:

@@ -297,8 +297,11 @@ def test_a_path_without_files_becomes_a_volume() -> None:
     ]
 
 
-def test_a_constraint_that_names_a_node_keeps_the_mount_of_a_path() -> None:
-    spec = service("volumes: ['./data:/data']\ndeploy: {placement: {constraints: [node.hostname == m1]}}")
+def test_a_path_of_the_project_is_on_the_node_only_if_the_file_says_so() -> None:
+    pinned = "deploy: {placement: {constraints: [node.hostname == m1]}}"
+    with pytest.raises(InvalidArgument, match=r"bind\.x-on-node"):
+        service(f"volumes: ['./data:/data']\n{pinned}")
+    spec = service(f"volumes: [{{type: bind, source: ./data, target: /data, bind: {{x-on-node: true}}}}]\n{pinned}")
     assert [(mount.source, mount.target) for mount in spec.task.container.mounts] == [("/p/data", "/data")]
 
 

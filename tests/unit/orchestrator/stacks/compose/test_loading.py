@@ -77,6 +77,12 @@ def test_anchors_merge_and_the_first_of_several_wins() -> None:
     assert (found["user"], found["hostname"], found["working_dir"]) == ("a", "own", "/b")
 
 
+@pytest.mark.slow
+def test_a_file_with_too_many_values_is_refused_before_its_end() -> None:
+    with pytest.raises(InvalidArgument, match=r"a\.yaml:1: the file has more than 50,000 values"):
+        loaded({"a.yaml": f"x-a: [{'1,' * 1_900_000}\n\t@ no YAML"})
+
+
 def test_aliases_that_multiply_are_refused() -> None:
     lines = ["x-0: &a0 [x, x, x, x, x, x, x, x, x, x]"]
     lines += [f"x-{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 10)}]" for n in range(1, 9)]

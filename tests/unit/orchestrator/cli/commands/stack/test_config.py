@@ -60,7 +60,7 @@ def config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Captu
 def test_what_this_machine_lacks_is_a_warning(config: Config, text: str, warning: str) -> None:
     code, model, errors = config(text)
     assert code == 0, errors
-    assert (model["name"], list(model["services"])) == ("shop", ["web"])
+    assert list(model["services"]) == ["web"]
     assert errors.count(warning) == 1 and "Warning" in errors
 
 
@@ -73,13 +73,13 @@ def test_a_missing_file_hides_no_error(config: Config) -> None:
 def test_the_name_of_the_directory_is_no_error(config: Config, directory: str) -> None:
     code, model, errors = config("services: {web: {build: .}}", directory=directory)
     assert code == 0, errors
-    assert model["name"] == "stack" and "the directory's name" in errors
+    assert "name" not in model and not errors
 
 
-@pytest.mark.parametrize(("service", "name"), [("web", "d" * 50), ("notification-worker", "stack")])
-def test_the_files_decide_whether_the_directory_fits(config: Config, service: str, name: str) -> None:
+@pytest.mark.parametrize("service", ["web", "notification-worker"])
+def test_the_name_of_the_directory_need_not_fit_the_services(config: Config, service: str) -> None:
     code, model, errors = config(f"services: {{{service}: {{image: x}}}}", directory="d" * 50)
-    assert (code, model["name"]) == (0, name), errors
+    assert (code, list(model["services"])) == (0, [service]), errors
 
 
 @pytest.mark.parametrize(("text", "words"), [("name: " + "x" * 70, ()), ("", ("x" * 70,))])

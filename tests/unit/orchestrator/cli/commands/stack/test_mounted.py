@@ -23,6 +23,9 @@ from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.restoring import restored_stack
 
 UPLOADS = "image: x, volumes: ['./uploads:/uploads']"
+ON_NODE = (
+    "image: x, volumes: [{type: bind, source: ./uploads, target: /uploads, bind: {x-on-node: y, create_host_path: y}}]"
+)
 PINNED = "deploy: {placement: {constraints: [node.hostname==m1]}}"
 
 
@@ -165,8 +168,17 @@ def test_a_reader_shares_the_volume_until_no_service_writes(checkout: Checkout) 
     assert copied(checkout.deploy(UPLOADS)) == {"/uploads/logo"}, "the volume was given up"
 
 
+def test_only_a_service_that_has_the_nodes_directory_gets_it_through_a_constraint(checkout: Checkout) -> None:
+    first = checkout.deploy(ON_NODE)
+    assert checkout.deploy(f"{UPLOADS}, {PINNED}") == first
+    checkout.write("other/file")
+    for services in ([f"{UPLOADS}, {PINNED}"] * 2, [f"image: x, volumes: ['./other:/uploads:ro'], {PINNED}"]):
+        with pytest.raises(InvalidArgument, match=r"bind\.x-on-node"):
+            checkout.deploy(*services)
+
+
 def test_a_line_that_would_mean_other_data_is_refused(checkout: Checkout) -> None:
-    checkout.deploy(f"{UPLOADS}, {PINNED}")
+    checkout.deploy(ON_NODE)
     with pytest.raises(InvalidArgument, match="on its node, and the service would lose it; keep the constraint"):
         checkout.deploy(UPLOADS)
     (mount,) = checkout.deploy("image: x, volumes: ['~/world:/world']").mounts
