@@ -28,6 +28,7 @@ from swarm.concurrency.retry import keep_trying
 from swarm.concurrency.supervision import Loop, Supervisor
 from swarm.concurrency.timers import sleep_about
 from swarm.host import footprint
+from swarm.host.mount_table import mount_points
 from swarm.monitoring.service import MetricsService
 from swarm.rpc import reads
 from swarm.rpc.servers import RpcServer
@@ -44,7 +45,7 @@ from agent.containers.backends import Backends, Networks
 from agent.containers.engine import Engine
 from agent.containers.events import EventFeed
 from agent.exec.sessions import Sessions
-from agent.host import mounting, systemd
+from agent.host import systemd
 from agent.host.layout import Directories, Owner
 from agent.images.build.interface import BuildingStore
 from agent.images.interface import StoredImage
@@ -411,9 +412,8 @@ class Daemon:
 
 def _remove(abandoned: Iterable[Path]) -> None:
     """Removes the temporary files of a killed process. These can be whole images, or the many files of a build."""
-    mounts = Path("/proc/self/mountinfo").read_text()
     for path in abandoned:
-        if mounting.mount_points(mounts, path):
+        if mount_points(path):
             log.warning("%s stays: a build that was killed left mounts below", path)
         elif path.is_dir():
             shutil.rmtree(path, ignore_errors=True)

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Iterator, Mapping
 from operator import attrgetter
 
-from swarm.basics.clock import Clock, seconds_of, timestamp
+from swarm.basics.clock import Clock, timestamp
 from swarm.basics.errors import ResourceExhausted
 from swarm.basics.ids import is_id
 from swarm.basics.names import HOST_NETWORK, NO_NETWORK
@@ -86,20 +86,20 @@ class EventFeed:
             if queue.qsize() <= MAX_WAITING:  # one more than the limit shows that some are missing
                 queue.put_nowait(event)
 
-    async def watch(self, since: float | None, until: float | None) -> AsyncIterator[LocalEvent]:
-        """The events from `since` to `until` (seconds since the epoch). Without them: the new ones, forever.
+    async def watch(self, since: int | None, until: int | None) -> AsyncIterator[LocalEvent]:
+        """The events from `since` to `until` (nanoseconds since the epoch). Without them: the new ones, forever.
 
         The first event is empty and comes at once. Raises ResourceExhausted if the watcher is too slow."""
         queue: asyncio.Queue[LocalEvent] = asyncio.Queue()
-        past = [event for event in self._past if since is not None and seconds_of(event.at) >= since]
+        past = [event for event in self._past if since is not None and event.at.ToNanoseconds() >= since]
         self._watchers.add(queue)
         try:
             yield LocalEvent()
             for event in past:
-                if until is None or seconds_of(event.at) <= until:
+                if until is None or event.at.ToNanoseconds() <= until:
                     yield event
             while True:
-                left = None if until is None else until - self._clock.wall()
+                left = None if until is None else until / 1e9 - self._clock.wall()
                 if left is not None and left <= 0:
                     return
                 try:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from swarm.basics.errors import InvalidArgument
+from swarm.host.mount_table import read_mounts
 from swarm.host.paths import exists
 from swarm.host.threads import in_own_thread
 from swarm.specs.syntax.fields import SLAVE
@@ -76,7 +77,7 @@ def propagation_problem(source: Path, propagation: str) -> str:
     """Says why mounts cannot pass between `source` and a container as `propagation` asks. Empty if they can.
 
     The kernel accepts the option on a private mount, where it has no effect."""
-    point, tags = propagation_at(Path("/proc/self/mountinfo").read_text(errors="surrogateescape"), source.resolve())
+    point, tags = propagation_at(read_mounts(), source.resolve())
     if "shared" in tags or ("master" in tags and propagation in SLAVE):
         return ""
     return (

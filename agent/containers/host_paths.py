@@ -10,7 +10,6 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-import re
 import shlex
 from collections.abc import Callable
 from contextlib import suppress
@@ -18,6 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.host import durable
+from swarm.host.mount_table import read_mounts
 from swarm.host.paths import exists
 
 from agent.host.boot import kernel_boot_id
@@ -98,6 +98,5 @@ class ExpectedPaths:
 
 def _is_emptied_at_boot(path: Path) -> bool:
     device = path.stat().st_dev
-    in_memory = rf"^\d+ \d+ {os.major(device)}:{os.minor(device)} .* - (tmpfs|ramfs) "
-    mounts = Path("/proc/self/mountinfo").read_text(errors="replace")
-    return path.is_relative_to("/tmp") or re.search(in_memory, mounts, re.MULTILINE) is not None
+    in_memory = {each.device for each in read_mounts() if each.kind in ("tmpfs", "ramfs")}
+    return path.is_relative_to("/tmp") or f"{os.major(device)}:{os.minor(device)}" in in_memory

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import ctypes
 import struct
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarm.host.mount_table import Mount, read_mounts
+
 from agent.host.mount_calls import libc
-from agent.host.mounting import file_system_types
 
 _AT_FDCWD, _STATX_BTIME = -100, 0x800  # from linux/fcntl.h and linux/stat.h
 _STATX = struct.Struct("=I76xqI164x")  # struct statx: its mask, and the seconds and nanoseconds of the birth
@@ -33,11 +35,11 @@ class Storage:
 
 def storage_of(path: Path) -> Storage:
     """Raises OSError, and hangs if the path is on a file server that is gone."""
-    return storage_in(Path("/proc/self/mountinfo").read_text(errors="surrogateescape"), path.resolve())
+    return storage_in(read_mounts(), path.resolve())
 
 
-def storage_in(mountinfo: str, path: Path) -> Storage:
-    kinds = file_system_types(mountinfo)
+def storage_in(mounts: Iterable[Mount], path: Path) -> Storage:
+    kinds = {Path(each.point): each.kind for each in mounts}
     own = next((kinds[each] for each in (path, *path.parents) if each in kinds), "")
     parts = {path: own} | {point: kind for point, kind in kinds.items() if path in point.parents}
     local = tuple(point for point, kind in parts.items() if kind in _LOCAL.split())

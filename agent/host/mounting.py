@@ -11,13 +11,14 @@ import asyncio
 import ctypes
 import errno
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
 from swarm.basics.errors import FailedPrecondition, InternalError, SwarmError
+from swarm.host.mount_table import Mount, mount_points, read_mounts
 
 from agent.host.disk import disk_error
 from agent.host.mount_calls import (
@@ -89,7 +90,7 @@ def share(target: Path) -> None:
 
 def propagate_again(directory: Path) -> None:
     """Mounts everything below a shared directory anew, so that all its copies get these mounts. Raises OSError."""
-    points = mount_points(Path("/proc/self/mountinfo").read_text(), directory.resolve())
+    points = mount_points(directory.resolve())
     for point in points:
         if not points.isdisjoint(point.parents):
             continue
@@ -113,58 +114,23 @@ def unmount(target: Path) -> None:
 
 def unmount_below(directory: Path) -> None:
     """Unmounts what is mounted below a directory, the deepest first. Raises OSError."""
-    for point in sorted(mount_points(Path("/proc/self/mountinfo").read_text(), directory), reverse=True):
+    for point in sorted(mount_points(directory), reverse=True):
         unmount(point)
 
 
-def mount_points(mountinfo: str, below: Path, *, whole: bool = False) -> set[Path]:
-    """Returns the mount points below a directory. `mountinfo` is the text of /proc/self/mountinfo.
-
-    With `whole`, it leaves out the bind mounts that show only a part of a filesystem."""
-    found = set()
-    prefix = f"{below}/"
-    for line in mountinfo.splitlines():
-        fields = line.split(" ", 5)
-        if len(fields) > 4 and (not whole or fields[3] == "/"):
-            point = _unescape(fields[4]) if "\\" in fields[4] else fields[4]
-            if point.startswith(prefix):
-                found.add(Path(point))
-    return found
-
-
-def propagation_at(mountinfo: str, path: Path) -> tuple[Path, set[str]]:
-    """Returns the mount point of a resolved path, and its tags: "shared" if it has peers, "master" if it is a slave."""
-    tags = {}
-    for line in mountinfo.splitlines():  # a later mount hides an earlier one at the same point
-        fields = line.partition(" - ")[0].split(" ")
-        tags[_unescape(fields[4])] = {field.partition(":")[0] for field in fields[6:]}
+def propagation_at(mounts: Iterable[Mount], path: Path) -> tuple[Path, set[str]]:
+    """Returns the mount point of a resolved path, and its tags."""
+    tags = {each.point: each.tags for each in mounts}
     point = next((each for each in (path, *path.parents) if str(each) in tags), Path("/"))
-    return point, tags.get(str(point), set())
-
-
-def file_system_types(mountinfo: str) -> dict[Path, str]:
-    """The type of the file system at each mount point. A later mount hides an earlier one at the same point."""
-    lines = (line.partition(" - ") for line in mountinfo.splitlines())
-    return {Path(_unescape(mount.split(" ")[4])): kind.split(" ")[0] for mount, _, kind in lines}
+    return point, set(tags.get(str(point), ()))
 
 
 def is_private_to(pid: int, path: Path) -> bool:
     """Whether a process has mounted a filesystem at or above `path` that is mounted nowhere here. Raises OSError."""
-    theirs, ours = (
-        [line.split(" ") for line in Path(f"/proc/{name}/mountinfo").read_text(errors="replace").splitlines()]
-        for name in (pid, "self")
-    )
     above = {
-        fields[4]: fields[2] for fields in theirs if fields[4] != "/" and path.is_relative_to(_unescape(fields[4]))
+        each.point: each.device for each in read_mounts(pid) if each.point != "/" and path.is_relative_to(each.point)
     }
-    return bool(above) and above[max(above)] not in {fields[2] for fields in ours}
-
-
-def _unescape(text: str) -> str:
-    """Decodes space, tab, line feed and backslash, which the kernel writes as octal numbers."""
-    for code, character in (("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")):
-        text = text.replace(code, character)
-    return text
+    return bool(above) and above[max(above)] not in {each.device for each in read_mounts()}
 
 
 def mount_error(error: OSError, place: Path) -> SwarmError:

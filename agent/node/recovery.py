@@ -22,6 +22,7 @@ from swarm.basics.names import CLUSTER_PORT, ENROLMENT_PORT
 from swarm.identity.tokens import parse_token
 from swarm.network.addresses import join_address, split_address, with_default_port
 from swarm.rpc.channels import open_local
+from swarm.text.host_names import in_ascii
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1.control_pb2_grpc import ControlStub, ManagerLockStub
@@ -146,7 +147,7 @@ async def _ip_of(address: str) -> str:
         raise InvalidArgument(f"{address}: managers have fixed ports; leave the port out of the address")
     try:
         async with asyncio.timeout(LOOKUP_TIMEOUT):
-            found = await asyncio.get_running_loop().getaddrinfo(host, None)
+            found = await asyncio.get_running_loop().getaddrinfo(in_ascii(host), None)
     except (OSError, UnicodeError) as error:
         raise InvalidArgument(f"this host cannot resolve {host!r}; give the manager's IP address") from error
     ip = ipaddress.ip_address(found[0][4][0])

@@ -8,6 +8,7 @@ import socket
 from pathlib import Path
 
 from swarm.basics.errors import FailedPrecondition
+from swarm.host.mount_table import mount_points
 
 from agent.host import mounting
 from agent.host.disk import remove_tree
@@ -56,9 +57,7 @@ def _unmount_below(directory: Path) -> None:
     """A volume may be a mount of the user's own directory or of a file server, whose files must not be removed. The
     directory itself may be the operator's disk, and stays mounted."""
     for _ in range(10):  # a mount may hide another one
-        points = mounting.mount_points(
-            Path("/proc/self/mountinfo").read_text(errors="surrogateescape"), directory.resolve()
-        )
+        points = mount_points(directory.resolve())
         if not points:
             return
         for point in sorted(points, reverse=True):

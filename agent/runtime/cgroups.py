@@ -17,11 +17,12 @@ import functools
 import logging
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.host.cgroups import members
+from swarm.host.mount_table import Mount, read_mounts
 
 log = logging.getLogger(__name__)
 
@@ -58,22 +59,18 @@ class Hierarchies:
         return next((path for controller, path in self.controllers if controller == name), None)
 
 
-def parse_mounts(mountinfo: str) -> Hierarchies:
-    """Parses /proc/self/mountinfo. The first mount of each hierarchy counts; containers' bind mounts come later."""
+def hierarchies_in(mounts: Iterable[Mount]) -> Hierarchies:
+    """The first mount of each hierarchy counts; containers' bind mounts come later."""
     controllers: dict[str, Path] = {}
     unified: Path | None = None
-    for line in mountinfo.splitlines():
-        before, _, after = line.partition(" - ")
-        fields, kind = before.split(" "), after.split(" ")
-        if len(fields) < 5 or len(kind) < 3:
-            continue
-        place = Path(fields[4])
+    for mount in mounts:
+        place = Path(mount.point)
         if not place.is_relative_to("/sys/fs/cgroup"):
             continue
-        if kind[0] == "cgroup2":
+        if mount.kind == "cgroup2":
             unified = unified if unified is not None else place
-        elif kind[0] == "cgroup":
-            for option in kind[2].split(","):
+        elif mount.kind == "cgroup":
+            for option in mount.options:
                 name = option.removeprefix("name=")
                 if option not in ("rw", "ro", "xattr", "noprefix", "clone_children"):
                     controllers.setdefault(name, place)
@@ -83,7 +80,7 @@ def parse_mounts(mountinfo: str) -> Hierarchies:
 @functools.lru_cache(maxsize=1)
 def hierarchies() -> Hierarchies:
     """Returns this host's hierarchies. They are cached, because they do not change while the host runs."""
-    return parse_mounts(Path("/proc/self/mountinfo").read_text())
+    return hierarchies_in(read_mounts())
 
 
 def group_of(host: Hierarchies, controller: str, parent: str, name: str) -> Path | None:

@@ -103,8 +103,8 @@ class NodeContainersService(NodeContainersServicer):
     async def Events(
         self, request: containers.LocalEventsRequest, context: Any
     ) -> AsyncIterator[containers.LocalEvent]:
-        since = seconds_of(request.since) if request.HasField("since") else None
-        until = seconds_of(request.until) if request.HasField("until") else None
+        since = request.since.ToNanoseconds() if request.HasField("since") else None
+        until = request.until.ToNanoseconds() if request.HasField("until") else None
         async for event in self._engine.backends.events.watch(since, until):
             yield event
 

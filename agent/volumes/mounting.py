@@ -16,11 +16,11 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
+from swarm.host.mount_table import mount_points
 from swarm.host.process import run
 from swarm.specs.storage.volumes import differences, plugin_of
+from swarm.text.host_names import in_ascii
 from swarm.v1.types_pb2 import VolumeSpec
-
-from agent.host.mounting import mount_points
 
 MOUNT_TIMEOUT = 60.0  # a file server may be slow, or gone
 CHECK_TIMEOUT = 10.0
@@ -115,7 +115,7 @@ async def with_address(options: Mapping[str, str]) -> dict[str, str]:
 
 async def _address_of(host: str) -> str:
     try:
-        found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        found = await asyncio.get_running_loop().getaddrinfo(in_ascii(host), None, type=socket.SOCK_STREAM)
     except OSError as error:
         raise FailedPrecondition(f"the file server {host!r} was not found: {error.strerror}") from error
     except UnicodeError as error:
@@ -126,7 +126,7 @@ async def _address_of(host: str) -> str:
 def is_mounted(path: Path, *, whole: bool = False) -> bool:
     """Does not look into the mount, which may hang. With `whole`, it must show the root of a filesystem."""
     directory = path.parent.resolve()
-    return directory / path.name in mount_points(Path("/proc/self/mountinfo").read_text(), directory, whole=whole)
+    return directory / path.name in mount_points(directory, whole=whole)
 
 
 async def is_dead(path: Path) -> bool:

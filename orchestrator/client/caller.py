@@ -28,6 +28,7 @@ from swarm.basics.names import MANAGER_TLS_NAME
 from swarm.rpc.channels import open_blocking_channel, open_blocking_local
 from swarm.rules.feature_levels import OLDEST, check_managers, needed_level
 from swarm.rules.upgrade_routes import check_swarm
+from swarm.text.host_names import in_ascii
 
 from orchestrator.client import labs
 from orchestrator.client.failover import (
@@ -324,7 +325,7 @@ def _probe(endpoint: Endpoint) -> None:
         return
     host, _, port = endpoint.address.rpartition(":")
     try:
-        socket.create_connection((host.strip("[]"), int(port)), timeout=CONNECT_TIMEOUT).close()
+        socket.create_connection((in_ascii(host.strip("[]")), int(port)), timeout=CONNECT_TIMEOUT).close()
     except UnicodeError as error:
         raise InvalidArgument(f"--host {endpoint.address}: {host!r} is not the name or address of a host") from error
     except OSError as error:

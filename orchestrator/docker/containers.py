@@ -236,7 +236,7 @@ def _is_wanted(each: containers.LocalContainer, filters: Filters, made: Mapping[
         "since": lambda reference: created > made.get(reference, created),
         "expose": lambda port: has_port(_exposed(each), port),
         "publish": lambda port: has_port([(one.host_port, one.protocol or "tcp") for one in each.ports], port),
-        "until": lambda text: created < moment(text, now) * 1e9,
+        "until": lambda text: created < moment(text, now).ToNanoseconds(),
     }  # fmt: skip
     return has_name(filters, each.name, f"/{each.name}") and matches(filters, fits, labels)
 

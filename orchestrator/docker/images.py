@@ -12,7 +12,6 @@ import re
 from collections.abc import Iterable, Iterator
 from datetime import datetime
 
-from swarm.basics.clock import seconds_of
 from swarm.basics.errors import NotFound
 from swarm.rules.filters import Filters, has_reference, is_true, matches
 from swarm.v1 import control_pb2 as control
@@ -142,15 +141,18 @@ def chosen(
         wanted = as_typed(reference)
         for image in newest:
             if wanted in _references(image, default_registry) or image.id.startswith((wanted, f"sha256:{wanted}")):
-                return seconds_of(image.created_at)
+                return image.created_at.ToNanoseconds()
         raise NotFound(f"No such image: {reference[:200]}")
 
     # Unlike the values of other filters, all of these must match.
-    limits = (*map(created, filters.get("before", ())), *(moment(text, now) for text in filters.get("until", ())))
+    limits = (
+        *map(created, filters.get("before", ())),
+        *(moment(text, now).ToNanoseconds() for text in filters.get("until", ())),
+    )
     latest, earliest = min(limits, default=math.inf), max(map(created, filters.get("since", ())), default=-math.inf)
 
     def is_wanted(image: node.ImageInfo) -> bool:
-        at, references = seconds_of(image.created_at), _references(image, default_registry)
+        at, references = image.created_at.ToNanoseconds(), _references(image, default_registry)
         fits = {"dangling": lambda word: is_true(word) == (not names_of(image, default_registry)[0])}
         return earliest < at < latest and has_reference(patterns, references) and matches(filters, fits, image.labels)
 

@@ -134,7 +134,7 @@ def is_wanted(each: containers.LocalNetwork, filters: Filters, now: float = 0.0)
         "driver": lambda driver: driver == shown_network(each)["Driver"],
         "scope": lambda scope: scope == shown_network(each)["Scope"],
         "type": lambda kind: kind == ("builtin" if builtin else "custom"),
-        "until": lambda text: each.created_at.ToNanoseconds() < moment(text, now) * 1e9,
+        "until": lambda text: each.created_at.ToNanoseconds() < moment(text, now).ToNanoseconds(),
         "dangling": lambda word: is_true(word) == (not each.containers and not builtin),
     }
     return has_name(filters, each.spec.name) and matches(filters, fits, each.spec.labels)

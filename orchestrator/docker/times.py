@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import math
-import re
-from datetime import UTC, datetime
+from datetime import UTC
 
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.basics.clock import rfc3339, seconds_of
-from swarm.specs.syntax.quantities import duration
+from swarm.basics.clock import rfc3339
+from swarm.specs.syntax.times import parse_time
 
 NEVER = "0001-01-01T00:00:00Z"
 _MINUTE, _HOUR, _DAY = 60, 3600, 86400
@@ -37,12 +36,6 @@ def human_duration(seconds: float) -> str:
     return words.format(int(seconds // unit))
 
 
-def moment(text: str, now: float) -> float:
-    """Seconds since 1970 from `SECONDS.NANOS`, a date, or a duration before `now`. Raises InvalidArgument."""
-    if re.fullmatch(r"-?[0-9]{1,12}(\.[0-9]*)?", text):
-        return float(text)
-    try:
-        found = datetime.fromisoformat(text)
-        return (found if found.tzinfo else found.replace(tzinfo=UTC)).timestamp()
-    except (ValueError, OverflowError):
-        return now - seconds_of(duration(text, "time"))
+def moment(text: str, now: float, where: str = "until") -> Timestamp:
+    """From `SECONDS.NANOS`, a date, or a duration before `now`. Raises InvalidArgument."""
+    return parse_time(text, where, now, UTC)

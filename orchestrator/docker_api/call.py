@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.basics.clock import timestamp
 from swarm.basics.errors import InvalidArgument, SwarmError
 from swarm.http.messages import HttpError, Pairs, Request
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
@@ -69,12 +68,8 @@ class Call:
 
     def time(self, key: str) -> Timestamp | None:
         """A time in the query: `SECONDS.NANOSECONDS`, a date, or an age. None if it is missing or 0. Raises InvalidArgument."""
-        text = self.query.get(key) or "0"
-        try:
-            seconds = moment(text, time.time())
-            return timestamp(seconds) if seconds else None
-        except (ValueError, OverflowError, InvalidArgument) as error:
-            raise InvalidArgument(f"{key}: {text[:80]!r} is not a time in seconds since 1970") from error
+        found = moment(self.query.get(key) or "0", time.time(), key)
+        return found if found.ByteSize() else None
 
     def tail(self) -> int:
         """How many of the last log lines the client wants; -1 for all. Raises InvalidArgument."""

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from swarm.basics.errors import InternalError, SwarmError
 from swarm.host import process
+from swarm.host.mount_table import read_mounts
 from swarm.network.subnets import SHORTEST_ROUTE
 
 from orchestrator.lab.layout import CGROUP_ROOT, HOME, HOME_ROUTER, LabHost, LabLayout
@@ -325,17 +326,8 @@ async def unmount_below(*directories: Path) -> None:
 
 def mounts_below(*directories: Path) -> list[str]:
     """The mount points below the directories, the deepest first."""
-    found = []
-    for line in _mounts():
-        point = line.split(" ")[4].replace("\\040", " ")
-        if any(Path(point).is_relative_to(directory) for directory in directories):
-            found.append(point)
+    found = [each.point for each in read_mounts() if any(map(Path(each.point).is_relative_to, directories))]
     return sorted(found, key=len, reverse=True)
-
-
-def _mounts() -> list[str]:
-    """The lines of the kernel's list of mounts. A path in it may not be valid UTF-8."""
-    return Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines()
 
 
 def cgroups_of(path: str) -> list[Path]:
@@ -344,7 +336,7 @@ def cgroups_of(path: str) -> list[Path]:
 
 
 def _tops(path: str) -> list[Path]:
-    roots = [Path(line.split(" ")[4]) for line in _mounts() if " - cgroup" in line]
+    roots = [Path(each.point) for each in read_mounts() if each.kind in ("cgroup", "cgroup2")]
     return [root / path.lstrip("/") for root in roots if (root / path.lstrip("/")).is_dir()]
 
 

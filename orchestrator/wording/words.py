@@ -51,11 +51,11 @@ def _ago(seconds: float) -> str:
 
 def size(count: float) -> str:
     """A number of bytes with three digits and a decimal unit: `1.23MB`."""
-    for unit in ("B", "kB", "MB", "GB"):
-        if count < 1000:
+    for unit in ("B", "kB", "MB", "GB", "TB", "PB"):
+        if count < 999.5:  # more is rounded to 1000
             return f"{count:.3g}{unit}"
         count /= 1000
-    return f"{count:.3g}TB"
+    return f"{count:.3g}EB"
 
 
 def short_id(identity: str, whole: bool = False) -> str:

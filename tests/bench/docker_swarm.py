@@ -21,6 +21,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from swarm.host.mount_table import read_mounts
+
 from tests.bench.subject import resident, wait
 from tests.bench.switch import Switch
 
@@ -100,7 +102,7 @@ class DockerSwarm:
                 daemon.wait(20)
         self._switch.down()
         time.sleep(0.5)
-        mounts = [line.split()[4] for line in Path("/proc/self/mountinfo").read_text().splitlines()]
+        mounts = [each.point for each in read_mounts()]
         for mount in sorted((m for m in mounts if m.startswith(str(self._directory))), key=len, reverse=True):
             subprocess.run(["umount", "-l", mount], capture_output=True, check=False)
         shutil.rmtree(self._directory, ignore_errors=True)

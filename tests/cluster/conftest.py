@@ -17,6 +17,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from swarm.host.mount_table import mount_points
 
 from agent.host import mounting
 from agent.network.host.forwarding import IPV4, Forwarding
@@ -174,7 +175,7 @@ def base() -> Iterator[Path]:
     path = Path(f"/tmp/swimg-{os.getpid()}-{uuid.uuid4().hex[:6]}")
     path.mkdir()
     yield path
-    points = mounting.mount_points(Path("/proc/self/mountinfo").read_text(), path)
+    points = mount_points(path)
     for point in sorted(points, key=lambda point: len(point.parts), reverse=True):
         mounting.unmount(point)
     shutil.rmtree(path)

@@ -29,9 +29,9 @@ from swarm.basics.errors import (
     ResourceExhausted,
     SwarmError,
 )
+from swarm.host.mount_table import mount_points
 from swarm.v1.builds_pb2 import BuildOptions, StepProgress
 
-from agent.host import mounting
 from agent.images.build import builder
 from agent.images.build.run.network import BuildNetworks
 from agent.images.build.snapshots import MAX_LAYERS
@@ -91,7 +91,7 @@ class Node:
         entries = list((self.directory / "state/build-cache").glob("*"))
         groups = cgroups.group_paths(cgroups.hierarchies(), self.cgroup, "")
         return [
-            *mounting.mount_points(Path("/proc/self/mountinfo").read_text(), self.directory / "state"),
+            *mount_points(self.directory / "state"),
             *(path for name in _TEMPORARY for path in (self.directory / name).glob("*")),
             *(path for path in entries if not (path / "entry.json").exists()),
             *(path for group in groups for path in group.glob("build-*")),

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 from swarm.basics.errors import InUse, NotFound
+from swarm.host.mount_table import mount_points
 
-from agent.host import mounting
 from agent.host.layout import Owner
 from agent.images.changes import ChangeKind
 from agent.images.store import BuildahImages
@@ -139,4 +139,4 @@ async def test_the_same_without_overlays(base: Path, authority: Authority) -> No
     await images.commit(MINE, "localhost/web:2")
     other = await images.mount(OTHER, await images.ensure("localhost/web:2"), owner=Owner.STANDALONE)
     assert (other / "new").read_text() == "mine" and not (other / "old/file").exists()
-    assert mounting.mount_points(Path("/proc/self/mountinfo").read_text(), base) == set()
+    assert mount_points(base) == set()

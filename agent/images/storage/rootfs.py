@@ -23,6 +23,7 @@ from pathlib import Path
 
 from swarm.basics.errors import InternalError, NotFound, SwarmError, is_disk_full, is_host_exhausted
 from swarm.host import durable
+from swarm.host.mount_table import mount_points
 from swarm.host.process import kill_group, run, start_helper
 
 from agent.host import mounting
@@ -140,7 +141,7 @@ class RootFilesystems:
 
     def ids(self) -> set[str]:
         """Returns the ids of all tasks with a root filesystem, including unmounted ones that a crash of the host left."""
-        points = mounting.mount_points(Path("/proc/self/mountinfo").read_text(), self._directory)
+        points = mount_points(self._directory)
         mounted = {point.relative_to(self._directory).parts[0] for point in points}
         left = {path.name for path in self._directory.iterdir()} if self._directory.is_dir() else set()
         return mounted | {name for name in left if not name.startswith(".")}

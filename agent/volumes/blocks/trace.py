@@ -20,6 +20,7 @@ from collections.abc import Iterable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from swarm.host.mount_table import read_mounts
 from swarm.host.paths import exists
 
 from agent.host.mount_calls import detached_mount
@@ -168,7 +169,7 @@ def _check_file_system(name: str) -> None:
         raise OSError("the file system is neither ext4 nor XFS")
     if exists(ext4) and "data=journal" in ext4.read_text().split():
         raise OSError("the file system is mounted with data=journal")
-    if not exists(ext4) and b",rtdev=" in Path("/proc/self/mounts").read_bytes():
+    if not exists(ext4) and any(option.startswith("rtdev=") for each in read_mounts() for option in each.options):
         raise OSError("XFS has a realtime device")
 
 

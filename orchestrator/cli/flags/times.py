@@ -2,31 +2,21 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+import re
 
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.basics.clock import seconds_of, timestamp
 from swarm.basics.errors import InvalidArgument
-from swarm.specs.syntax.quantities import duration
+from swarm.specs.syntax.times import parse_time
+
+_DATE_AS_NUMBER = re.compile(r"(20[0-9]{2})(0[1-9]|1[0-2])([0-3][0-9])(?:[0-9]{4}|[0-9]{6})?")
 
 
 def moment(text: str | None, where: str, now: float) -> Timestamp | None:
     """A time (RFC 3339, or seconds since the epoch), or how long ago. Raises InvalidArgument."""
     if text is None:
         return None
-    try:
-        return timestamp(float(text))
-    except ValueError:
-        pass
-    try:
-        found = datetime.fromisoformat(text.replace(" UTC", "Z"))  # as `status` writes it
-        return timestamp((found if found.tzinfo else found.astimezone()).astimezone(UTC).timestamp())
-    except (ValueError, OverflowError):
-        pass
-    try:
-        span = duration(text, where)
-    except InvalidArgument as error:
+    if date := _DATE_AS_NUMBER.fullmatch(text):
         raise InvalidArgument(
-            f"{where} {text!r} is neither a time nor an age: write 2026-01-31T12:00:00Z or 10m"
-        ) from error
-    return timestamp(now - seconds_of(span))
+            f"{where} {text} would mean seconds since 1970: write a date as {'-'.join(date.groups())}"
+        )
+    return parse_time(text, where, now, zone=None)

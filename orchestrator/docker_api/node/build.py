@@ -7,7 +7,6 @@ from collections import deque
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
 
-from swarm.basics.clock import timestamp
 from swarm.basics.errors import InvalidArgument, NotFound, SwarmError, Unavailable
 from swarm.http.messages import Document, HttpError
 from swarm.v1 import node_pb2 as node
@@ -107,7 +106,7 @@ async def prune(call: Call) -> Json:
         types=filters.get("type", ()),
     )
     for text in (*filters.get("until", ()), *filters.get("unused-for", ())):
-        request.until.CopyFrom(timestamp(moment(text, time.time())))
+        request.until.CopyFrom(moment(text, time.time()))
     removed = (await call.node.images.PruneBuildCache(request, timeout=CHANGE_TIMEOUT)).records
     return {
         "CachesDeleted": [record.id for record in removed] or None,

@@ -9,7 +9,6 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 
-from swarm.basics.clock import timestamp
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.http.messages import Document
 from swarm.rules.filters import is_true
@@ -320,8 +319,8 @@ async def prune(call: Call) -> Json:
         labels=filters.get("label", ()),
         without_labels=filters.get("label!", ()),
     )
-    if limits := [moment(text, time.time()) for text in filters.get("until", ())]:
-        request.until.CopyFrom(timestamp(min(limits)))
+    if limits := [moment(text, time.time()).ToNanoseconds() for text in filters.get("until", ())]:
+        request.until.FromNanoseconds(min(limits))
     found = await call.node.images.Prune(request, timeout=CHANGE_TIMEOUT)
     gone: list[Json] = []
     for image in found.removed:

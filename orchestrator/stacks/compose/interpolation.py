@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from swarm.basics.errors import InvalidArgument, ResourceExhausted
 from swarm.specs.syntax.env_files import entries
+from swarm.text.escaping import quoted
 
 from orchestrator.stacks.compose.nodes import Node, Problems
 
@@ -17,7 +18,6 @@ _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _EXPRESSION = re.compile(r"([A-Za-z_][A-Za-z0-9_]*)(?:(:?[-+?])(.*))?", re.DOTALL)
 _BRACE = re.compile("[{}]")
 MAX_DEPTH = 50  # of ${A:-${B:-…}}
-MAX_SHOWN = 80  # characters of a value in an error
 MAX_VALUE = 1 << 20  # characters; values that contain each other grow quickly
 MAX_VALUES = 16 << 20  # of one file together
 
@@ -58,11 +58,7 @@ def _closing_brace(text: str, start: int) -> int:
         depth += 1 if brace[0] == "{" else -1
         if not depth:
             return brace.start()
-    raise InvalidArgument(f"{_shown(text)} has a ${{ without its }}; write $$ for a dollar sign")
-
-
-def _shown(text: str) -> str:
-    return repr(text if len(text) <= MAX_SHOWN else f"{text[:MAX_SHOWN]}…")
+    raise InvalidArgument(f"{quoted(text)} has a ${{ without its }}; write $$ for a dollar sign")
 
 
 def _value(name: str, variables: Mapping[str, str], unset: Unset) -> str:
@@ -75,7 +71,7 @@ def _expression(text: str, variables: Mapping[str, str], unset: Unset, depth: in
     match = _EXPRESSION.fullmatch(text)
     if match is None:
         raise InvalidArgument(
-            f"{_shown(f'${{{text}}}')} is not a variable; write ${{NAME}} or ${{NAME:-DEFAULT}}, and $$ for a dollar sign"
+            f"{quoted(f'${{{text}}}')} is not a variable; write ${{NAME}} or ${{NAME:-DEFAULT}}, and $$ for a dollar sign"
         )
     name, operator, word = match.groups()
     if operator is None:

@@ -61,7 +61,7 @@ def escaped(value: Any) -> Any:
 
 
 def _document(project: Project) -> dict[str, Any]:
-    document = _without(project.model, {id(node) for node in _left_out(project)})
+    document: dict[str, Any] = _without(project.model, {id(node) for node in _left_out(project)})
     services = document["services"].values()
     steps = [step for service in services for step in service.get("pre_start", ())]
     containers = [*services, *(step["x-container"] for step in steps if "x-container" in step)]

@@ -22,6 +22,7 @@ from pathlib import Path
 
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import FailedPrecondition
+from swarm.host.mount_table import read_mounts
 from swarm.host.process import Completed, run
 from swarm.host.restic_damage import first_complaint, signs_of_damage
 from swarm.specs.storage.backup_sets import tag_of
@@ -276,14 +277,15 @@ async def _check_mounted(target: str) -> None:
     if not await asyncio.to_thread(os.path.isdir, target):  # restic would create it
         raise FailedPrecondition(f"there is no directory {target}; create or mount it")
     place = Path(await asyncio.to_thread(os.path.realpath, target))
-    wanted = await _mount_points("--fstab") & {place, *place.parents[:-1]}
-    if wanted and (missing := wanted - await _mount_points("--kernel")):
+    wanted = await _points_in_fstab() & {place, *place.parents[:-1]}
+    if wanted and (missing := wanted - {Path(each.point) for each in read_mounts()}):
         raise FailedPrecondition(f"{target}: /etc/fstab lists {min(missing)}, but nothing is mounted there; mount it")
 
 
-async def _mount_points(table: str) -> set[Path]:
-    done = await run(["findmnt", table, "--list", "--json", "--output=TARGET"], check=False)  # fails if it is empty
-    return {Path(each["target"]) for each in json.loads(done.text or "{}").get("filesystems", ()) if each["target"]}
+async def _points_in_fstab() -> set[Path]:
+    done = await run(["findmnt", "--fstab", "--list", "--json", "--output=TARGET"], check=False)  # fails if it is empty
+    listed = json.loads(os.fsdecode(done.stdout) or "{}").get("filesystems", ())
+    return {Path(each["target"]) for each in listed if each["target"]}
 
 
 async def _note_links(path: Path) -> list[str]:

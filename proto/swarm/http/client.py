@@ -29,6 +29,7 @@ import httpcore
 from swarm.basics.names import NEXT_ADDRESS_DELAY
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host.tls import client_context
+from swarm.text.host_names import in_ascii
 
 # OpenSSL's error codes, in different versions, for a server that does not speak TLS
 _PLAIN_TEXT = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
@@ -191,7 +192,7 @@ def _parse(url: str) -> tuple[httpcore.URL, str]:
     parts = urlsplit(url)
     if not parts.hostname:
         raise ValueError("no host")
-    name = parts.hostname.encode("idna").decode()
+    name = in_ascii(parts.hostname).encode("idna").decode()  # the codec checks the length of each part
     target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
     host = (f"[{name}]" if ":" in name else name) + (f":{parts.port}" if parts.port else "")
     return httpcore.URL(scheme=parts.scheme, host=name, port=parts.port, target=target.encode("ascii")), host

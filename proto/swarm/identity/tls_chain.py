@@ -10,6 +10,7 @@ from collections.abc import Callable
 from swarm.basics.errors import InvalidArgument, Unavailable
 from swarm.basics.names import MANAGER_TLS_NAME
 from swarm.network.addresses import join_address
+from swarm.text.host_names import in_ascii
 
 CONNECT_TIMEOUT = 5.0  # seconds
 MAX_CHAIN = 8  # certificates; the rest of a longer chain is ignored
@@ -26,7 +27,7 @@ def shown_chain(host: str, port: int) -> list[bytes]:
     context.set_alpn_protocols(["h2"])  # gRPC servers require it
     try:
         with (
-            socket.create_connection((host, port), timeout=CONNECT_TIMEOUT) as connection,
+            socket.create_connection((in_ascii(host), port), timeout=CONNECT_TIMEOUT) as connection,
             context.wrap_socket(connection, server_hostname=MANAGER_TLS_NAME) as encrypted,
         ):
             return _unverified_chain(encrypted)[:MAX_CHAIN]

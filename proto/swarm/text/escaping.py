@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 
+MAX_QUOTED = 80  # characters
 # In this order: C0 (without tab and line feed) and C1, marks and line separators that are invisible, bidirectional
 # controls, and lone surrogates, which cannot be written.
 _CONTROL_CHARACTERS = re.compile(
@@ -54,3 +55,8 @@ def visible_output(text: str, *, colours: bool) -> str:
 def is_word(text: str) -> bool:
     """Whether the text is one line without control characters."""
     return "\n" not in text and "\t" not in text and _CONTROL_CHARACTERS.search(text) is None
+
+
+def quoted(text: str) -> str:
+    """A user's text for a message: short, and without control characters."""
+    return repr(text if len(text) <= MAX_QUOTED else text[:MAX_QUOTED] + "…")

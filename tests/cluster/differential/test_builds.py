@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from swarm.host.mount_table import mount_points
 from swarm.rpc.servers import RpcServer
 from swarm.v1.node_pb2_grpc import add_ImagesServicer_to_server
 
@@ -94,9 +95,7 @@ def node(base_images: Path) -> Iterator[Node]:
             yield running
         finally:
             running.stop()
-            for point in sorted(
-                mounting.mount_points(Path("/proc/self/mountinfo").read_text(), directory), reverse=True
-            ):
+            for point in sorted(mount_points(directory), reverse=True):
                 mounting.unmount(point)
             shutil.rmtree(directory)
 

@@ -15,7 +15,6 @@ from swarm.concurrency.supervision import Supervisor
 from swarm.rpc.servers import RpcServer
 
 from agent.daemon import Daemon
-from agent.host import mounting
 from agent.node import children
 from agent.node.options import Options
 from agent.standalone.containers import StandaloneContainers
@@ -69,7 +68,7 @@ async def test_what_a_killed_build_left_mounted_is_not_emptied(
 ) -> None:
     """Removing what lies below a mount would remove what is mounted: an image's files, say."""
     upload, pull, digest = abandoned
-    monkeypatch.setattr(mounting, "mount_points", lambda _, below: {pull / "mnt"} if below == pull else set())
+    monkeypatch.setattr("agent.daemon.mount_points", lambda below: {pull / "mnt"} if below == pull else set())
     await until_removed(daemon_of(tmp_path), upload, digest)
     assert (pull / "layer").exists()
 

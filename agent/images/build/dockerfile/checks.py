@@ -8,8 +8,9 @@ from itertools import chain, islice
 from typing import NamedTuple
 
 from swarm.basics.errors import InvalidArgument
-from swarm.builds.dockerfile.instruction import Instruction, Location, located, quoted
+from swarm.builds.dockerfile.instruction import Instruction, Location, located
 from swarm.builds.dockerfile.parsing import Dockerfile
+from swarm.text.escaping import quoted
 
 _MAX_FINDINGS = 100
 _SECRET = re.compile(

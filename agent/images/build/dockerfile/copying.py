@@ -8,7 +8,8 @@ from urllib.parse import unquote
 
 from swarm.basics.errors import InvalidArgument
 from swarm.builds import urls
-from swarm.builds.dockerfile.instruction import Instruction, quoted
+from swarm.builds.dockerfile.instruction import Instruction
+from swarm.text.escaping import quoted
 
 from agent.images.build.dockerfile.running import file_name
 from agent.images.build.dockerfile.state import Scope, State, absolute

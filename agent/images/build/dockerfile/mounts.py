@@ -8,8 +8,9 @@ import re
 from typing import Literal
 
 from swarm.basics.errors import InvalidArgument
-from swarm.builds.dockerfile.instruction import Instruction, quoted
+from swarm.builds.dockerfile.instruction import Instruction
 from swarm.specs.syntax import quantities
+from swarm.text.escaping import quoted
 
 from agent.images.build.dockerfile.state import Scope, State, absolute
 from agent.images.build.graph import BindMount, CacheMount, Mount, SecretMount, SshMount, TmpfsMount
@@ -77,7 +78,7 @@ def _mount(kind: str, options: dict[str, str], directory: str, scope: Scope) -> 
         return _secret(options, directory)
     target = _target(options.get("target", ""), directory)
     if kind == "tmpfs":
-        return TmpfsMount(target, quantities.byte_count(options.get("size", "0")[:80], "size"))
+        return TmpfsMount(target, quantities.byte_count(options.get("size", "0"), "size"))
     if kind == "ssh":
         required = _switch(options, "required", default=False)
         return SshMount(target, options.get("id") or "default", required, *_permissions(options, 0o600))
@@ -127,5 +128,5 @@ def _permissions(options: dict[str, str], default_mode: int) -> tuple[int, int, 
     mode = options.get("mode", f"{default_mode:o}")
     if not re.fullmatch("0*[0-7]{1,4}", mode):
         raise InvalidArgument(f"the mode {quoted(mode)} is not valid; write it in octal, such as 0755")
-    uid, gid = (quantities.count(options.get(key, "0")[:80], key, 2**32 - 2) for key in ("uid", "gid"))
+    uid, gid = (quantities.count(options.get(key, "0"), key, 2**32 - 2) for key in ("uid", "gid"))
     return int(mode, 8), uid, gid

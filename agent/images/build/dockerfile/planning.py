@@ -9,10 +9,11 @@ from typing import Any
 
 from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.expansion import Expander
-from swarm.builds.dockerfile.instruction import Instruction, Location, located, quoted
+from swarm.builds.dockerfile.instruction import Instruction, Location, located
 from swarm.builds.dockerfile.limits import MAX_STEPS, Budget
 from swarm.builds.dockerfile.parsing import Dockerfile, check_frontend
 from swarm.builds.urls import without_credentials
+from swarm.text.escaping import quoted
 
 from agent.images.build.dockerfile import platforms
 from agent.images.build.dockerfile.checks import Finding, instruction_findings, run_checks

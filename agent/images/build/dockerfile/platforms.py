@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from swarm.basics.errors import InvalidArgument
-from swarm.builds.dockerfile.instruction import quoted
+from swarm.text.escaping import quoted
 
 _ALIASES = {
     "x86_64": "amd64",

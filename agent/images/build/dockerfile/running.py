@@ -6,8 +6,9 @@ import shlex
 from typing import Literal
 
 from swarm.basics.errors import InvalidArgument
-from swarm.builds.dockerfile.instruction import Instruction, quoted
+from swarm.builds.dockerfile.instruction import Instruction
 from swarm.host.http_proxy import proxy_variables
+from swarm.text.escaping import quoted
 
 from agent.images.build.dockerfile.mounts import plan_mounts
 from agent.images.build.dockerfile.state import Scope, State

@@ -8,8 +8,9 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from swarm.basics.errors import InvalidArgument
-from swarm.builds.dockerfile.instruction import Instruction, quoted
+from swarm.builds.dockerfile.instruction import Instruction
 from swarm.specs.syntax import quantities
+from swarm.text.escaping import quoted
 from swarm.text.signals import parse_signal
 
 from agent.images.build.dockerfile.state import State, absolute
@@ -90,10 +91,10 @@ def _expose(state: State, instruction: Instruction) -> str:
 def _healthcheck(state: State, instruction: Instruction) -> str:
     numbers = {}
     for flag, key in _DURATIONS.items():
-        numbers[key] = quantities.duration(instruction.flag(flag)[:80] or "0", f"--{flag}").ToNanoseconds()
+        numbers[key] = quantities.duration(instruction.flag(flag) or "0", f"--{flag}").ToNanoseconds()
         if 0 < numbers[key] < 1_000_000:
             raise InvalidArgument(f"--{flag} must be at least 1ms")
-    numbers["Retries"] = quantities.count(instruction.flag("retries")[:80] or "0", "--retries", 2**31 - 1)
+    numbers["Retries"] = quantities.count(instruction.flag("retries") or "0", "--retries", 2**31 - 1)
     check: dict[str, Any] = {"Test": list(instruction.arguments)}
     state.config["Healthcheck"] = check | {key: number for key, number in numbers.items() if number}
     durations = " ".join(f"{key}:{instruction.flag(flag) or '0s'}" for flag, key in _DURATIONS.items())

@@ -12,10 +12,11 @@ from typing import Any
 
 from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.expansion import Expander
-from swarm.builds.dockerfile.instruction import Instruction, Location, located, quoted
+from swarm.builds.dockerfile.instruction import Instruction, Location, located
 from swarm.builds.dockerfile.limits import MAX_INSTRUCTIONS
 from swarm.builds.dockerfile.parsing import Dockerfile, parse_trigger
 from swarm.specs.images.references import parse_image_reference
+from swarm.text.escaping import quoted
 
 from agent.images.build.dockerfile import platforms
 from agent.images.build.dockerfile.mounts import mount_sources

@@ -145,7 +145,7 @@ def _dropped(old: SourceSpec, new: SourceSpec) -> Iterator[str]:
     if old.prune and not new.prune:
         yield "--prune"
     if seconds_of(new.interval) == DEFAULT_INTERVAL and seconds_of(old.interval) not in (0, DEFAULT_INTERVAL):
-        yield f"--interval={seconds_of(old.interval):g}s"
+        yield f"--interval={seconds_of(old.interval):.12g}s"
 
 
 def _spec(url: str, options: FollowFlags) -> SourceSpec:

@@ -17,6 +17,7 @@ from swarm.specs.https.proxies import PROXY_PORTS
 from swarm.specs.teams.egress import METADATA, is_open
 from swarm.specs.teams.limits import task_limits
 from swarm.specs.teams.ownership import who_can
+from swarm.text.host_names import in_ascii
 from swarm.v1.sources_pb2 import Source
 from swarm.v1.teams_pb2 import TeamSpec
 
@@ -83,9 +84,13 @@ async def _resolved(team: TeamSpec | None, host: str) -> list[str]:
     Raises FailedPrecondition. Tasks have no IPv6, so teams have no rules for it, and do not use it."""
     family = socket.AF_UNSPEC if team is None else socket.AF_INET
     try:
-        found = await asyncio.get_running_loop().getaddrinfo(host, None, family=family, type=socket.SOCK_STREAM)
+        found = await asyncio.get_running_loop().getaddrinfo(
+            in_ascii(host), None, family=family, type=socket.SOCK_STREAM
+        )
     except socket.gaierror as error:
         raise FailedPrecondition(f"the leader cannot resolve {host}: {error.strerror}") from error
+    except UnicodeError as error:
+        raise FailedPrecondition(f"the leader cannot resolve {host}: it is no valid host name") from error
     return [str(entry[4][0]) for entry in found]
 
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarm.basics.errors import InvalidArgument
-from swarm.builds.dockerfile.instruction import quoted
 from swarm.builds.dockerfile.limits import MAX_EXPANDED_LENGTH, MAX_NESTING, MAX_PATTERN_LENGTH, Budget
+from swarm.text.escaping import quoted
 
 _NAME = re.compile(r"\d+|[@*#?$!-]|\w*")
 _OPERATOR = re.compile(r"\}|:?[-+?]|##?|%%?|//?")

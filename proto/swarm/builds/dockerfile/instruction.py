@@ -58,8 +58,3 @@ def located(location: Location | str) -> Iterator[None]:
         yield
     except InvalidArgument as error:
         raise InvalidArgument(f"{location}: {error}") from None
-
-
-def quoted(text: str) -> str:
-    """A user's text for a message: short, and without control characters."""
-    return repr(text if len(text) <= 80 else text[:80] + "…")

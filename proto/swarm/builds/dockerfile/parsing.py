@@ -10,9 +10,10 @@ from difflib import get_close_matches
 from typing import Literal
 
 from swarm.basics.errors import InvalidArgument
-from swarm.builds.dockerfile.instruction import Instruction, Location, located, quoted
+from swarm.builds.dockerfile.instruction import Instruction, Location, located
 from swarm.builds.dockerfile.limits import MAX_INSTRUCTIONS, MAX_SOURCES
 from swarm.builds.dockerfile.reading import Reader, check_text, decode
+from swarm.text.escaping import quoted
 
 _Flags = Mapping[str, Literal["value", "values", "switch"]]
 _COPY_FLAGS: _Flags = {"chown": "value", "chmod": "value", "link": "switch", "exclude": "values"}

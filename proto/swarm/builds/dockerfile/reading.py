@@ -7,9 +7,10 @@ import re
 from collections.abc import Iterator
 
 from swarm.basics.errors import InvalidArgument
-from swarm.builds.dockerfile.instruction import HereDocument, Location, quoted
+from swarm.builds.dockerfile.instruction import HereDocument, Location
 from swarm.builds.dockerfile.limits import MAX_LINE_BYTES
 from swarm.builds.limits import MAX_DOCKERFILE_BYTES
+from swarm.text.escaping import quoted
 
 _DIRECTIVE = re.compile(r"#\s*(syntax|escape|check)\s*=\s*(\S.*)", re.IGNORECASE)
 _NOT_TEXT = re.compile("[\0\ud800-\udfff]")

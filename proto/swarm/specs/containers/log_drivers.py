@@ -13,6 +13,7 @@ from swarm.specs.syntax.fields import assignments
 from swarm.specs.syntax.quantities import byte_count, count, truth
 from swarm.specs.syntax.setting import Flag, Given, Setting, SettingContext
 from swarm.specs.templates import SAMPLE, Values, expanded
+from swarm.text.host_names import in_ascii
 from swarm.v1 import types_pb2 as types
 
 DEFAULT_DRIVER = "json-file"
@@ -93,10 +94,10 @@ def server_address(value: str, schemes: Sequence[str], where: str) -> tuple[str,
 
     parts = urlsplit(value if "://" in value else f"{schemes[0]}://{value}")
     try:
-        port = parts.port or 0
+        host, port = in_ascii(parts.hostname or ""), parts.port or 0
     except ValueError:
-        port = -1
-    place = parts.path if parts.scheme.startswith("unix") else parts.hostname or ""
+        host, port = "", -1
+    place = parts.path if parts.scheme.startswith("unix") else host
     if parts.scheme not in schemes or port < 0 or not place:
         raise InvalidArgument(
             f"{where} {value!r} is not an address; write {schemes[0]}://HOST:PORT (other schemes: {', '.join(schemes[1:])})"

@@ -9,6 +9,7 @@ import ipaddress
 import re
 
 from swarm.basics.errors import InvalidArgument
+from swarm.text.host_names import in_ascii
 
 MAX_DOMAIN = 253  # characters, the limit of DNS
 MAX_SUBNETS = 256  # in one list
@@ -41,12 +42,8 @@ def parse_domain(text: str) -> str:
 
 
 def _in_ascii(name: str) -> str:
-    if name.isascii():
-        return name.lower()
-    import idna  # Python's own codec follows the rules of 2003, which turn `ß` into `ss`: another domain
-
     try:
-        return idna.encode(name, uts46=True).decode()
+        return in_ascii(name).lower()
     except UnicodeError:
         raise InvalidArgument(f"{name!r} is not a domain: it has characters that domains cannot have") from None
 

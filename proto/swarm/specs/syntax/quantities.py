@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from google.protobuf.duration_pb2 import Duration
 
 from swarm.basics.errors import InvalidArgument
+from swarm.text.escaping import MAX_QUOTED, quoted
 
 if TYPE_CHECKING:
     from decimal import Decimal
@@ -35,7 +36,7 @@ _MAX_INT64 = (1 << 63) - 1
 
 def duration(text: str, where: str) -> Duration:
     """Parses a duration with units (ns, us, ms, s, m, h, d). Only 0 needs no unit."""
-    word = text.strip()
+    word = _word(text, where)
     nanos = 0
     if word != "0":
         position = 0
@@ -52,6 +53,13 @@ def duration(text: str, where: str) -> Duration:
     return Duration(seconds=nanos // 10**9, nanos=nanos % 10**9)
 
 
+def _word(text: str, where: str) -> str:
+    """No quantity is long. Parsing a long text would take much time, and its error would repeat it."""
+    if len(text) > MAX_QUOTED:
+        raise InvalidArgument(f"{where} {quoted(text)} has {len(text):,} characters: write at most {MAX_QUOTED}")
+    return text.strip()
+
+
 def _exact(number: str) -> Decimal:
     """NaN if it is no number."""
     from decimal import Decimal, InvalidOperation  # daemons rarely parse quantities
@@ -64,7 +72,7 @@ def _exact(number: str) -> Decimal:
 
 def byte_count(text: str, where: str) -> int:
     """Parses `1073741824`, `512m` or `1.5GiB` into bytes. Like in Docker, all units are powers of 1024."""
-    match = _SIZE.fullmatch(text.strip())
+    match = _SIZE.fullmatch(_word(text, where))
     if match is None:
         raise InvalidArgument(f"{where} {text!r} is not a size: write it in bytes or as 64k, 512m or 2g")
     count = int(_exact(match[1]) * _BYTES[match[2].lower()])
@@ -75,7 +83,7 @@ def byte_count(text: str, where: str) -> int:
 
 def nano_cpus(text: str, where: str) -> int:
     """Parses `0.5` or `2` into billionths of a CPU."""
-    value = _exact(text.strip())
+    value = _exact(_word(text, where))
     if not value.is_finite() or value < 0:
         raise InvalidArgument(f"{where} {text!r} is not a number of CPUs: write it as 0.5 or 2")
     if value > _MAX_INT64 // 10**9:
@@ -88,7 +96,7 @@ def nano_cpus(text: str, where: str) -> int:
 
 def count(text: str, where: str, maximum: int = 2**63 - 1) -> int:
     """Parses a whole number that is not negative."""
-    if not re.fullmatch(r"[0-9]+", text.strip()):
+    if not re.fullmatch(r"[0-9]+", _word(text, where)):
         raise InvalidArgument(f"{where} {text!r} is not a number: write a whole number that is not negative")
     value = int(text)
     if value > maximum:
@@ -98,7 +106,7 @@ def count(text: str, where: str, maximum: int = 2**63 - 1) -> int:
 
 def truth(text: str, where: str) -> bool:
     """Parses a boolean, with the same words as Docker."""
-    word = text.strip().lower()
+    word = _word(text, where).lower()
     if word in ("true", "t", "1"):
         return True
     if word in ("false", "f", "0"):

@@ -7,6 +7,7 @@ from contextlib import aclosing
 from pathlib import Path
 
 import pytest
+from swarm.basics.clock import timestamp
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NoSuchContainer
 from swarm.basics.ids import container_id
 from swarm.v1 import containers_pb2 as containers
@@ -38,7 +39,9 @@ class Node(Host):
         await self.swarm.sink.until(TASK, types.TASK_STATE_RUNNING)
 
     async def actions(self, id_: str) -> list[str]:
-        async with aclosing(self.engine.backends.events.watch(0, self.clock.wall())) as events:  # type: ignore[type-var]
+        async with aclosing(
+            self.engine.backends.events.watch(0, timestamp(self.clock.wall()).ToNanoseconds())
+        ) as events:  # type: ignore[type-var]
             return [event.action async for event in events if event.id == id_]
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
+from swarm.host.mount_table import parse_mounts
 
 from agent.containers import writes
 from agent.containers.writes import Place, WriteWatch, file_time
@@ -175,6 +176,6 @@ def test_only_known_file_systems_are_local(kind: str, is_local: bool, is_shared:
     table = (
         f"1 0 8:1 / / rw - ext4 a rw\n2 1 0:2 / /my\\040disk rw - autofs b rw\n3 2 0:3 / /my\\040disk rw - {kind} c rw"
     )
-    found = storage_in(table, Path("/my disk/pg"))
+    found = storage_in(parse_mounts(table.encode()), Path("/my disk/pg"))
     assert (bool(found.local), found.is_shared) == (is_local, is_shared)
-    assert storage_in(table, Path("/")).local == (Path("/"), Path("/my disk"))[: 1 + is_local]
+    assert storage_in(parse_mounts(table.encode()), Path("/")).local == (Path("/"), Path("/my disk"))[: 1 + is_local]

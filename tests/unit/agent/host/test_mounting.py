@@ -5,10 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from swarm.host.mount_table import parse_mounts
 
 from agent.host.mounting import propagation_at
 
-MOUNTINFO = r"""1 0 8:1 / / rw shared:1 - ext4 /dev/sda1 rw
+MOUNTINFO = rb"""1 0 8:1 / / rw shared:1 - ext4 /dev/sda1 rw
 2 1 8:2 / /mnt/my\040disk rw master:7 - ext4 /dev/sda2 rw
 3 1 8:3 / /srv rw shared:2 - ext4 /dev/sda3 rw
 4 3 8:4 / /srv rw - ext4 shared:3 rw
@@ -25,4 +26,4 @@ MOUNTINFO = r"""1 0 8:1 / / rw shared:1 - ext4 /dev/sda1 rw
     ],
 )
 def test_a_path_has_the_propagation_of_the_nearest_and_latest_mount(path: str, point: str, tags: set[str]) -> None:
-    assert propagation_at(MOUNTINFO, Path(path)) == (Path(point), tags)
+    assert propagation_at(parse_mounts(MOUNTINFO), Path(path)) == (Path(point), tags)

@@ -6,10 +6,11 @@ import errno
 from pathlib import Path
 
 import pytest
+from swarm.host.mount_table import parse_mounts
 
 from agent.host import processes
 from agent.runtime import cgroups, host, usage
-from agent.runtime.cgroups import Hierarchies, parse_mounts
+from agent.runtime.cgroups import Hierarchies, hierarchies_in
 from tests.support.cgroups import refuse
 
 VERSION_1 = """\
@@ -25,10 +26,10 @@ ROOT = Path("/sys/fs/cgroup")
 
 
 def test_layouts() -> None:
-    hybrid = parse_mounts(VERSION_1)
+    hybrid = hierarchies_in(parse_mounts(VERSION_1.encode()))
     assert hybrid.roots == (ROOT / "systemd", ROOT / "cpu,cpuacct", ROOT / "memory", ROOT / "unified")
     assert hybrid.controller("cpuacct") == ROOT / "cpu,cpuacct" and hybrid.controller("pids") is None
-    unified = parse_mounts(VERSION_2)
+    unified = hierarchies_in(parse_mounts(VERSION_2.encode()))
     assert unified.version_2_only and unified.roots == (ROOT,) and unified.controller("memory") == ROOT
 
 
@@ -62,7 +63,7 @@ def test_usage_of_version_2(tmp_path: Path) -> None:
     ],
 )
 def test_monitors_leave_the_group_that_the_init_system_would_end(mounts: str, own: str, expected: list[Path]) -> None:
-    assert cgroups.monitor_groups(parse_mounts(mounts), "/swarm", own) == expected
+    assert cgroups.monitor_groups(hierarchies_in(parse_mounts(mounts.encode())), "/swarm", own) == expected
 
 
 def tree(root: Path, *groups: str) -> None:

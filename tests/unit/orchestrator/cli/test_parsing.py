@@ -59,6 +59,14 @@ def test_sizes(text: str, count: int) -> None:
     assert quantities.byte_count(text, "--x") == count
 
 
+@pytest.mark.parametrize("unit", ["", "s", "x"])
+@pytest.mark.parametrize("name", ["duration", "byte_count", "nano_cpus", "count", "truth"])
+def test_an_overlong_quantity_is_not_repeated(name: str, unit: str) -> None:
+    with pytest.raises(InvalidArgument, match="--flag") as caught:
+        getattr(quantities, name)("1" * 2_000_000 + unit, "--flag")
+    assert len(str(caught.value)) < 200
+
+
 @pytest.mark.parametrize("text", ["", "m", "-1", "1.2.3m", "5 apples", "99999999p"])
 def test_what_is_no_size(text: str) -> None:
     with pytest.raises(InvalidArgument, match="--limit-memory"):
@@ -243,6 +251,7 @@ def test_durations_are_shown_as_flags_take_them(text: str) -> None:
 
 def test_sizes_and_enums_as_words() -> None:
     assert [words.size(count) for count in (0, 999, 1234, 5_000_000)] == ["0B", "999B", "1.23kB", "5MB"]
+    assert [words.size(count) for count in (999_499, 999_500, 999_999_999, 10**15)] == ["999kB", "1MB", "1GB", "1PB"]
     assert words.memory(512 << 20) == "512MiB"
     assert words.enum_word(types.RestartCondition.DESCRIPTOR, types.RESTART_CONDITION_ON_FAILURE) == "on-failure"
     assert words.enum_word(types.RestartCondition.DESCRIPTOR, 0) == ""

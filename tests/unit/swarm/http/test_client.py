@@ -40,6 +40,20 @@ async def test_a_request_and_its_response() -> None:
     assert (response.status, response.all("X"), response.get("none"), response.body) == (200, ["1", "2"], "", b"hi")
 
 
+async def test_a_host_keeps_its_sharp_s(monkeypatch: pytest.MonkeyPatch) -> None:
+    asked: list[str] = []
+
+    def resolve(host: str, port: int, **options: object) -> list[tuple[object, ...]]:
+        asked.append(host)
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", port))]
+
+    async with serving(OK) as (port, requests):
+        monkeypatch.setattr(socket, "getaddrinfo", resolve)
+        monkeypatch.setenv("no_proxy", "*")
+        await http.fetch("GET", f"http://straße.example:{port}/", max_body=2)
+    assert asked == ["xn--strae-oqa.example"] and b"Host: xn--strae-oqa.example:" in requests[0]
+
+
 async def test_the_body_is_limited_or_not_read() -> None:
     async with serving(b"HTTP/1.1 200 OK\r\n\r\nendless") as (port, _):
         url = f"http://127.0.0.1:{port}/"

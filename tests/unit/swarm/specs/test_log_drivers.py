@@ -12,6 +12,7 @@ from swarm.specs.containers.log_drivers import (
     details,
     file_count,
     file_limit,
+    server_address,
 )
 from swarm.specs.services import check_service_spec, new_spec
 from swarm.specs.syntax.setting import SettingContext
@@ -96,3 +97,7 @@ def test_details_are_what_the_options_select() -> None:
     shown = details(options, {"team": "a,b c", "other": "x"}, ["ZONE=1", "TOKEN=2"], {".Name": "web"})
     assert shown == "ZONE=1,tag=web,team=a%2Cb+c"
     assert details({}, {"team": "a"}, ["ZONE=1"], {}) == ""
+
+
+def test_a_server_keeps_its_sharp_s() -> None:
+    assert server_address("tcp://straße.example:514", ["tcp"], "") == ("tcp", "xn--strae-oqa.example", 514)

@@ -410,16 +410,6 @@ def test_sparse_files_of_a_root_filesystem_become_plain_ones(tmp_path: Path) -> 
     assert bytes(100_000) + b"end" in layer.getvalue()
 
 
-def test_mount_points_below_a_directory() -> None:
-    text = (
-        "30 23 0:26 / /s/rootfs/a/merged rw - overlay overlay rw\n"
-        "31 23 0:26 / /s/rootfs\\040b/x rw - overlay overlay rw\n"
-        "32 23 0:26 / /s/rootfs2/x rw - overlay overlay rw\n"
-    )
-    assert mounting.mount_points(text, Path("/s/rootfs")) == {Path("/s/rootfs/a/merged")}
-    assert mounting.mount_points(text, Path("/s/rootfs b")) == {Path("/s/rootfs b/x")}
-
-
 @pytest.mark.parametrize(("number", "kind"), [(28, ResourceExhausted), (22, FailedPrecondition), (5, InternalError)])
 def test_failed_mounts_name_the_place(number: int, kind: type[SwarmError]) -> None:
     error = mounting.mount_error(OSError(number, os.strerror(number)), Path("/state/rootfs/x"))

@@ -434,7 +434,7 @@ async def test_configs_and_secrets(client: SwarmClient) -> None:
         ("POST", "/services/create", 400, "is not an image; write NAME"),
         ("GET", "/services/none/logs", 400, "you must choose at least one stream"),
         ("GET", "/services/none/logs?stdout=1&tail=²", 400, "is not a number of lines"),
-        ("GET", "/events?since=nan", 400, "is not a time in seconds"),
+        ("GET", "/events?since=nan", 400, "is neither a time nor an age"),
         ("GET", '/services?filters={"name": 5}', 400, "filters: a value has the wrong type"),
         ("POST", "/configs/none/update?version=-1", 400, "?version=N"),
     ],
