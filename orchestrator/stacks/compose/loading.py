@@ -152,10 +152,11 @@ class _Loader:
 
     def directory(self, path: str, default: Path, variables: Mapping[str, str]) -> Path:
         """Where the relative paths of a file start."""
-        stated = (str(document.child(PROJECT_DIRECTORY).value) for document in self._documents(path))
-        return next(
-            (Path(os.path.normpath(interpolated(text, variables))) for text in stated if text[:1] == "/"), default
-        )
+        for document in self._documents(path):
+            with self._problems.at(node := document.child(PROJECT_DIRECTORY)):
+                if isinstance(node.value, str) and (stated := interpolated(node.value, variables)).startswith("/"):
+                    return Path(os.path.normpath(stated))
+        return default
 
     def project(
         self, paths: Sequence[str], directory: Path, variables: Mapping[str, str], including: tuple[str, ...] = ()

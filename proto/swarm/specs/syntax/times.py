@@ -14,7 +14,7 @@ from swarm.text.escaping import quoted
 _SECOND = 10**9
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _POSSIBLE = range(-62_135_596_800, 253_402_300_800)  # the seconds of the years 1 to 9999, which a Timestamp holds
-_SECONDS = re.compile(r"(-?)([0-9]{1,30})(?:\.([0-9]*))?")
+_SECONDS = re.compile(r"(-?)([0-9]+)(?:\.([0-9]*))?")
 _FRACTION = re.compile(r"(?<=:[0-9]{2})[.,]([0-9]+)")
 
 
@@ -42,7 +42,7 @@ def _since_epoch(text: str) -> int | None:
     if not (found := _SECONDS.fullmatch(text.strip())):
         return None
     sign, seconds, fraction = found.groups("")
-    return (int(seconds) * _SECOND + _nanos(fraction)) * (-1 if sign else 1)
+    return (int(seconds[:30]) * _SECOND + _nanos(fraction)) * (-1 if sign else 1)  # `int` refuses very long texts
 
 
 def _of_date(text: str, zone: tzinfo | None) -> int | None:
