@@ -35,7 +35,7 @@ def settle_gaps(specs: Mapping[str, ServiceSpec], deployed: Callable[[], Deploye
             continue
         if not problems.needs_inputs:  # only a swarm knows what runs
             problems.warn(gap.node, f"{UNLESS_RUNNING}: {gap.message}")
-        elif _exists(gap, concerned, deployed()):
+        elif gap.exists or _exists(gap, concerned, deployed()):
             problems.warn(gap.node, f"accepted only because the stack already runs that way: {gap.message}")
             for spec in concerned:
                 spec.labels[GAPS_LABEL] = SEPARATOR.join(sorted({*gaps_of(spec), _name(gap)}))

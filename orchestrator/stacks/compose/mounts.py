@@ -17,7 +17,7 @@ from swarm.v1.types_pb2 import TaskSpec
 from orchestrator.stacks.compose.builds import image_of
 from orchestrator.stacks.compose.gaps import UNLESS_RUNNING
 from orchestrator.stacks.compose.loading import Project
-from orchestrator.stacks.compose.nodes import Node, Problems, plain
+from orchestrator.stacks.compose.nodes import Gap, Node, Problems, plain
 from orchestrator.stacks.compose.project_files import MountingService, ProjectFiles
 from orchestrator.stacks.compose.syntaxes import joined
 
@@ -35,7 +35,7 @@ class Mounts:
         targets = [Path(mount.get("target")) for mount in node.value]
         targets += [Path(entry.partition(":")[0]) for entry in self._service.get("tmpfs") or ()]
         image = image_of(self._key, self._service, self._project)
-        service = MountingService(self._project.service_name(self._key), image, targets)
+        service = MountingService(self._key, self._project.service_name(self._key), image, targets)
         for mount in node.value:
             with self._problems.at(mount):
                 is_on_node = (mount.get("bind") or {}).get("x-on-node")
@@ -135,7 +135,8 @@ class Mounts:
             had = _attributes(text for name in names for text in stored[name].placement.constraints)
             if users and wanted and had.isdisjoint(_attributes(wanted)):
                 advice = _to_pin(users[0], _sources_in(stored[users[0]], path)[0], wanted[0])
-                self._problems.warn(constraints, f"ignored: the stack has used {path} on any node; {advice}")
+                message = f"ignored: the stack has used {path} on any node; {advice}"
+                self._problems.gaps.append(Gap(constraints, message, {self._key}, exists=True))
             else:
                 yield "constraint", wanted
 

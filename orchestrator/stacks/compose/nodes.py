@@ -84,6 +84,7 @@ class Gap(NamedTuple):
     opens: Callable[[Entrance], bool] | None = None  # if set, the gap consists of these entrances
     field: str = ""  # the path in a spec; a service that has this field and would lose it does not run with the gap
     volume: str = ""  # the name of the one that would lack it
+    exists: bool = False  # the caller knows that the stack already runs with it
 
 
 @dataclass

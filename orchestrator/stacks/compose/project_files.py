@@ -29,7 +29,7 @@ from swarm.specs.storage.writers import project_paths
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.compose.loading import Project
-from orchestrator.stacks.compose.nodes import Node, Problems
+from orchestrator.stacks.compose.nodes import Gap, Node, Problems
 from orchestrator.stacks.compose.syntaxes import joined
 from orchestrator.stacks.isolation import own_name, project_path
 from orchestrator.stacks.model import Build
@@ -124,6 +124,7 @@ def _seems_file(target: Path, *, is_written: bool) -> bool:
 
 
 class MountingService(NamedTuple):
+    key: str  # in the files
     name: str  # in the swarm
     image: str
     targets: Sequence[Path]  # of all its mounts
@@ -167,7 +168,7 @@ class ProjectFiles:
             self._check_data_stays(mount, service)
             copies = [self._name(str(Path(source) / path)) for path in found]
             if is_empty_directory or self.deployed().has_data(self._name(source), copies):
-                yield from self._volume(mount, has_files=bool(found))
+                yield from self._volume(mount, service, has_files=bool(found))
                 return
         if not found and not hidden:
             if not is_empty_directory:
@@ -222,7 +223,7 @@ class ProjectFiles:
             f"`swarmctl service update --mount-rm {old.target} {service.name}`"
         )
 
-    def _volume(self, mount: Node, *, has_files: bool) -> Flags:
+    def _volume(self, mount: Node, service: MountingService, *, has_files: bool) -> Flags:
         source = mount.get("source")
         name = self._name(source)
         self.problems.warn(
@@ -233,9 +234,8 @@ class ProjectFiles:
             else f"{source} has no files, so the service gets the volume {name} instead",
         )
         if sharing := [spec.name for spec in self.deployed().others if name in _volumes([spec])]:
-            self.problems.warn(
-                mount, f"{sharing[0]} of another stack has the same volume; to separate them, name a volume here"
-            )
+            message = f"{sharing[0]} of another stack has the same volume; to separate them, name a volume here"
+            self.problems.gaps.append(Gap(mount, message, {service.key}, exists=True))
         fields = {"type": "volume", "source": name, "target": mount.get("target"), "readonly": mount.get("read_only")}
         yield "mount", [joined({**fields, "volume-label": f"{STACK_LABEL}={self.project.name}"})]
 

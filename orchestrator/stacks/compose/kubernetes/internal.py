@@ -5,6 +5,7 @@ Kubernetes has no field for that. Each cloud and each controller has its own ann
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator
 
@@ -51,6 +52,31 @@ def internal_gateways(route: Object, objects: Objects) -> list[Field]:
         if not _having(f"{_INTERNAL}|-rilb", parent["name"], parent["sectionName"], *classes):
             return []
     return parents[:1]
+
+
+def guarding_backends(service: Object, port: Field, objects: Objects) -> list[Field]:
+    """GKE's objects that put a login (IAP) or a firewall (Cloud Armor) before this port of a Service."""
+    names = list(_backend_configs(service, port))
+    found = [(each, each.spec) for each in objects.ignored("BackendConfig") if each.name in names]
+    policies = objects.ignored("GCPBackendPolicy")
+    found += [
+        (each, each.spec["default"]) for each in policies if each.spec["targetRef"]["name"].peek() == service.name
+    ]
+    return [each.root for each, settings in found if _guards_backend(settings)]
+
+
+def _guards_backend(settings: Field) -> bool:
+    return settings["iap"]["enabled"].flag() or settings["securityPolicy"].peek() not in (None, "", {}, {"name": ""})
+
+
+def _backend_configs(service: Object, port: Field) -> Iterator[str]:
+    for annotation in (service.annotations[f"{prefix}cloud.google.com/backend-config"] for prefix in ("", "beta.")):
+        try:
+            chosen = json.loads(str(annotation.peek() or "{}"))
+            by_port = chosen.get("ports", {})
+            yield by_port.get(port["name"].peek()) or by_port.get(port["port"].peek()) or chosen.get("default", "")
+        except (ValueError, AttributeError, TypeError, RecursionError):
+            annotation.refuse('must be JSON, as in {"default": "NAME"}')
 
 
 def _having(pattern: str, *fields: Field) -> list[Field]:

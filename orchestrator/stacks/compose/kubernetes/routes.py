@@ -12,7 +12,7 @@ from swarm.specs.https.guards import prefix_of
 from swarm.specs.https.routes import parse_route
 
 from orchestrator.stacks.compose.kubernetes.fields import Field
-from orchestrator.stacks.compose.kubernetes.internal import internal_gateways, internal_ingress
+from orchestrator.stacks.compose.kubernetes.internal import guarding_backends, internal_gateways, internal_ingress
 from orchestrator.stacks.compose.kubernetes.objects import Object, Objects
 from orchestrator.stacks.compose.kubernetes.pods import Pod
 from orchestrator.stacks.compose.kubernetes.services import first_of, selected, target_port
@@ -30,6 +30,12 @@ _PUBLIC = (
     "this keeps clients out, but the route would be open to all; "
     "leave it out if the route may be public, or guard the route in a Compose file (x-domains)"
 )
+
+
+class _Target(NamedTuple):
+    pod: Pod
+    port: int
+    guards: Sequence[Field]  # the ignored objects that keep clients from it
 
 
 class _Rule(NamedTuple):
@@ -71,7 +77,7 @@ class Routes:
                     backend["service"]["port"]["number"] or backend["service"]["port"]["name"] or backend["servicePort"]
                 )
                 if found := self._target(backend["serviceName"] or backend["service"]["name"], port):
-                    own = _certificate(secrets[host], found[0]) if host in secrets else []
+                    own = _certificate(secrets[host], found.pod) if host in secrets else []
                     words = [*options, *own, *_stripping(rewrite, path)]
                     self._add(entry, host, path, found, words, path_type=entry["pathType"])
         self._close(first, list(internal_ingress(ingress)))
@@ -105,7 +111,7 @@ class Routes:
         for rule, mark in product(self._rules[first:], marks):
             rule.must_be_closed(mark, _PUBLIC)
 
-    def _add_rule(self, rule: Field, hosts: list[str], target: tuple[Pod, int], filters: list[Field]) -> None:
+    def _add_rule(self, rule: Field, hosts: list[str], target: _Target, filters: list[Field]) -> None:
         strips = False
         for each in filters:
             if each["extensionRef"] or each["externalAuth"]:
@@ -122,7 +128,7 @@ class Routes:
                 options = ["strip-path"] if strips and path.strip("/") else []
                 self._add(match, host, path, target, options, path_type=match["path"]["type"])
 
-    def _target(self, name: Field, port: Field) -> tuple[Pod, int] | None:
+    def _target(self, name: Field, port: Field) -> _Target | None:
         """The workload behind a port of a Service, and its own port."""
         service, wanted = self._objects.use("Service", name.name()), port.required().text()
         if service is None or not (pods := selected(service, self._pods)):
@@ -131,19 +137,18 @@ class Routes:
         pod = first_of(pods, name)
         for each in service.spec["ports"].entries():
             if wanted in (each["name"].peek(), each["port"].peek()) and (number := target_port(each, pod)):
-                return pod, number
+                return _Target(pod, number, guarding_backends(service, each, self._objects))
         port.refuse(f"the Service {service.name} has no port {wanted[:80]!r}")
         return None
 
-    def _add(
-        self, at: Field, host: str, path: str, target: tuple[Pod, int], options: list[str], *, path_type: Field
-    ) -> None:
-        (pod, port), name = target, f"{host}/{path.strip('/')}".rstrip("/")
+    def _add(self, at: Field, host: str, path: str, target: _Target, options: list[str], *, path_type: Field) -> None:
+        (pod, port, guards), name = target, f"{host}/{path.strip('/')}".rstrip("/")
         words = [joined({"name": name, "port": port}).removeprefix("name="), *options]
         pod.document.count(at, sum(map(len, words)))
         try:
             route = parse_route(",".join(words), "the route")
             self._rules.append(_Rule(pod, Entrance(port, route=str(prefix_of(route))), path_type))
+            self._close(len(self._rules) - 1, guards)
         except InvalidArgument as error:  # the Compose key has the routes of all rules, and the place of only one
             at.refuse(str(error))
         if name not in self._known:

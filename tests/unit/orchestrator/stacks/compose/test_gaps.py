@@ -38,6 +38,8 @@ def compose(keys: str = "", others: str = "") -> str:
 
 def manifest(kind: str, spec: str, annotations: str = "", name: str = "o") -> str:
     groups = {"Service": "", "AuthorizationPolicy": "security.istio.io/", "Schedule": "velero.io/"}
+    groups |= dict.fromkeys(("CiliumNetworkPolicy", "CiliumClusterwideNetworkPolicy"), "cilium.io/")
+    groups |= {"BackendConfig": "cloud.google.com/", "GCPBackendPolicy": "networking.gke.io/"}
     group = groups.get(kind, "gateway.networking.k8s.io/" if kind in ("Gateway", "HTTPRoute") else "networking.k8s.io/")
     metadata = f"{{name: {name}, annotations: {{{annotations}}}}}"
     return f"---\n{{apiVersion: {group}v1, kind: {kind}, metadata: {metadata}, spec: {{{spec}}}}}\n"
@@ -68,6 +70,17 @@ def policy(spec: str, name: str = "o") -> str:
     return manifest("NetworkPolicy", spec, name=name)
 
 
+def cilium(rules: str, selector: str = "{}", kind: str = "CiliumNetworkPolicy") -> str:
+    return manifest(kind, f"endpointSelector: {selector}, {rules}")
+
+
+def behind_backend(spec: str, chosen: str = '"default": "o"') -> str:
+    annotation = f"annotations: {{cloud.google.com/backend-config: '{{{chosen}}}'}}"
+    return ingress().replace("annotations: {}", annotation, 1) + manifest("BackendConfig", spec)
+
+
+IAP = "iap: {enabled: true}"
+WORLD = "fromEntities: [world]"
 AWS = "service.beta.kubernetes.io/aws-load-balancer"
 INTERNAL = "ingressClassName: nginx-internal"
 ALLOWED = "nginx.ingress.kubernetes.io/allowlist-source-range"
@@ -107,6 +120,15 @@ OPENINGS = {
         ingress(paths="Exact:/"),
         ingress() + policy(FROM_PODS),
         ingress() + manifest("AuthorizationPolicy", ""),
+        ingress() + cilium("ingress: [{}]"),
+        ingress() + cilium("ingress: [{fromCIDR: [192.0.2.0/24]}]", "{matchLabels: {'k8s:app': web}}"),
+        ingress() + cilium("ingress: [{fromEndpoints: [{}]}]", kind="CiliumClusterwideNetworkPolicy"),
+        ingress() + cilium("ingress: [{toPorts: [{ports: [{port: '80'}], rules: {http: [{path: /up}]}}]}]"),
+        ingress() + cilium(f"ingress: [{{{WORLD}}}], ingressDeny: [{{fromCIDR: [192.0.2.0/24]}}]"),
+        ingress() + cilium("ingress: [{}]").replace("spec: {", "specs: [{").replace("]}}\n", "]}]}\n"),
+        behind_backend(IAP),
+        behind_backend("securityPolicy: {name: office}", '"ports": {"81": "o"}'),
+        http_route("") + manifest("GCPBackendPolicy", f"default: {{{IAP}}}, targetRef: {{name: o}}"),
         http_route("{name: internal}"),
         http_route("{name: g}") + manifest("Gateway", "gatewayClassName: private", name="g"),
     ],
@@ -125,6 +147,15 @@ HARMLESS = [
     balancer() + policy("").replace("name: o", "name: o, namespace: b") + policy("ingress: [{}]", "c, namespace: c")
     + other("ConfigMap").replace("name: o", "name: o, namespace: c"),
     PRIVATE + policy(FROM_PODS),
+    PRIVATE + cilium("ingress: [{}]"),
+    ingress() + cilium("egress: [{}]"),
+    ingress() + cilium("ingress: [{}]", "{matchLabels: {app: db}}"),
+    ingress() + cilium("ingress: [{}], enableDefaultDeny: {ingress: false}"),
+    ingress() + cilium("ingress: [{toPorts: [{ports: [{port: '80', protocol: ANY}]}]}]"),
+    ingress() + cilium(f"ingress: [{{{WORLD}}}], ingressDeny: [{{fromEndpoints: [{{}}]}}]") + policy(FROM_PODS),
+    ingress() + cilium("ingress: [{}]") + policy("ingress: [{}]"),
+    behind_backend("timeoutSec: 40, iap: {enabled: false}"),
+    behind_backend(IAP, '"default": "o", "ports": {"81": "other"}'),
     ingress("ingressClassName: nginx"),
     ingress(INTERNAL, f"{ALLOWED}: 10.0.0.0/8"),
     ingress(INTERNAL) + "---\nservices: {p: {x-domains: !override ['a.test,port=80,allow=10.0.0.0/8']}}",
@@ -228,3 +259,11 @@ def test_status_reports_a_gap_until_the_files_are_corrected() -> None:
     current = CurrentObjects(services=[Service(spec=spec) for spec in running.services])
     assert problems(restored_stack(earlier, [], current)[0]) == problems(running), "earlier versions kept no record"
     assert not problems(deploy(PRIVATE, running))
+
+
+def test_a_path_that_the_stack_has_used_on_any_node_is_a_gap() -> None:
+    mount = "volumes: ['/srv:/data']"
+    pinned = compose(f"{mount}\n    x-path-constraints: {{/srv: [node.hostname==w1]}}")
+    first = deploy(pinned, deploy(compose(mount)))
+    assert len(gaps(first)) == 1 and deploy(pinned, first).services == first.services
+    assert not gaps(deploy(pinned))

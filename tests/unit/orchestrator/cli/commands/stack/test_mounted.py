@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from swarm.basics.errors import InvalidArgument
 from swarm.specs.containers.file_paths import files_of
+from swarm.specs.gaps import gaps_of
 from swarm.specs.storage.writers import project_paths
 from swarm.v1 import types_pb2 as types
 
@@ -227,6 +228,7 @@ def test_a_stack_with_a_long_name_keeps_what_earlier_versions_named(tmp_path: Pa
     checkout.others = [types.ServiceSpec(name="staging", task=old.task)]
     shared, own = names_in(checkout.deploy(WITH_FILE))
     assert shared == volume and own != file and "staging of another stack" in checkout.warnings
+    assert gaps_of(checkout.stack.services[0]), "for `status`"
 
     assert names_in(Checkout(tmp_path, Stack(LONG), (volume,)).deploy(UPLOADS)) == [volume], "after `stack rm`"
     newcomer = Checkout(tmp_path, Stack(LONG), (volume,), others=checkout.others)
