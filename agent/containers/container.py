@@ -38,9 +38,11 @@ from agent.containers.states import Event, State
 from agent.exec.files import FileView, ProcessView
 from agent.host.disk import remove_tree
 from agent.host.layout import Owner
+from agent.logs.masked import keep_masked_end
 from agent.logs.origin import origin_of
 from agent.logs.shipping import DESTINATIONS, ship
 from agent.runtime.interface import ContainerPhase, ContainerSettings, ContainerState, Streams
+from agent.runtime.masks import Masks
 from agent.runtime.spec.users import identity
 
 log = logging.getLogger(__name__)
@@ -306,9 +308,17 @@ class Container:
         try:
             await backends.images.discard(self.id)
         finally:
+            await self._keep_masked_end()
             await remove_tree(backends.directories.files / self.id)
             await remove_tree(backends.directories.etc(self.id, self.owner))
             await backends.volumes.release(self.id)
+
+    async def _keep_masked_end(self) -> None:
+        try:
+            if (masks := Masks.load(self._backends.directories.files / self.id)).parts:
+                await keep_masked_end(self.log_path, masks.hide)
+        except OSError as error:  # the secrets must go anyway
+            log.warning("container %s: its last lines cannot be masked: %s", self.id, error)
 
     async def remove(self) -> None:
         """Removes the container's directory with its log, and takes the container out of the table."""

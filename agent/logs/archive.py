@@ -20,6 +20,7 @@ from swarm.host import durable
 from swarm.v1.node_pb2 import ArchivedLog
 
 from agent.logs.files import NumberedFile, files_with_output
+from agent.logs.masked import masked_end
 from agent.logs.retention import Retention
 
 log = logging.getLogger(__name__)
@@ -67,6 +68,8 @@ class LogArchive:
                 shutil.copy2(source, directory)
             stored.size_bytes = size
         if stored.size_bytes:
+            with contextlib.suppress(FileNotFoundError):
+                shutil.copy(masked_end(files[0].path), directory)
             durable.write_atomically(directory / _DESCRIPTION, stored.SerializeToString())
 
     def _ids(self) -> list[str]:

@@ -10,7 +10,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import AsyncExitStack, aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from operator import itemgetter
 from pathlib import Path
 from typing import Any
@@ -30,9 +30,11 @@ from agent.containers.engine import Engine
 from agent.containers.listeners import read_listeners
 from agent.host.layout import Owner
 from agent.logs.files import files_with_output
+from agent.logs.masked import masked_end
 from agent.logs.origin import SHORT_ID
 from agent.logs.reading import read
 from agent.proxy.traffic.access_log import AccessLines
+from agent.runtime.masks import Masks
 from agent.tasks import route_checks
 
 QUEUE_BATCHES = 16  # kept in memory for a slow client; further lines stay on disk
@@ -49,6 +51,12 @@ class TaskLog:
     node_id: str
     path: Path
     exited: asyncio.Event
+    masks: Masks = field(default_factory=Masks)
+
+    def masked(self, secrets: Path) -> TaskLog:
+        """Without the secrets in that directory. Once they are gone, only the last lines are left. Raises OSError."""
+        masks, end = Masks.load(secrets), masked_end(self.path)  # in this order, because a release may come between
+        return replace(self, path=end) if end.exists() else replace(self, masks=masks)
 
     async def lines(self, **limits: Any) -> AsyncGenerator[list[Line], None]:
         """See `agent.logs.reading.read`."""
@@ -59,7 +67,8 @@ class TaskLog:
         }
         async with aclosing(read(self.path, exited=self.exited, **limits)) as batches:
             async for batch in batches:
-                yield [Line(at, sources[stream, whole], text) for at, stream, text, whole in batch]
+                lines = [Line(at, sources[stream, whole], text) for at, stream, text, whole in batch]
+                yield [each._replace(text=self.masks.hide(each.text)) for each in lines] if self.masks.parts else lines
 
 
 @dataclass(frozen=True)
@@ -135,6 +144,15 @@ class NodeAgentService(NodeAgentServicer):
             return [AccessLines(self._access_log, request.access)]
         return []
 
+    def _filtered(self, logs: list[Log], request: node.TaskLogsRequest) -> list[Log]:
+        if request.masked:
+            secrets = self._engine.backends.directories.files
+            logs = [log.masked(secrets / log.task_id) for log in logs if isinstance(log, TaskLog)]
+        if request.grep:
+            keep = grep_filter(request.grep)
+            logs = [Searched(log, keep) for log in logs]
+        return logs
+
     async def TaskLogs(self, request: node.TaskLogsRequest, context: Any) -> AsyncGenerator[control.LogRecord, None]:
         if len(request.task_ids) > MAX_LOG_TASKS:
             raise InvalidArgument(f"the logs of at most {MAX_LOG_TASKS} tasks can be asked for at once")
@@ -154,9 +172,7 @@ class NodeAgentService(NodeAgentServicer):
                 logs.append(
                     TaskLog(task_id, container.short_name, node_id, container.log_path, container.output_complete)
                 )
-        if request.grep:
-            keep = grep_filter(request.grep)
-            logs = [Searched(log, keep) for log in logs]
+        logs = self._filtered(logs, request)
         now = int(self._engine.backends.clock.wall() * 1e9)
         since = _nanoseconds(request.since) if request.HasField("since") else None
         until = _nanoseconds(request.until) if request.HasField("until") else None

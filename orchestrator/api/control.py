@@ -212,7 +212,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
         def decide(snapshot: Snapshot) -> list[Change]:
             found = find(snapshot, kind, request.reference)
             response.id, response.warnings[:] = found.id, plain.removal_warnings(snapshot, kind, found)
-            return plain.remove_object(snapshot, kind, found)
+            return plain.remove_on_request(snapshot, kind, found, force=request.force)
 
         await self._write(kind.message, request.request_id, decide)
         return response

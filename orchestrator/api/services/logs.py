@@ -352,7 +352,7 @@ class NodeLogs:
         self._names = names
         task_ids = list(names) if access is None else []
         self.request = node_pb2.TaskLogsRequest(task_ids=task_ids, access=access, tail=wanted.tail, in_runs=True)
-        self.request.grep, self.request.in_columns = wanted.grep, True
+        self.request.grep, self.request.masked, self.request.in_columns = wanted.grep, wanted.masked, True
         if wanted.HasField("since"):
             self.request.since.CopyFrom(wanted.since)
         if wanted.HasField("until"):

@@ -1,6 +1,7 @@
 """Shows the last output of the task that made an update or a release fail.
 
 The lines go to stderr, before the command's error. That error matters more, so a log that cannot be read is only noted.
+They often end up in the log of a CI job, so the node masks the task's secrets.
 """
 
 from __future__ import annotations
@@ -61,7 +62,9 @@ def _noting_errors() -> Iterator[None]:
 
 
 def _show(managers: Managers, reference: str) -> None:
-    request = control.ServiceLogsRequest(reference=reference, tail=LINES, ended=True, archived=True, in_runs=True)
+    request = control.ServiceLogsRequest(
+        reference=reference, tail=LINES, ended=True, archived=True, in_runs=True, masked=True
+    )
     records = managers.stream(lambda stub: stub.ServiceLogs, lambda: request)
     received = [line for record in records for line in lines_of(record)]
     for line in received:

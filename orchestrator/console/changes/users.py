@@ -142,11 +142,11 @@ def _remove(session: Session, form: Form, dry_run: bool) -> Effect:
     name = user.spec.name
     lines = ["The user's sessions, tokens and open streams end", "What the user has deployed keeps running"]
     if user.HasField("account"):
-        lines.append(f"{name} can log in again, until the identity provider refuses that")
+        lines.append(f"{name} stays as a disabled user, so that the identity provider cannot log them in again")
     report = None
     if not dry_run:
         managers.call(lambda stub: stub.RemoveObject, control.RemoveRequest(kind="user", reference=user.id))
-        report = Report(f"User {name} was removed", (), "users")
+        report = Report(f"User {name} was {'disabled' if user.HasField('account') else 'removed'}", (), "users")
     return Effect(f"Remove the user {name}?", lines, user_path(name), is_final=True, report=report)
 
 

@@ -21,8 +21,10 @@ from swarm.specs.storage.volumes import check_volume_spec
 from swarm.specs.syntax.checks import check_labels, check_name
 from swarm.v1 import control_pb2
 from swarm.v1.types_pb2 import ServiceSpec
+from swarm.v1.users_pb2 import User
 
 from orchestrator.core.identity.users import specs as user_specs
+from orchestrator.core.identity.users.logins import lock_out
 from orchestrator.core.identity.users.rights import users_of
 from orchestrator.core.objects import backups, logins, sources, teams
 from orchestrator.core.objects import volumes as declarations
@@ -182,6 +184,13 @@ def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]
     check_removable(snapshot, f'{kind.name} "{obj.spec.name}"', uses, obj.spec.labels.get(STACK_LABEL, ""))
     PLAIN[kind].removal(snapshot, obj)
     return [Remove(*kinds.key_of(each)) for each in (*versions, *PLAIN[kind].dependents(snapshot, obj))]
+
+
+def remove_on_request(snapshot: Snapshot, kind: Kind[Any], obj: Any, *, force: bool) -> list[Change]:
+    """Like `remove_object`. Without `force`, a provider's user is only locked out, or a login would create it again."""
+    if isinstance(obj, User) and obj.HasField("account") and not force:
+        return lock_out(snapshot, obj)
+    return remove_object(snapshot, kind, obj)
 
 
 def spec_of(kind: Kind[Any], spec: Packed) -> Any:

@@ -135,16 +135,25 @@ def rm(
     users: Annotated[
         list[str], typer.Argument(metavar="USER…", help="Names or ids", autocompletion=completion.names_of("user"))
     ],
+    *,
+    force: Annotated[
+        bool, typer.Option("--force", "-f", help="Forget users of an identity provider, so that they can log in anew")
+    ] = False,
 ) -> None:
-    """Remove users. Their sessions, tokens and open streams end."""
+    """Remove users. Their sessions, tokens and open streams end.
+
+    A user of an identity provider stays as a disabled user, because the provider could log them in again.
+    """
     managers = session(context).control()
 
     def remove(reference: str) -> None:
         user = USERS.get(managers, reference)
-        managers.call(lambda stub: stub.RemoveObject, RemoveRequest(kind="user", reference=user.id))
+        managers.call(lambda stub: stub.RemoveObject, RemoveRequest(kind="user", reference=user.id, force=force))
         output.line(reference)
-        if user.HasField("account"):
-            output.note(f"Warning: {reference} can log in again, until the identity provider refuses that.")
+        if user.HasField("account") and not force:
+            output.note(
+                f"{reference} stays as a disabled user, so that the identity provider cannot log them in again."
+            )
 
     for_each(users, remove)
 

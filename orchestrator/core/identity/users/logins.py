@@ -93,6 +93,14 @@ def update_groups(snapshot: Snapshot, provider: IdentityProvider, claims: Claims
     return [Update(changed)]
 
 
+def lock_out(snapshot: Snapshot, user: User) -> list[Change]:
+    """Disables the user, takes the rights that no group gives, and ends all sessions and tokens."""
+    changed = copy_of(user)
+    changed.spec.CopyFrom(UserSpec(name=user.spec.name, labels=user.spec.labels, disabled=True))
+    own = (each for each in snapshot.table(kinds.CREDENTIAL) if each.user_id == user.id and each.HasField("expires_at"))
+    return [Update(changed), *map(credentials.end, own)]
+
+
 def by_provider(snapshot: Snapshot, provider: IdentityProvider, claims: Claims, token: str, now: float) -> Login:
     """Creates the user at the first login. Raises PermissionDenied if the user would have no rights."""
     user = _known_user(snapshot, provider, claims)

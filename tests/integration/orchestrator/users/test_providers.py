@@ -165,3 +165,15 @@ def test_only_the_log_says_which_claim_of_a_gitlab_job_differs(swarm: Swarm, lap
         swarm.admin("user", "update", "--job-claim=project_id=7", "--job-claim=ref_path=refs/heads/main", "gitlab")
         assert LOGGED_IN in laptop(*login, stdin=token)
     swarm.admin("user", "rm", "gitlab")
+
+
+def test_a_removed_user_of_a_provider_cannot_return_unless_it_is_forgotten(
+    swarm: Swarm, register: Register, user: User
+) -> None:
+    register(Provider)
+    assert LOGGED_IN in user.by_browser()
+    (name,) = swarm.admin("user", "ls", "--quiet").split()
+    swarm.admin("user", "rm", name)
+    assert "is disabled" in user.by_browser()
+    swarm.admin("user", "rm", "--force", name)
+    assert LOGGED_IN in user.by_browser()

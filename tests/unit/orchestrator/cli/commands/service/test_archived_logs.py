@@ -14,6 +14,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2_grpc import add_NodeAgentServicer_to_server
 
 from agent.host.layout import Owner
+from agent.runtime.masks import Masks
 from agent.services.logs import NodeAgentService
 from orchestrator.cli import main
 from orchestrator.cli.progress import last_lines
@@ -34,8 +35,8 @@ def add_node(api: ServedApi, number: int, state: types.NodeState.ValueType) -> N
 
 
 @pytest.fixture
-def api(tmp_path: Path) -> Iterator[ServedApi]:
-    """The service `web` has the task NEW. The managers have removed the task OLD."""
+def api(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[ServedApi]:
+    """The service `web` has the task NEW. The managers have removed the task OLD. A parameter has the secrets of both."""
     host, old, new = FakeHost(tmp_path / "state"), make_task(OLD), make_task(NEW)
     engine, revision = host.engine(), make_revision(types.ContainerSpec(image="web"))
     tasks = host.supervisor(engine)
@@ -56,6 +57,8 @@ def api(tmp_path: Path) -> Iterator[ServedApi]:
             log = engine.backends.directories.log(id_, Owner.TASK)
             log.parent.mkdir(parents=True, exist_ok=True)
             log.write_text(f"2001-01-0{day}T00:00:00Z stdout F {text}\n")
+            (secrets := engine.backends.directories.files / id_).mkdir(parents=True, exist_ok=True)
+            Masks.of(getattr(request, "param", ())).save(secrets)
         tasks.apply(mirror_of(revision, new, index=2))
         await until(lambda: OLD not in tasks.workers)
         without_logs = FakeHost(tmp_path / "manager").engine()
@@ -133,3 +136,13 @@ def test_the_last_lines_are_those_of_a_task_that_failed_since(
     assert (shown(index), shown(index + 1)) == (expected, "")
     api.commit([Remove(kinds.TASK, NEW), Remove(kinds.SERVICE, "s1")])
     assert shown(index) == expected
+
+
+@pytest.mark.parametrize("api", [[b"old", b"new"]], indirect=True)
+def test_the_last_lines_show_no_secret_of_a_running_or_removed_task(
+    api: ServedApi, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for task_id in (NEW, OLD):
+        last_lines.of_task(api.session.control(), task_id)
+        assert capsys.readouterr().err.splitlines()[1] == "  | ********"
+    assert logs(api, capsys, "--all", "web")[:2] == (0, ["old", "new"])
