@@ -40,6 +40,7 @@ from orchestrator.core.images import catalog
 from orchestrator.core.objects import backups
 from orchestrator.core.objects.encryption import check_encryption_change
 from orchestrator.core.services.guard_warnings import console_warnings, trusted_warnings
+from orchestrator.core.services.resuming import resumed_updates
 from orchestrator.core.services.routes import check_secrets
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.hidden import without_hidden
@@ -101,7 +102,7 @@ class ClusterCalls(Calls):
                 check_unambiguous(named)
             check_proxy_constraints(snapshot, cluster)
             cluster.meta.version = request.version
-            return [Update(unlock_key.renewed(cluster))]
+            return [Update(unlock_key.renewed(cluster)), *resumed_updates(snapshot, cluster, self.clock.wall())]
 
         written = await self._write(types_pb2.Cluster, request.request_id, decide)
         after = self.store.snapshot()

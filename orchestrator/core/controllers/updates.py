@@ -42,9 +42,10 @@ from orchestrator.core.controllers.pace import awaits_verdict, outlived_at
 from orchestrator.core.controllers.pods.updates import after_pod_failure, failed_in_pod
 from orchestrator.core.controllers.service_view import ServiceState, ServiceView, Slot
 from orchestrator.core.controllers.slots import begin_update
+from orchestrator.core.queries.isolated_nodes import is_from_original
 from orchestrator.core.queries.quorums import is_member, majority_of
 from orchestrator.core.queries.restarts import restart_at
-from orchestrator.core.queries.update_status import IN_PROGRESS, complete, set_status
+from orchestrator.core.queries.update_status import IN_PROGRESS, complete, is_rollback, set_status
 from orchestrator.core.services.failure_actions import keeping_later_edits
 from orchestrator.core.services.rollbacks import stack_rollback_order
 from orchestrator.core.services.update_defaults import config_of, parallelism
@@ -134,6 +135,8 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
     reason = update_failure(service, progress.failed, total)
     if not reason and (progress.dirty or progress.prepared):
         reason = failure_of_peer(view, service)
+    if reason and not is_rollback(service) and is_from_original(view.snapshot, view.revision.meta):
+        return UpdateDecision(tuple(changes))  # it waits for `swarm resume`
     if reason:
         has_old_spec = _found_another_spec(view, service, slots)
         failed = after_pod_failure(view, service, reason, has_old_spec=has_old_spec)

@@ -13,7 +13,7 @@ from swarm.rules.restores import first_isolated_node, is_isolated
 from swarm.specs.containers.log_drivers import sends_to_server
 from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.networking.networks import partner_of
-from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, TaskSpec
+from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, Meta, TaskSpec
 
 from orchestrator.core.queries.standby import ON_STANDBY
 from orchestrator.core.store import Snapshot
@@ -26,6 +26,16 @@ _OPENING_CAPABILITIES = {"CAP_ALL", "CAP_NET_ADMIN", "CAP_SYS_ADMIN", "CAP_SYS_M
 def is_isolated_node(snapshot: Snapshot, node_id: str) -> bool:
     first = first_isolated_node(snapshot.cluster)
     return first is not None and node_id in snapshot.nodes and snapshot.nodes[node_id].number >= first
+
+
+def is_from_original(snapshot: Snapshot, meta: Meta) -> bool:
+    """Whether the swarm is isolated, and an object came with its snapshot.
+
+    Tasks may fail here only because they are closed, so that says nothing about a change that the original began."""
+    if not is_isolated(snapshot.cluster):
+        return False
+    new_nodes = (node for node in snapshot.nodes if is_isolated_node(snapshot, node.id))
+    return all(meta.created_index < node.meta.created_index for node in new_nodes)
 
 
 def nodes_closed_to(snapshot: Snapshot, spec: TaskSpec) -> dict[str, Waiting]:

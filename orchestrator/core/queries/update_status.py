@@ -7,6 +7,7 @@
     UPDATING          PAUSED              the controllers, after a failure
     UPDATING          ROLLBACK_STARTED    the controllers, after a failure
     UPDATING          UPDATING            the controllers, after a failure, to try only the later of several changes
+    UPDATING          UPDATING            `swarm resume`, so that the failures of an isolated swarm do not count
     any               ROLLBACK_STARTED    a user, or the rollback of its stack
     ROLLBACK_STARTED  ROLLBACK_COMPLETED  the controllers
     ROLLBACK_STARTED  ROLLBACK_PAUSED     the controllers, after a failure

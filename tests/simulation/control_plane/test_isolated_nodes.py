@@ -8,11 +8,14 @@ import pytest
 from swarm.rules.feature_levels import RESTORED_LABEL
 from swarm.rules.restores import isolating_from
 from swarm.v1 import types_pb2 as types
+from swarm.v1.stacks_pb2 import RELEASE_STATE_FAILED, RELEASE_STATE_ROLLED_BACK
 
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.queries.clones import closed_egress
+from orchestrator.core.services.resuming import resumed_updates
 from orchestrator.core.store import Update, copy_of
 from orchestrator.features.findings.stacks.unfinished import unfinished_findings
+from tests.simulation.control_plane.stacks import StackWorld, shop
 from tests.simulation.control_plane.test_jobs import job
 from tests.simulation.control_plane.world import World, service_spec
 
@@ -33,7 +36,7 @@ def label(world: World, value: str) -> None:
     cluster = copy_of(require_cluster(world.snapshot))
     cluster.spec.labels.clear()
     cluster.spec.labels.update({RESTORED_LABEL: value} if value else {})
-    world.commit("api", [Update(cluster)])
+    world.commit("api", [Update(cluster), *resumed_updates(world.snapshot, cluster, world.now)])
 
 
 def isolated(nodes: int) -> World:
@@ -123,3 +126,32 @@ def test_a_standby_at_a_former_address_limits_no_task() -> None:
     web, tick = world.create_service("web", service_spec(1)), world.create_service("tick", job(cron="* * * * *"))
     world.run(120)
     assert closed_by_node(world, web) == {"n1": False} and world.snapshot.services[tick].runs
+
+
+@pytest.mark.slow
+def test_nothing_that_the_original_began_rolls_back() -> None:
+    world = StackWorld(1, nodes=1)
+    world.release("A")
+    world.deploy(shop("B", worker="needs-egress"))
+    world.crashing_images["needs-egress"] = 1.0
+    while world.service("worker").update_status.state != types.UPDATE_STATE_UPDATING:
+        world.run(0.1)
+    world.add_node(2)
+    label(world, isolating_from(2))
+    world.set_availability("n1", types.AVAILABILITY_DRAIN)
+    world.run(120)
+    assert world.releases[-1].state == RELEASE_STATE_FAILED and "deploy again" in world.releases[-1].error
+    assert world.service("worker").update_status.state == types.UPDATE_STATE_UPDATING
+    world.crashing_images.clear()
+    label(world, "")
+    world.run(300)
+    assert world.service("worker").update_status.state == types.UPDATE_STATE_COMPLETED and world.versions() == {"B"}
+
+
+@pytest.mark.slow
+def test_a_release_that_begins_in_the_isolation_rolls_back() -> None:
+    world = StackWorld(1, nodes=1)
+    label(world, isolating_from(1))
+    world.release("A")
+    world.release("B", worker="crashing")
+    assert world.releases[1].state == RELEASE_STATE_ROLLED_BACK and world.versions() == {"A"}

@@ -15,6 +15,7 @@ from swarm.v1.stacks_pb2 import Release
 
 from orchestrator.core.objects.snapshots import ask_for_snapshots
 from orchestrator.core.queries.clones import is_filled, stack_named
+from orchestrator.core.queries.isolated_nodes import is_from_original
 from orchestrator.core.services.databases import expected_role
 from orchestrator.core.store import Change, Snapshot, copy_of
 from orchestrator.features.delivery.releases.contents import by_name, captured, current_objects
@@ -57,6 +58,8 @@ def advance(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource) 
         if is_watched(snapshot, release, now):
             reassess(history, release, now)
         return Advance(history.commits(), CRASH_CHECK)
+    if not has_outcome(release) and is_from_original(snapshot, release.meta):
+        return give_up(snapshot, release, now, ids=ids, error=Conflict("the swarm was restored before it had ended"))
     release = history.edit(release)
     if release.state == stacks.RELEASE_STATE_PENDING:
         return Advance(history.commits(_write(history, release, now)))

@@ -1,0 +1,24 @@
+"""Lets the updates that came with a snapshot continue when the restored swarm leaves its isolation. Pure."""
+
+from __future__ import annotations
+
+from swarm.rules.restores import is_isolated
+from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Cluster
+
+from orchestrator.core.queries.isolated_nodes import is_from_original
+from orchestrator.core.queries.update_status import set_status
+from orchestrator.core.store import Change, Snapshot, Update, copy_of
+
+
+def resumed_updates(snapshot: Snapshot, cluster: Cluster, now: float) -> list[Change]:
+    """For the transaction that writes `cluster`. The updates begin anew, so that the failures of closed tasks do not count."""
+    if is_isolated(cluster) or not is_isolated(snapshot.cluster):
+        return []
+    changes: list[Change] = []
+    for service in snapshot.services:
+        is_updating = service.update_status.state == UPDATE_STATE_UPDATING
+        if is_updating and is_from_original(snapshot, snapshot.revisions[service.revision_id].meta):
+            changed = copy_of(service)
+            set_status(changed, UPDATE_STATE_UPDATING, now)
+            changes.append(Update(changed))
+    return changes
