@@ -13,7 +13,7 @@ from swarm.v1 import control_pb2 as control
 
 from orchestrator.client.objects import RESOLVE_TIMEOUT, change_object
 from orchestrator.client.stacks.current import of_stack, read_current
-from orchestrator.client.stacks.removal import begin_removal, finish_removal, forget_releases
+from orchestrator.client.stacks.removal import begin_removal, check_unshared, finish_removal, forget_releases
 from orchestrator.client.stacks.target import RemoteTarget
 from orchestrator.console.changes.effect import Change, Effect, Form, Report
 from orchestrator.console.paths import number_in, stack_path
@@ -76,6 +76,7 @@ def _remove(session: Session, form: Form, dry_run: bool) -> Effect:
     lines.append("It is a clone, so its volumes and images go too" if is_clone else "Its volumes stay")
     if stored.source.id:
         lines.append("Following its repository or images ends")
+    check_unshared(RemoteTarget(managers, lambda _: None), [stack.name])
     report = None
     if is_clone and not dry_run:
         forget_releases(RemoteTarget(managers, lambda _: None), [stack.name])  # the leader does the rest

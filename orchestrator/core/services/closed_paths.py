@@ -8,14 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from swarm.basics.names import STACK_LABEL
-from swarm.specs.https.closed import Parents, closing, is_closed, with_routes
+from swarm.specs.https.closed import Parents, closing, is_closed, newly_closed, with_routes
 from swarm.specs.https.guards import RouteTable, prefix_of
-from swarm.text.advice import swarmctl
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import Service, ServiceSpec
 
 from orchestrator.core.queries.clones import stack_named
-from orchestrator.core.store import Change, Snapshot, Update, copy_of, merge_changes
+from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, merge_changes
 
 
 def close_paths(snapshot: Snapshot, removed: Service) -> list[Change]:
@@ -37,18 +36,10 @@ def close_paths(snapshot: Snapshot, removed: Service) -> list[Change]:
 
 def closed_notes(snapshot: Snapshot, changes: Iterable[Change]) -> Iterator[str]:
     """Says which paths the changes close, and how to open them."""
-    for change in changes:
-        if isinstance(change, Update) and isinstance(service := change.object, Service):
-            for route in service.spec.routes:
-                if route not in snapshot.services[service.id].spec.routes:
-                    opening = opening_command(service.spec, [route])
-                    yield f"{prefix_of(route)} was guarded, so it answers 503 until a route names it; to open it: {opening}"
-
-
-def opening_command(spec: ServiceSpec, closed: Sequence[Route]) -> str:
-    """The command that removes these closed routes of a service, and no other route of their domains."""
-    names = [f"{prefix_of(route)}{'' if route.path else '/'}" for route in closed]
-    return swarmctl("service update --domain-rm {} {}", names, spec.name)
+    written = (each.object for each in changes if isinstance(each, Create | Update))
+    specs = [each.spec for each in written if isinstance(each, Service) and any(map(is_closed, each.spec.routes))]
+    if specs:
+        yield from newly_closed((each.spec for each in snapshot.services.routed()), specs)
 
 
 def yielded_paths(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:

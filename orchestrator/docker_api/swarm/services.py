@@ -7,10 +7,14 @@ from typing import Any
 
 from swarm.basics.errors import FailedPrecondition, NotFound
 from swarm.basics.ids import container_id
+from swarm.basics.names import STACK_LABEL
+from swarm.specs.https.closed import closing, newly_closed
+from swarm.specs.https.guards import RouteTable, guards_of, prefix_of
 from swarm.specs.services import name_of_image
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
+from swarm.v1.routes_pb2 import Route
 
 from orchestrator.docker import images, swarm_objects
 from orchestrator.docker.credentials import credentials_for_image
@@ -76,7 +80,7 @@ async def update(call: Call) -> Json:
     summary = await lookup.service(call.managers, call.name)
     found = summary.service
     request = control.UpdateServiceRequest(reference=found.id, version=index(call), always_write=True)
-    body = Loose()
+    body, closed = Loose(), list[str]()
     if call.query.get("rollback") == "previous":
         request.rollback = True
     else:
@@ -84,12 +88,28 @@ async def update(call: Call) -> Json:
         request.spec.CopyFrom(updated_spec(read_spec(body), found.spec))
         if request.spec.mode == with_current_replicas(summary).mode:  # the client has sent back what it read
             request.spec.mode.CopyFrom(found.spec.mode)
+        request.spec.routes.extend(await _closed_while_moving(call, found.spec, request.spec))
+        closed += newly_closed([found.spec], [request.spec])
         request.no_resolve_image = bool(request.spec.task.container.image_digest)
         login = _credentials(call, request.spec)
         if login is not None:  # otherwise the service keeps its credentials, whatever `registryAuthFrom` says
             request.login.CopyFrom(login)
     response = await in_sequence(_allowing_local_image(call.managers.control.UpdateService, request))
-    return {"Warnings": [*response.warnings, *await _warnings(call, request.spec, body)]}
+    return {"Warnings": [*response.warnings, *closed, *await _warnings(call, request.spec, body)]}
+
+
+async def _closed_while_moving(call: Call, old: types.ServiceSpec, new: types.ServiceSpec) -> list[Route]:
+    """`docker stack deploy` updates services one by one, so a guarded route that leaves one may be on its way to another."""
+    leaving = {prefix_of(route) for route in old.routes if guards_of(route)} - set(map(prefix_of, new.routes))
+    if not leaving or STACK_LABEL not in old.labels:
+        return []
+    specs = (each.service.spec for each in await lookup.services(call.managers, {}))
+    others = [route for spec in specs if spec.name != old.name for route in spec.routes]
+
+    def must_close(before: Route, after: Route) -> bool:
+        return prefix_of(before) in leaving and not guards_of(after)
+
+    return closing(RouteTable([*others, *old.routes]), [*others, *new.routes], must_close)
 
 
 async def _warnings(call: Call, spec: types.ServiceSpec, body: Loose) -> list[str]:

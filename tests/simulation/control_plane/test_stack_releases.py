@@ -315,3 +315,13 @@ def test_only_users_switch_maintenance() -> None:
     world.roll_back_stack(2)
     world.finish()
     assert not world.service("web").spec.maintenance and world.versions() == {"B"}
+
+
+def test_a_rollback_says_which_path_it_closes(world: StackWorld) -> None:
+    stack = shop("B", admin="good")
+    stack.services[-1].routes.add(domain="shop.test", path="/admin", port=80, allow=["192.0.2.1/32"])
+    world.deploy(stack)
+    world.finish()
+    world.roll_back_stack()
+    world.finish()
+    assert sum("--domain-rm shop.test/admin shop_web" in each for each in world.releases[-1].warnings) == 1

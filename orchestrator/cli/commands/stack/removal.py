@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from typing import Annotated
 
 import typer
@@ -12,7 +13,7 @@ from orchestrator.cli.commands.stack.clones import stored_stack
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.progress.flags import show_warnings
-from orchestrator.client.stacks.removal import begin_removal, finish_removal, forget_releases
+from orchestrator.client.stacks.removal import begin_removal, check_unshared, finish_removal, forget_releases
 from orchestrator.client.stacks.target import RemoteTarget
 from orchestrator.stacks.model import Stack
 
@@ -31,6 +32,12 @@ def rm(
     A clone (--data-from) is removed with its volumes.
     """
     target = RemoteTarget(session(context).control(), show_warnings)
+    check_unshared(target, names)
+    remove_stacks(target, names)
+
+
+def remove_stacks(target: RemoteTarget, names: Sequence[str]) -> None:
+    """Removes what it can, also if other services use some of their objects."""
     clones = [name for name in names if stored_stack(target.managers, name).HasField("copy")]
     forget_releases(target, names)
     stopping = {

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field
@@ -26,6 +26,7 @@ from orchestrator.core.controllers.progress import TaskCounts
 from orchestrator.core.objects import networks, plain
 from orchestrator.core.objects.logins import with_service_login
 from orchestrator.core.services import changes as services
+from orchestrator.core.services.closed_paths import closed_notes
 from orchestrator.core.services.edits import with_edits
 from orchestrator.core.services.gate import Admitted, check_transaction
 from orchestrator.core.services.verdicts import is_held_back
@@ -241,6 +242,9 @@ class Draft:
             advice = swarmctl("service restart {}", name) if found.desired else swarmctl("service explain {}", name)
             lack = f"{found.running} of {found.expected} tasks running"
             warnings = [*warnings, f"service {name} has {lack}, and this deployment starts none: {advice}"]
+        self._warn(warnings)
+
+    def _warn(self, warnings: Iterable[str]) -> None:
         self.release.warnings.extend(each for each in dict.fromkeys(warnings) if each not in self.release.warnings)
 
     @cached_property
@@ -270,5 +274,6 @@ class Draft:
                     self.base.with_changes(merged)
                 except (AlreadyExists, Conflict) as error:
                     raise TransactionFull from error
+        self._warn(closed_notes(self.snapshot, changes))
         self.snapshot, self.changes, self._size = after, merged, size
         self._keys |= keys

@@ -8,7 +8,7 @@ from swarm.basics.clock import seconds_of
 from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import some_of, task_name
 from swarm.rules import task_causes
-from swarm.specs.https.closed import is_closed, open_routes
+from swarm.specs.https.closed import is_closed, open_routes, opening_command
 from swarm.specs.https.routes import route_name
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.scheduling.modes import is_job, most_replicas
@@ -24,7 +24,6 @@ from orchestrator.core.controllers.stall_reason import is_of_earlier_run, stall_
 from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.quorums import is_member
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
-from orchestrator.core.services.closed_paths import opening_command
 from orchestrator.core.services.crashes import crash_loop, has_steady_task, late_crashes, newest_failed
 from orchestrator.core.services.verdicts import crashing_release
 from orchestrator.core.store import Snapshot, kinds

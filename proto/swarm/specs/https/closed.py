@@ -7,10 +7,11 @@ route that replaces it, but uses none of their secrets.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from copy import deepcopy
 
 from swarm.specs.https.guards import Prefix, RouteTable, changed_guards, prefix_of, with_guards_of
+from swarm.text.advice import swarmctl
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import ServiceSpec
 
@@ -53,6 +54,22 @@ def closing(
             found.append(closed_route(prefix, old))
             table.add(found[-1])
     return found
+
+
+def newly_closed(before: Iterable[ServiceSpec], after: Iterable[ServiceSpec]) -> Iterator[str]:
+    """Says which paths a change closes, and how to open them."""
+    known = {prefix_of(route) for spec in before for route in spec.routes if is_closed(route)}
+    for spec in after:
+        for route in spec.routes:
+            if is_closed(route) and prefix_of(route) not in known:
+                opening = opening_command(spec, [route])
+                yield f"{prefix_of(route)} was guarded, so it answers 503 until a route names it; to open it: {opening}"
+
+
+def opening_command(spec: ServiceSpec, closed: Sequence[Route]) -> str:
+    """The command that removes these closed routes of a service, and no other route of their domains."""
+    names = [f"{prefix_of(route)}{'' if route.path else '/'}" for route in closed]
+    return swarmctl("service update --domain-rm {} {}", names, spec.name)
 
 
 class Parents:

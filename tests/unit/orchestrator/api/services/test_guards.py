@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 
 import pytest
 from swarm.basics.errors import AlreadyExists
+from swarm.basics.names import STACK_LABEL
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rules.routing import route_ports
 from swarm.specs.https.closed import is_closed
@@ -217,9 +218,9 @@ async def test_a_closed_path_holds_no_secret_and_outlasts_dockers_updates(swarm:
 @pytest.mark.usefixtures("reaper")
 def test_a_pruned_services_path_stays_closed_in_later_deployments(swarm: Swarm) -> None:
     swarm.run(f"stack deploy -d -c {swarm.file(APART)} s")
-    for service in ("web", "web", "other"):
+    for service, is_news in (("web", True), ("web", False), ("other", False)):
         files = swarm.file(f"services: {{{service}: {{image: web, x-domains: [a.test]}}}}")
-        swarm.run(f"stack deploy -d --prune -c {files} s")
+        assert ("answers 503" in said(swarm, f"stack deploy -d --prune -c {files} s")) is is_news
         assert swarm.routes(f"s_{service}") == ["a.test", CLOSED]
     swarm.run(f"stack deploy -d --prune -c {swarm.file(APART)} s")
     assert (swarm.routes("s_web"), swarm.routes("s_admin")) == (["a.test"], [ADMIN])
@@ -284,3 +285,47 @@ def test_a_guarded_route_that_outlasts_its_update_follows_the_port_back(swarm: S
     swarm.run(f"service update -d --image next --domain a.test,port=2 --domain {ADMIN},port=2 web")
     swarm.run("service rollback -d web")
     assert [route.port for route in swarm.service("web").spec.routes] == [1, 1]
+
+
+@pytest.mark.usefixtures("reaper")
+def test_a_stacks_removal_says_which_paths_it_closes(swarm: Swarm) -> None:
+    swarm.run(f"stack deploy -d -c {swarm.file(APART)} s")
+    assert "503" not in said(swarm, "stack rm s")
+    swarm.run("service create -d --domain a.test web")
+    swarm.run(f"stack deploy -d -c {swarm.file(TOGETHER.replace('[a.test, ', '['))} s")
+    assert "--domain-rm a.test/admin web" in said(swarm, "stack rm s")
+
+
+@pytest.mark.parametrize("taken_by", [ADMIN, "a.test/admin"])
+async def test_a_guarded_path_is_closed_while_docker_moves_it_in_a_stack(swarm: Swarm, taken_by: str) -> None:
+    client, in_stack = SwarmClient(swarm.served), {STACK_LABEL: "s"}
+
+    async def deploy(name: str, *routes: str) -> str:
+        labels = {f"swarm.domain.{number}": route for number, route in enumerate(routes)}
+        spec = (await client.ask("GET", f"/services/{name}")).json["Spec"] | {"Labels": in_stack | labels}
+        version = str(swarm.service(name).meta.version)
+        return str((await client.ask("POST", f"/services/{name}/update", spec, version=version)).json["Warnings"])
+
+    for name in ("s_web", "s_admin"):
+        swarm.run(f"service create -d --name {name} web")
+    await deploy("s_web", "a.test", ADMIN)
+    warnings = await deploy("s_web", "a.test")
+    assert "--domain-rm a.test/admin s_web" in warnings and "no longer guarded" not in warnings
+    assert swarm.routes("s_web") == ["a.test", CLOSED]
+    await deploy("s_admin", taken_by)
+    assert (swarm.routes("s_web"), swarm.routes("s_admin")) == (["a.test"], [taken_by])
+
+
+@pytest.mark.usefixtures("reaper")
+@pytest.mark.parametrize(
+    ("kind", "use"), [("secret", "secrets: [it]"), ("config", "configs: [it]"), ("network", "networks: [it]")]
+)
+def test_a_stack_stays_whole_while_another_uses_one_of_its_objects(swarm: Swarm, kind: str, use: str) -> None:
+    own = "" if kind == "network" else f"file: {swarm.file(USERS)}"
+    for stack, declared in (("s", own), ("t", "external: true, name: s_it")):
+        files = swarm.file(f"{{services: {{web: {{image: web, {use}}}}}, {kind}s: {{it: {{{declared}}}}}}}")
+        swarm.run(f"stack deploy -d -c {files} {stack}")
+    before = swarm.served.api.snapshot
+    assert f'{kind} "s_it" is used by service "t_web"' in swarm.run("stack rm s", fails=True)
+    assert not swarm.service("s_web").removing and len(swarm.served.api.snapshot.releases) == len(before.releases)
+    assert f"Removing {kind} s_it" in swarm.run("stack rm s t")
