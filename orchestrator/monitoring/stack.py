@@ -6,6 +6,7 @@ Prometheus and Grafana have no passwords. So they publish no port, join only the
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from hashlib import sha256
 from itertools import zip_longest
 from pathlib import PurePosixPath
 from typing import NamedTuple
@@ -20,6 +21,7 @@ from orchestrator.monitoring.settings import Yaml, as_yaml
 NETWORK = MONITORING_STACK
 TOKEN, CERTIFICATE = f"{MONITORING_STACK}-token", f"{MONITORING_STACK}-certificate"  # secrets
 ALERTMANAGERS_LABEL = "swarm.alertmanagers"  # of the service: their URLs, for `monitoring config`
+FILES_LABEL = "swarm.monitoring-files"  # of each service: the digest of its configs before any user changed them
 _RETENTION = "--storage.tsdb.retention"
 RETENTION = (f"{_RETENTION}.time=15d", f"{_RETENTION}.size=2GB")  # Prometheus shares its disk with a manager
 
@@ -85,12 +87,19 @@ def compose_file(
     return f"# `swarmctl monitoring enable` creates the external secrets.\n{as_yaml(model)}".replace("$", "$$")
 
 
+def digest_of(files: Mapping[str, bytes]) -> str:
+    """`files` has the contents by path."""
+    return f"sha256:{sha256(repr(sorted(files.items())).encode()).hexdigest()[:16]}"
+
+
 def _add(model: Yaml, program: Program, data: str, keys: Yaml, files: Mapping[str, str]) -> None:
     """Adds a service with a volume at `data`, and a config for each of `files`, which has the contents by path."""
     names = {path: PurePosixPath(path).stem for path in files}
+    deploy, digest = keys.get("deploy", {}), digest_of({path: text.encode() for path, text in files.items()})
     model["services"][program.name] = {
         "image": program.image,
         **keys,
+        "deploy": {**deploy, "labels": {**deploy.get("labels", {}), FILES_LABEL: digest}},
         **({"x-domains": [program.route]} if program.route else {}),
         "volumes": [f"{program.name}:{data}"],
         "configs": [{"source": name, "target": path} for path, name in names.items()],

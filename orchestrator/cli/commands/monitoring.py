@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import sys
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass
@@ -36,19 +36,22 @@ from orchestrator.cli.commands.stack.files import stack_of_text
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.objects.generic import NewFlags
-from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
+from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client import lab_ports
-from orchestrator.client.objects import get_node, get_service, list_services, self_id
+from orchestrator.client.objects import get_node, get_object, get_service, list_services, self_id
 from orchestrator.client.stacks.current import of_stack
+from orchestrator.client.stacks.target import RemoteTarget
 from orchestrator.monitoring import settings
 from orchestrator.monitoring.stack import (
     ALERTMANAGERS_LABEL,
     CERTIFICATE,
+    FILES_LABEL,
     GRAFANA,
     PROMETHEUS,
     TOKEN,
     compose_file,
+    digest_of,
     retention_of,
 )
 
@@ -101,7 +104,9 @@ def enable(context: typer.Context, *, options: EnableFlags) -> None:
     """
     wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
     managers = session(context).control()
-    stack, cluster = stack_of_text(options.compose_file(_deployed(managers))), _cluster(managers)
+    deployed = _deployed(managers)
+    stack, cluster = stack_of_text(options.compose_file(deployed)), _cluster(managers)
+    _check_no_own_files(managers, deployed, [spec.name for spec in stack.services])
     if not cluster.spec.console.domain and any(route.login for spec in stack.services for route in spec.routes):
         raise FailedPrecondition(
             "a domain needs the console for its login; run `swarmctl console enable --domain NAME` first"
@@ -129,6 +134,26 @@ def enable(context: typer.Context, *, options: EnableFlags) -> None:
         output.note(_way_to("Grafana", options.grafana_domain, "swarmctl monitoring open --grafana"))
 
 
+def _check_no_own_files(managers: Managers, deployed: _Specs, replaced: Collection[str]) -> None:
+    """Raises FailedPrecondition if one of the `replaced` services has rules or other files that a user has changed."""
+    for spec in (deployed[name] for name in replaced if name in deployed):
+        files = {
+            each.target: get_object(managers, "config", each.name).spec.data for each in spec.task.container.configs
+        }
+        if digest_of(files) != (spec.labels.get(FILES_LABEL) or _default_digest(deployed, spec.name)):
+            raise FailedPrecondition(
+                f"{spec.name} has rules or settings that differ from the defaults, and this command would replace them; "
+                "change your Compose file and deploy it, or first return to the defaults: "
+                "swarmctl monitoring config | swarmctl stack deploy -c -"
+            )
+
+
+def _default_digest(deployed: _Specs, service: str) -> str:
+    """For a service that an earlier release deployed without the label."""
+    stack = stack_of_text(_enabled_flags(deployed).compose_file(deployed))
+    return next(spec.labels[FILES_LABEL] for spec in stack.services if spec.name == service)
+
+
 def _way_to(title: str, route: str, command: str) -> str:
     if not route:
         return f"To see {title}, run: {command}"
@@ -140,7 +165,7 @@ def disable(context: typer.Context) -> None:
     _set_monitoring(context, enabled=False)
     output.note("The monitoring port is closed, and its token is revoked.")
     try:
-        removal.rm(context, [MONITORING_STACK])
+        removal.remove_stacks(RemoteTarget(session(context).control(), show_warnings), [MONITORING_STACK])
     finally:  # also if other services still use the network
         _remove_secrets(session(context).control())
 

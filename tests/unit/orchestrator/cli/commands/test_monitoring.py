@@ -10,6 +10,7 @@ import yaml
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 
 from orchestrator.core.store import kinds
+from orchestrator.monitoring.stack import FILES_LABEL
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.cli.commands.stack.test_releases import SilentAgent, Swarm
 
@@ -92,3 +93,29 @@ def test_enable_keeps_a_longer_retention(swarm: Swarm, separator: str) -> None:
     assert prometheus.image == "newer:1"
     assert prometheus.args[2:] == ["--storage.tsdb.retention.time=1y", "--storage.tsdb.retention.size=50GB"]
     assert "time=1y" in swarm.run("monitoring config")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_older", [False, True])
+def test_enable_replaces_no_rules_of_the_user(swarm: Swarm, is_older: bool) -> None:
+    def deploy(text: str) -> None:
+        swarm.file.write_text(text.replace(FILES_LABEL, "other") if is_older else text)
+        swarm.run(f"stack deploy --detach -c {swarm.file}")
+
+    swarm.run("monitoring enable --detach --grafana")
+    deploy(swarm.run("monitoring config").replace("alert: ", "alert: Own", 1))
+    assert "would replace them" in swarm.run("monitoring enable --detach", FailedPrecondition.exit_code)
+    assert b"alert: Own" in swarm.api.snapshot.table(kinds.CONFIG).by_name("swarm-monitoring_rules").spec.data
+    deploy(swarm.run("monitoring config"))
+    swarm.run("monitoring enable --detach --grafana")
+
+
+@pytest.mark.slow
+def test_enable_replaces_the_rules_of_another_version(
+    swarm: Swarm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    swarm.run("monitoring enable --detach")
+    (rules := tmp_path / "rules.yaml").write_text("groups: []")
+    monkeypatch.setattr("orchestrator.monitoring.settings.RULES", rules)
+    swarm.run("monitoring enable --detach")
+    assert swarm.api.snapshot.table(kinds.CONFIG).by_name("swarm-monitoring_rules").spec.data == b"groups: []"
