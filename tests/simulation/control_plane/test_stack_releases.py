@@ -317,6 +317,7 @@ def test_only_users_switch_maintenance() -> None:
     assert not world.service("web").spec.maintenance and world.versions() == {"B"}
 
 
+@pytest.mark.slow
 def test_a_rollback_says_which_path_it_closes(world: StackWorld) -> None:
     stack = shop("B", admin="good")
     stack.services[-1].routes.add(domain="shop.test", path="/admin", port=80, allow=["192.0.2.1/32"])

@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import pytest
 from swarm.rules.feature_levels import RESTORED_LABEL
 from swarm.rules.restores import isolating_from
 from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING
@@ -14,6 +15,7 @@ from orchestrator.core.store import Update, copy_of
 from tests.unit.orchestrator.api.services.test_routes import Swarm, swarm  # noqa: F401
 
 
+@pytest.mark.slow
 def test_an_update_begins_anew_when_the_isolation_ends(swarm: Swarm) -> None:
     swarm.run("service create -d web")
     service, cluster = copy_of(swarm.service("web")), copy_of(require_cluster(swarm.served.api.snapshot))

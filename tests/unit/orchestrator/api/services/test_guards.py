@@ -288,6 +288,7 @@ def test_a_guarded_route_that_outlasts_its_update_follows_the_port_back(swarm: S
 
 
 @pytest.mark.usefixtures("reaper")
+@pytest.mark.slow
 def test_a_stacks_removal_says_which_paths_it_closes(swarm: Swarm) -> None:
     swarm.run(f"stack deploy -d -c {swarm.file(APART)} s")
     assert "503" not in said(swarm, "stack rm s")
@@ -320,6 +321,7 @@ async def test_a_guarded_path_is_closed_while_docker_moves_it_in_a_stack(swarm: 
 @pytest.mark.parametrize(
     ("kind", "use"), [("secret", "secrets: [it]"), ("config", "configs: [it]"), ("network", "networks: [it]")]
 )
+@pytest.mark.slow
 def test_a_stack_stays_whole_while_another_uses_one_of_its_objects(swarm: Swarm, kind: str, use: str) -> None:
     own = "" if kind == "network" else f"file: {swarm.file(USERS)}"
     for stack, declared in (("s", own), ("t", "external: true, name: s_it")):
