@@ -12,7 +12,7 @@ from swarm.v1.types_pb2 import Listener
 
 from agent.network.dns.protocol import RESOLVER_ADDRESS
 from agent.network.kernel import namespaces
-from agent.network.kernel.conntrack import LISTEN, list_tcp
+from agent.network.kernel.tcp_sockets import LISTEN, list_tcp
 
 
 def read_listeners(pid: int) -> list[Listener] | None:

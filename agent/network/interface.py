@@ -125,7 +125,7 @@ class DataPlane(Protocol):
         ...
 
     async def connections(self, task_id: str) -> int:
-        """Counts the open TCP connections that others made to the task. Draining waits for them."""
+        """Counts the TCP connections that others made to the task, except idle ones. Draining waits for them."""
         ...
 
     async def called(self, task_id: str) -> Counter[str]:

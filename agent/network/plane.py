@@ -49,7 +49,6 @@ from agent.network.host.rules import publishers
 from agent.network.interface import ContainerNetwork
 from agent.network.ipv6.client import CONTAINERS, SERVICES, RelayClient
 from agent.network.ipv6.listeners import Listener
-from agent.network.kernel import conntrack
 from agent.network.kernel.namespaces import NamespaceThreads
 from agent.network.kernel.netlink import NetlinkSocket
 from agent.network.kernel.nft import NftContexts
@@ -525,11 +524,11 @@ class LinuxDataPlane:
 
     async def connections(self, task_id: str) -> int:
         """See `DataPlane`. Returns 0 if the task is not attached."""
-        return conntrack.inbound(await self._containers.sockets(task_id))
+        return await self._containers.connections_in_use(task_id)
 
     async def called(self, task_id: str) -> Counter[str]:
         """See `DataPlane`."""
-        return conntrack.called(await self._containers.sockets(task_id))
+        return await self._containers.called(task_id)
 
 
 def _remove_links() -> None:

@@ -151,7 +151,7 @@ class NeverReady:
 
 @dataclass(frozen=True)
 class Drained:
-    """The task gets no new connections and its old ones have closed, or the time for draining is over."""
+    """The task gets no new connections and its old ones are closed or idle, or the time for draining is over."""
 
 
 @dataclass(frozen=True)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+from collections.abc import Awaitable, Callable
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import SwarmError
@@ -23,6 +24,7 @@ log = logging.getLogger(__name__)
 
 LAST_CHANCE = 2.0  # seconds between the stop signal and SIGKILL if the hook has used up the grace period
 DRAIN_POLLS = Backoff(first=0.05, maximum=0.5)
+LONG_DRAIN = 2.0  # seconds; a shorter wait is not reported, because each status is a Raft entry
 
 
 async def run_pre_stop(hook: types.PreStop, container: Container, backends: Backends, grace_period: float) -> float:
@@ -46,17 +48,29 @@ async def run_pre_stop(hook: types.PreStop, container: Container, backends: Back
     return max(LAST_CHANCE, grace_period - (backends.clock.monotonic() - began))
 
 
-async def drain_connections(task_id: str, host: TaskHost, grace_period: float, rng: random.Random) -> None:
+async def drain_connections(
+    task_id: str, host: TaskHost, grace_period: float, rng: random.Random, show: Callable[[str], Awaitable[None]]
+) -> None:
+    """Waits until no connection to the task is in use. `show` gets a remark about a long wait, and "" when that is over."""
     clock = host.backends.clock
-    deadline = clock.monotonic() + grace_period
+    began, is_shown = clock.monotonic(), False
     for wait in DRAIN_POLLS.delays(rng):
-        try:
-            if await host.data_plane.connections(task_id) == 0:
-                return
-        except SwarmError as error:
-            log.warning("task %s is stopped without waiting for its connections: %s", task_id, error)
-            return
-        left = deadline - clock.monotonic()
-        if left <= 0 or host.is_unfit():  # its connections would never finish, and a successor may wait
-            return
-        await host.backends.sleep(min(wait, left))
+        if not await _is_in_use(task_id, host):
+            break
+        waited = clock.monotonic() - began
+        if waited >= grace_period or host.is_unfit():  # its connections would never finish, and a successor may wait
+            break
+        if waited >= LONG_DRAIN and not is_shown:
+            await show(f"its stop signal waits up to {grace_period:g} s for connections in use")
+            is_shown = True
+        await host.backends.sleep(min(wait, grace_period - waited))
+    if is_shown:
+        await show("")
+
+
+async def _is_in_use(task_id: str, host: TaskHost) -> bool:
+    try:
+        return await host.data_plane.connections(task_id) > 0
+    except SwarmError as error:
+        log.warning("task %s is stopped without waiting for its connections: %s", task_id, error)
+        return False

@@ -523,16 +523,22 @@ class TaskWorker:
             await run_shielded(asyncio.to_thread(self._host.records.write, self.record))
 
     async def _drain(self) -> None:
-        """Waits until all nodes have removed the task from DNS and virtual IPs, and its open connections have closed."""
+        """Waits until all nodes have removed the task from DNS and virtual IPs, and no connection is in use."""
         if self.task.attachments:
             withdrawn = await self._host.watermark.reached(self._stop_index, WITHDRAWAL_TIMEOUT)
             if not withdrawn:
                 log.warning("task %s is stopped although not all nodes confirmed its withdrawal", self.task_id)
             await self._pre_stop()  # first, because it may be what makes the clients leave
-            await drain_connections(self.task_id, self._host, self.grace_period, self._rng)
+            await drain_connections(self.task_id, self._host, self.grace_period, self._rng, self._show_drain)
         elif (partner := self._others.worker(self.task.partner_id)) is not None and partner.should_stop:
             await partner.drained.wait()  # this sidecar may be what serves those connections
         self._post(events.Drained())
+
+    async def _show_drain(self, remark: str) -> None:
+        if self.machine.phase is events.Phase.DRAINING:
+            status = deepcopy(self.status)
+            status.message = f"running; {remark}" if remark else "running"
+            await self._note(status)
 
     async def _pre_stop(self) -> float:
         """Runs the hook once, also if the task stops before it has drained. Returns what is left of the grace period."""

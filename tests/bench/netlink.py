@@ -19,7 +19,7 @@ from pyroute2 import DiagSocket, IPRoute, NFCTSocket
 
 from agent.network.container.rules import rebalancing, task_tables
 from agent.network.host import devices
-from agent.network.kernel import conntrack, iproute, namespaces, rtnetlink
+from agent.network.kernel import conntrack, iproute, namespaces, rtnetlink, tcp_sockets
 from agent.network.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket, transact
 from agent.network.kernel.nft import Nft
 from agent.network.kernel.ruleset import difference, replacement
@@ -191,7 +191,7 @@ def connections() -> None:
         with NFCTSocket() as table:
             return [flow.get_nested("CTA_TUPLE_REPLY", "CTA_TUPLE_IP", "CTA_IP_V4_SRC") for flow in table.dump()]
 
-    compare("list 1,000 TCP sockets", lambda _: conntrack.list_tcp(), sockets_with_pyroute2)
+    compare("list 1,000 TCP sockets", lambda _: tcp_sockets.list_tcp(), sockets_with_pyroute2)
     compare("search 500 conntrack entries", lambda _: conntrack.flush({"10.9.9.9"}), flows_with_pyroute2)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -16,14 +17,14 @@ from pathlib import Path
 from swarm.basics.errors import InternalError
 
 from agent.host.layout import Owner
-from agent.network.container import interfaces
+from agent.network.container import connections, interfaces
 from agent.network.container.interfaces import Tools
 from agent.network.container.rules import Rules, rebalancing
 from agent.network.host import devices, verification
 from agent.network.kernel import conntrack, namespaces
-from agent.network.kernel.conntrack import TcpSocket
 from agent.network.kernel.namespaces import NamespaceThreads
 from agent.network.kernel.ruleset import Table, difference, replacement
+from agent.network.kernel.tcp_sockets import TcpSocket, list_tcp, list_with_activity
 from agent.network.layout import is_port, rotation, subject
 from agent.network.wiring import Interface, Wiring
 
@@ -306,11 +307,17 @@ class Sandboxes:
                         found.append(f"the nftables table {table.identity} of {self.subject(container_id)} was changed")
         return found
 
-    async def sockets(self, container_id: str) -> list[TcpSocket]:
-        if container_id not in self.attached:
-            return []
+    async def connections_in_use(self, container_id: str) -> int:
+        if (attached := self.attached.get(container_id)) is None:
+            return 0
+        return connections.in_use(await self._sockets(container_id, list_with_activity), attached.wiring.interfaces)
+
+    async def called(self, container_id: str) -> Counter[str]:
+        return connections.called(await self._sockets(container_id, list_tcp) if container_id in self.attached else ())
+
+    async def _sockets(self, container_id: str, listing: Callable[[], list[TcpSocket]]) -> list[TcpSocket]:
         with as_swarm_error(f"{self.subject(container_id)}: its connections cannot be counted"):
-            return await self._threads.run(_list_tcp_inside, self._threads, self.namespace(container_id))
+            return await self._threads.run(_list_inside, self._threads, self.namespace(container_id), listing)
 
 
 def _adopted(paths: SandboxPaths) -> dict[str, Sandbox]:
@@ -344,9 +351,9 @@ def _flush_inside(threads: NamespaceThreads, path: Path, backends: set[str], wai
         conntrack.flush(backends, waited=waited)
 
 
-def _list_tcp_inside(threads: NamespaceThreads, path: Path) -> list[TcpSocket]:
+def _list_inside(threads: NamespaceThreads, path: Path, listing: Callable[[], list[TcpSocket]]) -> list[TcpSocket]:
     with threads.inside(path):
-        return conntrack.list_tcp()
+        return listing()
 
 
 @contextlib.contextmanager

@@ -1,19 +1,16 @@
-"""Counts open TCP connections and removes stale conntrack entries.
+"""Removes stale conntrack entries.
 
-Run `list_tcp` and `flush` on a thread inside the right namespace. `inbound` counts the connections that draining waits
-for. `flush` removes the conntrack entries of withdrawn backends. Otherwise conntrack would send the client's next UDP
-datagram or connection attempt to the old backend again.
+Run `flush` on a thread inside the right namespace. It removes the conntrack entries of withdrawn backends. Otherwise
+conntrack would send the client's next UDP datagram or connection attempt to the old backend again.
 
-Message layouts: linux/inet_diag.h, nfnetlink_conntrack.h.
+Message layouts: linux/netfilter/nfnetlink_conntrack.h.
 """
 
 from __future__ import annotations
 
-import ipaddress
 import socket
 import struct
 import time
-from collections import Counter
 from collections.abc import Iterable, Set
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,7 +18,6 @@ from pathlib import Path
 from agent.network.kernel.netlink import (
     GONE,
     NETLINK_NETFILTER,
-    NETLINK_SOCK_DIAG,
     NetlinkSocket,
     Request,
     attribute,
@@ -29,12 +25,6 @@ from agent.network.kernel.netlink import (
     nested,
     u32,
 )
-
-SOCK_DIAG_BY_FAMILY = 20
-# A half-closed connection may still wait for its response, and a closed one may hold unacknowledged bytes. ESTABLISHED,
-# SYN_RECV, FIN_WAIT1, CLOSE_WAIT, LAST_ACK, CLOSING of include/net/tcp_states.h.
-BUSY_STATES = (1, 3, 4, 8, 9, 11)
-LISTEN = 10
 
 _CT_DELETE, _CT_GET = 0x102, 0x101  # subsystem 1, messages 2 and 1
 _NFGENMSG = struct.pack("=BBH", socket.AF_INET, 0, 0)
@@ -49,59 +39,6 @@ MANY_FLOWS = 600  # reading this many entries costs about as much as a further l
 HANDSHAKE_TIME = 0.3  # seconds in which a live backend answers a connection attempt, also from another continent
 
 _Flow = dict[int, bytes]  # the attributes of a conntrack entry
-
-
-@dataclass(frozen=True)
-class TcpSocket:
-    """One socket as sock_diag lists it."""
-
-    state: int
-    local: str
-    local_port: int
-    remote: str
-
-
-def inbound(sockets: Iterable[TcpSocket]) -> int:
-    """Counts the connections that others opened: their local port is one that the container listens on."""
-    found = list(sockets)
-    listening = {one.local_port for one in found if one.state == LISTEN}
-    return sum(
-        1
-        for one in found
-        if one.state in BUSY_STATES
-        and one.local_port in listening
-        and one.remote != one.local
-        and not ipaddress.ip_address(one.remote).is_loopback
-    )
-
-
-def called(sockets: Iterable[TcpSocket]) -> Counter[str]:
-    """The number of open connections by the address that the container connected to, such as a virtual IP."""
-    return Counter(one.remote for one in sockets if one.state in BUSY_STATES)
-
-
-def list_tcp(states: Iterable[int] = (*BUSY_STATES, LISTEN)) -> list[TcpSocket]:
-    """The TCP sockets of the calling thread's namespace that are in one of these states."""
-    mask = sum(1 << state for state in states)
-    found = []
-    with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
-        for family in (socket.AF_INET, socket.AF_INET6):
-            request = struct.pack("=BBBxI48x", family, socket.IPPROTO_TCP, 0, mask)
-            found += [_decode_socket(body) for body in netlink.dump(SOCK_DIAG_BY_FAMILY, request)]
-    return found
-
-
-def _decode_socket(body: bytes) -> TcpSocket:
-    family, state = struct.unpack_from("=BB", body)
-    (local_port,) = struct.unpack_from(">H", body, 4)
-    return TcpSocket(state, _address(family, body[8:24]), local_port, _address(family, body[24:40]))
-
-
-def _address(family: int, data: bytes) -> str:
-    if family == socket.AF_INET:
-        return socket.inet_ntoa(data[:4])
-    address = ipaddress.IPv6Address(data)
-    return str(address.ipv4_mapped or address)
 
 
 def flush(backends: Set[str], opened: Set[int] = frozenset(), waited: float = 0.0) -> None:

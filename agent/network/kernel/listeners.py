@@ -13,8 +13,8 @@ from pathlib import Path
 from swarm.specs.networking.ports import PortKey
 
 from agent.network.ipv6.listeners import MODULE as RELAY
-from agent.network.kernel.conntrack import LISTEN
 from agent.network.kernel.iproute import as_os_error
+from agent.network.kernel.tcp_sockets import LISTEN
 
 _PROTOCOLS = {"tcp": (socket.IPPROTO_TCP, LISTEN), "udp": (socket.IPPROTO_UDP, 7)}  # 7: UDP sockets without a peer
 _FAMILIES = (socket.AF_INET, socket.AF_INET6)

@@ -159,6 +159,26 @@ async def test_drain_ends_with_the_grace_period(agents: Agents) -> None:
     assert 980 < len(host.data_plane.open_connections) < 1000  # asked sparsely, and not for ever
 
 
+@pytest.mark.parametrize(("polls", "is_shown"), [(2, False), (30, True)])
+async def test_a_long_drain_shows_in_the_status_while_it_lasts(agents: Agents, polls: int, is_shown: bool) -> None:
+    host, tasks = agents.host, await agents.start()
+    container = types.ContainerSpec(image="web", stop_grace_period=duration(120))
+    tasks.apply(world(make_task(attached=True), container=container))
+    await host.sink.until("t1", RUNNING)
+    host.watermark.advance(9)
+    seen, left = set(), [1] * polls
+
+    async def connections(_: str) -> int:
+        seen.add(host.sink.last("t1").message)
+        return left.pop() if left else 0
+
+    host.data_plane.connections, host.runtime.obeys = connections, False
+    tasks.apply(world(make_task(desired=SHUTDOWN, attached=True), container=container, index=2))
+    await until(lambda: host.runtime.held["t1"].signals)
+    assert ("running; its stop signal waits up to 120 s for connections in use" in seen) == is_shown
+    assert "waits" not in host.sink.last("t1").message
+
+
 async def test_an_unfit_node_waits_for_no_connections(agents: Agents) -> None:
     host, tasks = agents.host, await agents.start()
     tasks.apply(world(make_task(attached=True)))

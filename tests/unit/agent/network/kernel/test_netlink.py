@@ -1,4 +1,4 @@
-"""Frames and attributes, which connections hold a drain, and how jobs keep to their namespace."""
+"""Frames and attributes, and how jobs keep to their namespace."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import pytest
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.v1 import types_pb2 as types
 
-from agent.network.kernel.conntrack import LISTEN, TcpSocket, inbound
 from agent.network.kernel.namespaces import NamespaceThreads
 from agent.network.kernel.netlink import NLA_F_NESTED, attributes, nested, text, u32
 from agent.network.wiring import wire
@@ -29,24 +28,6 @@ def test_attributes_are_padded_and_found_again() -> None:
 def test_broken_attributes_end_the_list() -> None:
     assert attributes(u32(1, 5) + b"\x01\x00\x02\x00") == {1: struct.pack("=I", 5)}
     assert attributes(b"\x01") == {}
-
-
-ESTABLISHED, CLOSE_WAIT, TIME_WAIT = 1, 8, 6
-
-
-@pytest.mark.parametrize(
-    ("socket", "holds"),
-    [
-        (TcpSocket(ESTABLISHED, "10.0.0.5", 80, "10.0.0.9"), 1),
-        (TcpSocket(CLOSE_WAIT, "10.0.0.5", 80, "10.0.0.9"), 1),
-        (TcpSocket(TIME_WAIT, "10.0.0.5", 80, "10.0.0.9"), 0),
-        (TcpSocket(ESTABLISHED, "10.0.0.5", 40000, "10.0.0.9"), 0),  # opened by the container
-        (TcpSocket(ESTABLISHED, "127.0.0.1", 80, "127.0.0.1"), 0),  # its own health check
-        (TcpSocket(ESTABLISHED, "10.0.0.5", 80, "10.0.0.5"), 0),  # with itself, through its virtual IP
-    ],
-)
-def test_connections_that_hold_a_drain(socket: TcpSocket, holds: int) -> None:
-    assert inbound([TcpSocket(LISTEN, "0.0.0.0", 80, "0.0.0.0"), socket]) == holds
 
 
 def test_a_network_that_is_not_there_and_an_address_that_is_none() -> None:
