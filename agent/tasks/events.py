@@ -134,6 +134,7 @@ class BecameReady:
     is_checked: bool = False  # by a readiness check
     remark: str = ""  # it counts as running despite this
     is_opening: bool = False  # its first deployment still waits for its ports
+    is_route_closed: bool = False  # that wait is over, and `remark` is about the port of a route
 
 
 @dataclass(frozen=True)

@@ -240,7 +240,8 @@ class TaskMachine:
         if event.is_opening:
             message, cause = "; ".join(filter(None, (message, event.remark))), types.TASK_CAUSE_OPENING_PORTS
         elif event.remark:
-            message, cause = f"{message}{STARTED_ALTHOUGH}{event.remark}", types.TASK_CAUSE_PORT_CLOSED
+            message += STARTED_ALTHOUGH + event.remark
+            cause = types.TASK_CAUSE_ROUTE_CLOSED if event.is_route_closed else types.TASK_CAUSE_PORT_CLOSED
         return [Report(types.TASK_STATE_RUNNING, message, health=health, urgent=True, cause=cause)]
 
     def _on_not_ready(self, event: NotReady) -> list[Command]:

@@ -67,9 +67,10 @@ class Readiness:
     async def _announce(self, ready: events.BecameReady, began: float) -> None:
         """Lets the task serve. A first deployment then waits until its ports are open, or the start timeout is over."""
         while (awaited := self.awaited_at_first()) and (listeners := await self.listeners()) is not None:
-            problem, age = awaited.problem(listeners), self.backends.clock.monotonic() - began
+            of_route = routed.problem(listeners) if (routed := self.awaited()).is_routed else ""
+            problem, age = of_route or awaited.problem(listeners), self.backends.clock.monotonic() - began
             if not problem or age >= self.timeout:
-                ready = replace(ready, remark=problem)
+                ready = replace(ready, remark=problem, is_route_closed=bool(of_route))
                 break
             self._say(replace(ready, remark=self._waiting(problem) if age >= MAX_POLL else "", is_opening=True))
             await self._pause(age)

@@ -13,7 +13,7 @@ from contextlib import aclosing, suppress
 from typing import Any
 
 import grpc
-from swarm.basics.clock import timestamp
+from swarm.basics.clock import duration, timestamp
 from swarm.basics.errors import NotLeader, SwarmError
 from swarm.basics.packing import packed
 from swarm.rpc.servers import RpcServer, current_peer
@@ -153,7 +153,10 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
     async def GetNetwork(self, request: control_pb2.GetRequest, context: Context) -> control_pb2.GetNetworkResponse:
         def show(snapshot: Snapshot) -> control_pb2.GetNetworkResponse:
             network = find_network(snapshot, request.reference)
-            return control_pb2.GetNetworkResponse(network=network, tasks=lists.tasks_on(snapshot, network))
+            response = control_pb2.GetNetworkResponse(network=network, tasks=lists.tasks_on(snapshot, network))
+            if seconds := networks.time_to_leave(snapshot, network):
+                response.leave_timeout.CopyFrom(duration(seconds))
+            return response
 
         return await self._shown(request, show)
 

@@ -135,6 +135,7 @@ def change_service(
     canary_percent: int | None = None,
     take_routes: bool = False,
     keeps_data: bool = False,
+    needs_registry: bool = False,
 ) -> Changed:
     """Reads a service, calls `change` on its spec, and writes it. Repeats this if another client wrote the service
     meanwhile. `login`: the service's new login for the image's registry; without it, the service keeps its logins."""
@@ -152,6 +153,7 @@ def change_service(
             canary_percent=canary_percent,
             take_routes=take_routes,
             keeps_data=keeps_data,
+            needs_registry=needs_registry,
         )
         return Changed(read, managers.call(lambda stub: stub.UpdateService, request, timeout=RESOLVE_TIMEOUT))
 

@@ -1,4 +1,4 @@
-"""Lets an update of routes return only when the proxies have it, so that a new password or domain works at once."""
+"""Lets a call return only when the proxies have a service's routes, so that a new password or domain works at once."""
 
 from __future__ import annotations
 

@@ -8,15 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol
 
-from swarm.basics.clock import seconds_of
 from swarm.basics.errors import SwarmError, kind_named
+from swarm.specs.containers.stopping import stop_timeout
 from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.plan import Create, DropRoutes, Remove, Step, Update, Vacate, removals
 
 NOTHING_DEPLOYED = "Nothing was deployed."
-LEAVE_TIMEOUT = 60.0  # seconds for tasks to leave a network, in addition to draining and their stop grace period
 
 
 class PlanTarget(Protocol):
@@ -77,8 +76,7 @@ def remove_objects(target: PlanTarget, stack: Stack, current: CurrentObjects) ->
 
 def leave_timeout(stack: Stack, current: CurrentObjects) -> float:
     """Seconds for which a step may wait until old tasks have freed a network, a port or a volume."""
-    containers = (service.spec.task.container for service in current.services if stack.owns(service.spec))
-    return LEAVE_TIMEOUT + 2 * max((seconds_of(each.stop_grace_period) for each in containers), default=0.0)
+    return stop_timeout(service.spec.task.container for service in current.services if stack.owns(service.spec))
 
 
 def refuse(refusals: Iterable[SwarmError], *closing: str) -> None:

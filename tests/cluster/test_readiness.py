@@ -18,7 +18,7 @@ def test_a_task_gets_traffic_only_while_it_is_ready() -> None:
         site = Site("shop.test", lab.host("m1").address)
         options = "--name=shop", "--domain=name=shop.test,port=80", "--env=PORT=80", "--env=WARM=2", "--init"
         lab.swarmctl("service", "create", *options, "--update-monitor=1s", "server", *SERVER)
-        eventually(lambda: site.request("/up").body == b"80\n")
+        assert site.request("/up").body == b"80\n"
         [first] = lab.running("shop")
         assert "start-first" in lab.swarmctl("service", "inspect", "--pretty", "shop")
 
@@ -39,6 +39,24 @@ def test_a_task_gets_traffic_only_while_it_is_ready() -> None:
         eventually(lambda: lab.run("exec", second.id, "mv", "/down", "/up").returncode == 0)
         eventually(lambda: site.request("/up").status == 200)
         assert [task.id for task in lab.running("shop")] == [second.id]
+
+
+def test_a_first_deployment_fails_if_its_routed_port_stays_closed(tmp_path: Path) -> None:
+    with temporary_lab(1, 0, with_registry=False) as lab:
+        lab.import_busybox("server", "sh", "sleep", "httpd")
+        web = {"image": "server", "command": [word.replace("$", "$$") for word in SERVER], "x-start-timeout": "3s"}
+        web |= {"init": True, "environment": {"PORT": 81, "WARM": 0}, "x-domains": ["shop.test,port=80"]}
+        (tmp_path / "compose.yaml").write_text(json.dumps({"services": {"web": web}}))
+        plain = "--name=blog", "--domain=name=blog.test,port=80", "--env=PORT=81", "--env=WARM=0", "--start-timeout=3s"
+        for name, command in {
+            "shop_web": ("stack", "deploy", "-c", str(tmp_path / "compose.yaml"), "shop"),
+            "blog": ("service", "create", *plain, "--init", "server", *SERVER),
+        }.items():
+            code, said = lab.refused(*command)
+            assert code == 7 and "port 80 is closed (it listens only on port 81)" in said and "x-start-timeout" in said
+            assert len(lab.running(name)) == len(lab.tasks(name)) == 1
+        lab.swarmctl("service", "update", "--domain-add=name=blog.test,port=81", "blog")
+        assert Site("blog.test", lab.host("m1").address).request("/up").body == b"81\n"
 
 
 def test_a_release_that_answers_5xx_rolls_back_without_visitors(tmp_path: Path) -> None:

@@ -157,7 +157,7 @@ SHARDS = (
     ),
     Shard(
         "pods",
-        "cluster/test_pod* cluster/test_sidecars.py cluster/test_readiness.py",
+        "cluster/test_pod* cluster/test_sidecars.py cluster/test_readiness.py cluster/test_stopping.py",
         f"{_CORE} agent/tasks/* orchestrator/stacks/compose/*",
     ),
     Shard("services", "cluster/*test_*", f"{_CORE} agent/tasks/* agent/containers/* agent/exec/* agent/logs/*"),

@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 
 from swarm.audit.calls import acting_for, current_call
-from swarm.basics.errors import InvalidArgument, SwarmError
+from swarm.basics.errors import InvalidArgument, RegistrySilent, SwarmError
 from swarm.identity.authorization import is_member
 from swarm.rpc.large import off_loop_if_large
 from swarm.rpc.servers import current_peer
@@ -32,7 +32,7 @@ from orchestrator.api.listing import fitting
 from orchestrator.api.progress import comparison, needed_of_user, shown_progress, summarize, watched_progress
 from orchestrator.api.services import port_conflicts, requests
 from orchestrator.api.services.image_ports import set_image_ports
-from orchestrator.api.services.images import OwnResolver, check_images, fits_no_node, pin_image, pin_steps
+from orchestrator.api.services.images import ImageLookup, OwnResolver, fits_no_node
 from orchestrator.api.services.one_offs import create_one_off
 from orchestrator.api.services.port_conflicts import check_ports_free, check_proxy_ports
 from orchestrator.api.traffic import read_traffic
@@ -86,17 +86,14 @@ class ServiceCalls(TrustCalls):
     ) -> control_pb2.CheckImagesResponse:
         default = require_cluster(self.store.snapshot()).spec.default_registry
         own = self._own_resolver([], for_team=is_member(current_peer()))
-        response = await check_images(
-            request.images,
-            lambda image: self.resolve(image, ""),
-            default_registry=default,
-            own=own,
-            similar=self._similar,
-        )
+        lookup = ImageLookup(lambda image: self.resolve(image, ""), default, own, self._similar)
+        response = await lookup.check(request.images)
         if request.HasField("routed"):
             request.routed.dry_run = True
             try:
                 await self._pin(request.routed, self.store.snapshot().services.by_name(request.routed.spec.name))
+            except RegistrySilent:
+                raise  # the client retries
             except SwarmError as error:
                 response.missing.append(str(error))
         return response
@@ -360,19 +357,19 @@ class ServiceCalls(TrustCalls):
                 silent.add(image)
                 raise
 
-        asked = None if request.no_resolve_image else resolve
         found: list[OwnImage] = []
-        pin = partial(
-            pin_image,
-            resolve=asked,
-            default_registry=default,
+        lookup = ImageLookup(
+            resolve,
+            default,
             own=self._own_resolver(found, for_team=snapshot.teams.owner_of(request.spec.name) is not None),
             similar=self._similar,
             services=self._seen().services,
             hosts=Hosts(snapshot, self.agent_channel, found, rights_of(snapshot, current_peer())),
+            asks_registry=not request.no_resolve_image,
+            needs_registry=isinstance(request, control_pb2.UpdateServiceRequest) and request.needs_registry,
         )
-        warnings = await pin(task, current.spec.task if current else None, has_digest=has_digest)
-        warnings += await pin_steps(task, before.spec.task, partial(pin, has_digest=True))
+        warnings = await lookup.pin(task, current.spec.task if current else None, has_digest=has_digest)
+        warnings += await lookup.pin_steps(task, before.spec.task)
         warnings += await self._admit_images(added_to(current, task), request.login, silent)
         warnings += await set_image_ports(
             snapshot, request.spec, before, self.agent_channel, node_id=self.node_id, auth=auth(task.container.image)
@@ -444,6 +441,8 @@ class ServiceCalls(TrustCalls):
                     current.comparison.CopyFrom(comparison(snapshot, service, traffic))
                     timeout = timeout and min(timeout, COMPARE_INTERVAL)
                 if current != shown:
+                    if current.converged and service.spec.routes:
+                        await self.until_served(service.spec)  # so that its domains answer when the command returns
                     yield current
                     shown = current
                 await asyncio.sleep(current.summary.desired * WATCH_DELAY_PER_TASK)

@@ -18,6 +18,7 @@ from swarm.basics.errors import (
     InvalidArgument,
     NotFound,
     PermissionDenied,
+    RegistrySilent,
     SwarmError,
     Unavailable,
 )
@@ -254,11 +255,14 @@ class StackCalls(ServiceCalls):
                 spec=merged(spec, stored.spec, keep_digest=resolve != "always") if stored else spec,
                 no_resolve_image=resolve == "never",
                 login=logins.get(spec.name),
+                needs_registry=request.needs_registry,
             )
             try:
                 warnings = await self._pin(one, stored, has_digest=bool(spec.task.container.image_digest))
             except SwarmError as error:
-                keeps_code = isinstance(error, PermissionDenied | Unavailable)  # the client repeats the latter
+                keeps_code = isinstance(
+                    error, PermissionDenied | Unavailable | RegistrySilent
+                )  # clients retry the last two
                 failures[spec.name] = error if keeps_code else FailedPrecondition(str(error))
                 return []
             spec.CopyFrom(one.spec)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, TypeVar
 
 import typer
+from swarm.basics.clock import seconds_of
 from swarm.basics.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, PermissionDenied, Unavailable
 from swarm.network.mesh import ENCRYPTED_OPTION
 from swarm.specs.networking.networks import set_options
@@ -27,6 +29,7 @@ from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import (
     Container,
     FilterFlag,
+    Managers,
     Networks,
     NoConfirmation,
     OnNode,
@@ -45,6 +48,7 @@ from orchestrator.client.session import Session
 from orchestrator.wording import words
 
 T = TypeVar("T")
+LEAVE_POLL = 0.25  # seconds between two looks at a network that tasks are leaving
 Network = Annotated[
     str, typer.Argument(metavar="NETWORK", help="Name or id", autocompletion=completion.names_of("network"))
 ]
@@ -211,17 +215,19 @@ def rm(
     *,
     node: OnNode = "",
 ) -> None:
-    """Remove networks."""
+    """Remove networks.
+
+    It waits for the tasks of removed services to leave them.
+    """
     client = session(context)
 
     def remove(reference: str) -> None:
-        request = control.RemoveRequest(reference=reference)
         try:
             _found(
                 client,
                 node,
                 reference,
-                lambda: client.control().call(lambda stub: stub.RemoveNetwork, request),
+                lambda: _remove_when_left(client.control(), reference),
                 lambda host: bridges.remove(host, reference),
             )
         except NotFound:
@@ -231,6 +237,24 @@ def rm(
         output.line(reference)
 
     for_each(networks, remove)
+
+
+def _remove_when_left(managers: Managers, reference: str) -> None:
+    def remove() -> None:
+        managers.call(lambda stub: stub.RemoveNetwork, control.RemoveRequest(reference=reference))
+
+    def time_to_leave() -> float:
+        found = managers.call(lambda stub: stub.GetNetwork, control.GetRequest(reference=reference))
+        return seconds_of(found.leave_timeout)
+
+    with suppress(InUse):
+        return remove()
+    began = time.monotonic()
+    if time_to_leave():
+        output.note(f"Waiting for the last tasks to leave network {reference}")
+    while time.monotonic() - began < time_to_leave():
+        time.sleep(LEAVE_POLL)
+    return remove()
 
 
 def prune(

@@ -1,1 +1,1 @@
-"""What the commands for images share: transfers, credentials, the choice of nodes, and publishing."""
+"""What the commands for images share: transfers, credentials, lookups, the choice of nodes, and publishing."""

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from swarm.basics.errors import Conflict, DeadlineExceeded, NotFound, SwarmError, Unavailable
 from swarm.basics.names import STACK_LABEL
+from swarm.network.listeners import STARTED_ALTHOUGH
 from swarm.specs.scheduling.modes import is_job
 from swarm.text.advice import Origin, swarmctl
 from swarm.v1 import control_pb2 as control
@@ -29,6 +30,7 @@ from orchestrator.cli.progress.tracker import Tracker
 from orchestrator.client.caller import Caller
 from orchestrator.client.failover import Outage
 from orchestrator.wording import words
+from orchestrator.wording.objects import task_label
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
@@ -55,6 +57,21 @@ class AwaitsUser(NotConverged):
     def check(cls, progress: control.ServiceProgress) -> None:
         if progress.awaits_user:
             raise cls(f"{progress.awaits_user}\nNothing was undone; the change continues when the task can start.")
+
+
+class RouteClosed(NotConverged):
+    """A first deployment runs, but the port of its route was still closed at the start timeout. The change stays."""
+
+    @classmethod
+    def check(cls, progress: control.ServiceProgress, version: int) -> None:
+        """Only the tasks of the change with this version count. An earlier task may have opened its port meanwhile."""
+        for task in progress.tasks:
+            if task.status.cause == types.TASK_CAUSE_ROUTE_CLOSED and task.meta.created_index >= version:
+                raise cls(
+                    f"{task_label(task)} does not serve its domain at the start timeout: "
+                    f"{task.status.message.rpartition(STARTED_ALTHOUGH)[2]}; correct the route's port, or raise "
+                    "x-start-timeout (--start-timeout) if the program starts slowly\nNothing was stopped or rolled back."
+                )
 
 
 class Overtaken(Conflict):
@@ -102,7 +119,7 @@ def wait(
     waits for the tasks of the service's canary. `known`: its outcome, if the caller has that already. `explains`: show
     the last lines of a failed task, or a note on Ctrl-C. `version` and `release` are as in `WatchServiceRequest`.
 
-    Raises NotConverged if the change failed or needs a user, or after `timeout` seconds.
+    Raises NotConverged if the change failed, needs a user or leaves a route's port closed, or after `timeout` seconds.
     """
     tracker, name = Tracker(canary=canary), service.spec.name
     shown = display(quiet)
@@ -153,6 +170,7 @@ def wait(
     if not tracker.latest.converged:
         explain()
         raise NotConverged(message)
+    RouteClosed.check(tracker.latest, service.meta.version)
     if not quiet:
         output.line(f"verify: {message[0].upper()}{message[1:]}")
     if canary and not quiet:

@@ -33,6 +33,7 @@ class RemoteTarget:
     resolving: Mapping[str, str] = field(default_factory=dict)  # by service; see --resolve-image
     logins: Mapping[str, types.LoginSpec | None] = field(default_factory=dict)  # by service
     leave_timeout: float = 0.0  # seconds for tasks to leave a network that is removed
+    needs_registry: bool = False  # as in `UpdateServiceRequest`
     services: dict[str, types.Service] = field(default_factory=dict)  # those that were written, by name
 
     def create(self, step: Create) -> None:
@@ -91,7 +92,9 @@ class RemoteTarget:
         def change(stored: types.ServiceSpec) -> types.ServiceSpec:
             return merged(step.spec, stored, keep_digest=self.resolving[step.spec.name] != "always")
 
-        before, response = change_service(self.managers, step.stored.id, change, **self._options(step))
+        before, response = change_service(
+            self.managers, step.stored.id, change, needs_registry=self.needs_registry, **self._options(step)
+        )
         self.warn(response.warnings)
         is_changed = response.service.meta.version != before.meta.version
         if not is_changed and response.service.update_status.state == types.UPDATE_STATE_PAUSED:

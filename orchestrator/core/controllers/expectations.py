@@ -80,7 +80,7 @@ class Expectations:
                 expected.front_id = self._front_id
         if model is None and not is_update:
             expected.ports.extend(self._ports_of_original)
-        expected.is_first = self._is_public_in_stack and same is None and self._sibling is None
+        expected.is_first = self._is_public and same is None and self._sibling is None
         if self._checks_routes:
             others = (*reversed(slot), self._sibling) if new.canary or is_update else reversed(slot)
             old = next(
@@ -148,9 +148,10 @@ class Expectations:
         return routed_service(self.service, self.snapshot.revisions.of_service(self.service.id))
 
     @cached_property
-    def _is_public_in_stack(self) -> bool:
+    def _is_public(self) -> bool:
         spec = self.service.spec
-        return bool(spec.ports or spec.routes) and STACK_LABEL in spec.labels and has_safe_updates(self.snapshot, spec)
+        has_entrance = bool(spec.routes or (spec.ports and STACK_LABEL in spec.labels))
+        return has_entrance and has_safe_updates(self.snapshot, spec)
 
     @cached_property
     def _has_loose_sidecar(self) -> bool:

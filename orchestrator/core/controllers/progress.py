@@ -20,7 +20,7 @@ from swarm.basics.clock import seconds_of
 from swarm.basics.names import task_name
 from swarm.network.listeners import STARTED_ALTHOUGH
 from swarm.rules.restores import is_isolated
-from swarm.rules.task_causes import cause_of
+from swarm.rules.task_causes import started_with_closed_port
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.scheduling.schedules import next_firing, show_time
 from swarm.text.advice import swarmctl
@@ -34,7 +34,6 @@ from swarm.v1.control_pb2 import (
 )
 from swarm.v1.types_pb2 import (
     NODE_STATE_DOWN,
-    TASK_CAUSE_PORT_CLOSED,
     TASK_STATE_COMPLETE,
     TASK_STATE_NEW,
     TASK_STATE_PENDING,
@@ -374,7 +373,7 @@ def vacancy(tasks: Sequence[Task]) -> str:
 def closed_port(tasks: Sequence[Task]) -> str:
     """Names a task that counts as running although the port of its route was closed."""
     for task in tasks:
-        if cause_of(task.status) == TASK_CAUSE_PORT_CLOSED:
+        if started_with_closed_port(task.status):
             problem = task.status.message.rpartition(STARTED_ALTHOUGH)[2]
             return f"when {task_name(task.service_name, task.slot, task.node_id)} started: {problem}"
     return ""

@@ -6,6 +6,7 @@ from swarm.basics.errors import AlreadyExists, FailedPrecondition, InUse, Invali
 from swarm.basics.ids import IdSource
 from swarm.basics.names import DEFAULT_NETWORK, STACK_LABEL
 from swarm.network.subnets import is_summary
+from swarm.specs.containers.stopping import stop_timeout
 from swarm.v1 import types_pb2
 
 from orchestrator.core.allocator.hosts import networks_of, node_within
@@ -71,16 +72,6 @@ def remove_network(snapshot: Snapshot, network: types_pb2.Network, *, force: boo
         lambda spec: any(used.network in (network.id, name) for used in spec.task.networks),
         network.spec.labels.get(STACK_LABEL, ""),
     )
-    for task in snapshot.tasks.on_network(network.id):
-        node = snapshot.nodes.get(task.node_id)
-        if node is not None and node.status.state == types_pb2.NODE_STATE_DOWN:
-            raise InUse(
-                f'network "{name}": tasks of service "{task.service_name}" may still use it on node "{node_name(node)}", which '
-                "is down; repeat when the node is back, or remove the node first"
-            )
-        raise InUse(
-            f'network "{name}": tasks of service "{task.service_name}" are still leaving it; repeat in a moment'
-        )
     for node in snapshot.nodes.with_attachments():
         for allocation in node.attachments:
             if allocation.attachment.network_id == network.id:
@@ -88,4 +79,36 @@ def remove_network(snapshot: Snapshot, network: types_pb2.Network, *, force: boo
                 raise InUse(
                     f'network "{name}": container "{container}" on node "{node_name(node)}" uses it; remove it first'
                 )
+    _check_left(snapshot, network)
     return [Remove(kinds.NETWORK, network.id)]
+
+
+class _StillLeaving(InUse):
+    """Only tasks on live nodes keep the network from being removed."""
+
+
+def _check_left(snapshot: Snapshot, network: types_pb2.Network) -> None:
+    tasks, name = list(snapshot.tasks.on_network(network.id)), network.spec.name
+    for task in tasks:
+        node = snapshot.nodes.get(task.node_id)
+        if node is not None and node.status.state == types_pb2.NODE_STATE_DOWN:
+            raise InUse(
+                f'network "{name}": tasks of service "{task.service_name}" may still use it on node "{node_name(node)}", which '
+                "is down; repeat when the node is back, or remove the node first"
+            )
+    if tasks:
+        raise _StillLeaving(
+            f'network "{name}": tasks of service "{tasks[0].service_name}" are still leaving it; repeat in a moment'
+        )
+
+
+def time_to_leave(snapshot: Snapshot, network: types_pb2.Network) -> float:
+    """Seconds that the network's last tasks may take to stop. 0 if it has none, or if something else prevents its removal."""
+    try:
+        remove_network(snapshot, network)
+    except _StillLeaving:
+        revisions = (snapshot.revisions.get(task.revision_id) for task in snapshot.tasks.on_network(network.id))
+        return stop_timeout(each.spec.task.container for each in revisions if each)
+    except (InUse, FailedPrecondition):
+        pass
+    return 0.0

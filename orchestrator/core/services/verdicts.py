@@ -16,7 +16,7 @@ from math import inf
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import STACK_LABEL, task_name
-from swarm.rules.task_causes import cause_of
+from swarm.rules.task_causes import cause_of, started_with_closed_port
 from swarm.specs.containers.health import start_timeout
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
@@ -162,7 +162,7 @@ def is_held_back(snapshot: Snapshot, service: types.Service) -> bool:
 
 
 def _works(task: types.Task) -> bool:
-    return is_serving(task) and not task.verdict.failure and cause_of(task.status) != types.TASK_CAUSE_PORT_CLOSED
+    return is_serving(task) and not task.verdict.failure and not started_with_closed_port(task.status)
 
 
 def has_crashed(task: types.Task) -> bool:

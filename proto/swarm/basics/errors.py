@@ -97,6 +97,10 @@ class CommandNotExecutable(FailedPrecondition):
     shell_code = 126
 
 
+class RegistrySilent(FailedPrecondition):
+    """A registry did not say what a tag means now, so nothing was changed. Only callers that ask for it get this error."""
+
+
 class ManagerLocked(FailedPrecondition):
     """The manager waits for the swarm's unlock key and did nothing. Another manager can serve the call."""
 

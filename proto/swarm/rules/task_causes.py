@@ -25,6 +25,11 @@ def cause_of(status: types.TaskStatus) -> types.TaskCause.ValueType:
     return status.cause if _STATES_OF_MANAGERS.get(status.cause, state) == state else types.TASK_CAUSE_UNSPECIFIED
 
 
+def started_with_closed_port(status: types.TaskStatus) -> bool:
+    """Whether the task counts as running, although a port was closed when it started."""
+    return cause_of(status) in (types.TASK_CAUSE_PORT_CLOSED, types.TASK_CAUSE_ROUTE_CLOSED)
+
+
 def has_left(node: types.Node) -> bool:
     """Whether the node is down because it left the swarm."""
     return node.status.cause == types.NODE_CAUSE_LEFT

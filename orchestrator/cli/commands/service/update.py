@@ -17,11 +17,16 @@ from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.images.credentials import service_login
+from orchestrator.cli.images.lookups import retry_lookups
 from orchestrator.cli.invocation import Service, session
 from orchestrator.cli.progress.finish import DRY_RUN, finish
 from orchestrator.cli.progress.flags import AcceptsEmpty, ChangeFlags, show_warnings, wait_seconds
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import change_service, get_service, other_routes, roll_back, spec_to_change
+
+_WITHOUT_REGISTRY = (
+    "leave out --image to keep the running version, or add --no-resolve-image to let each node use its own"
+)
 
 
 def _percent(text: str) -> int:
@@ -88,7 +93,8 @@ def update(context: typer.Context, service: Service, *, options: UpdateFlags, gi
         if options.with_registry_auth:
             current = spec_to_change(managers, get_service(managers, service), canary=bool(options.canary))
             login = service_login(managers, changed_spec(current, given, setting_context).task.container.image)
-        changed = change_service(
+        change = partial(
+            change_service,
             managers,
             service,
             lambda spec: changed_spec(spec, given, setting_context),
@@ -98,6 +104,8 @@ def update(context: typer.Context, service: Service, *, options: UpdateFlags, gi
             canary_tasks=options.canary or 0,
             canary_percent=options.canary_share,
             keeps_data=not options.yes,
+            needs_registry=True,
         )
+        changed = retry_lookups(change, _WITHOUT_REGISTRY)
     show_warnings(changed.response.warnings)
     finish(managers, service, changed, options, dry_run=options.dry_run, canary=bool(options.canary))

@@ -21,11 +21,19 @@ from orchestrator.cli.commands.stack.files import FileFlags, ProjectName, read_s
 from orchestrator.cli.commands.stack.following import Deadline, Follower
 from orchestrator.cli.commands.stack.images import Built, build_images, check_images, check_pinning, note_build
 from orchestrator.cli.commands.stack.manual_changes import undone_changes
-from orchestrator.cli.commands.stack.submitting import Attempt, failure_of, recording_failure, submit, takes_release
+from orchestrator.cli.commands.stack.submitting import (
+    WITHOUT_REGISTRY,
+    Attempt,
+    failure_of,
+    recording_failure,
+    submit,
+    takes_release,
+)
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.forecasts import note_forecast
 from orchestrator.cli.formatting.routes import note_routes
 from orchestrator.cli.images.credentials import service_login
+from orchestrator.cli.images.lookups import retry_lookups
 from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.progress import wait as progress
 from orchestrator.cli.progress.flags import AcceptsEmpty, WaitFlags, show_warnings, wait_seconds
@@ -86,11 +94,18 @@ def deploy(context: typer.Context, name: ProjectName = "", *, options: DeployFla
         stack = read_stack(
             context, options, name, builds=not options.no_build, on_name=partial(setattr, attempt, "stack")
         )
-        deploy_stack(context, stack, options, attempt)
+        deploy_stack(context, stack, options, attempt, needs_registry=not context.find_root().obj.unattended)
 
 
-def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, attempt: Attempt | None = None) -> None:
-    """All steps after the files were read."""
+def deploy_stack(
+    context: typer.Context,
+    stack: Stack,
+    options: DeployFlags,
+    attempt: Attempt | None = None,
+    *,
+    needs_registry: bool = False,
+) -> None:
+    """All steps after the files were read. `needs_registry` is as in `DeployStackRequest`."""
     attempt = attempt or Attempt()
     attempt.failure = "it was refused"
     asked, made = clone_request(options, stack), session(context)
@@ -125,12 +140,16 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
     if not is_clone:  # a user may also scale just after this
         asked.uncounted.extend(sorted(stack.uncounted))
     _complete(
-        asked, built, leaves_data=options.yes or bool(agreed), is_whole=options.prune or not left_over(stack, current)
+        asked,
+        built,
+        leaves_data=options.yes or bool(agreed),
+        is_whole=options.prune or not left_over(stack, current),
+        is_temporary=is_temporary,
     )
-    asked.built.extend(built if is_temporary else ())
     resolving = {spec.name: note_build(spec, built, options.resolve_image) for spec in stack.services}
     logins = _logins(managers, stack) if options.with_registry_auth else {}
-    refused = check_images(managers, stack, resolving, current, no_build=options.no_build)
+    asked.needs_registry = needs_registry
+    unresolved = check_images(managers, stack, resolving, current, no_build=options.no_build)
 
     show_notes = partial(_show_notes, stack, [*first.notes, *kept], current, quiet=options.quiet)
     if is_release:
@@ -140,8 +159,8 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
         if is_new and not (options.quiet or options.detach or is_temporary):
             note_forecast(made.overview(), stack.name)
     else:
-        check_pinning(managers, stack, resolving, current, logins, refused=refused)
-        target = RemoteTarget(managers, show_warnings, resolving, logins, leave_timeout(stack, current))
+        target = RemoteTarget(managers, show_warnings, resolving, logins, leave_timeout(stack, current), needs_registry)
+        retry_lookups(partial(check_pinning, target, stack, current, unresolved), WITHOUT_REGISTRY)
         attempt.failure = ""
         _deploy_from_here(target, stack, options, show_notes)
 
@@ -187,8 +206,11 @@ def _plan_again(
     return planned
 
 
-def _complete(asked: DeployStackRequest, built: Mapping[str, Built], *, leaves_data: bool, is_whole: bool) -> None:
+def _complete(
+    asked: DeployStackRequest, built: Mapping[str, Built], *, leaves_data: bool, is_whole: bool, is_temporary: bool
+) -> None:
     asked.recipes.update({each.digest: each.recipe for each in built.values() if each.digest and each.recipe})
+    asked.built.extend(built if is_temporary else ())
     asked.leaves_data = leaves_data
     if is_whole:  # files with a part of the stack do not remove its policy
         asked.policy.SetInParent()
@@ -231,7 +253,7 @@ def _deploy_from_here(target: RemoteTarget, stack: Stack, options: DeployFlags, 
         for line in execute(target, current.steps):
             output.line(line)
 
-    retry_conflicts(attempt, AlreadyExists)
+    retry_lookups(partial(retry_conflicts, attempt, AlreadyExists), WITHOUT_REGISTRY)
     show_notes()
     deadline = Deadline(options)
 

@@ -95,6 +95,7 @@ class Follower:
 
     def _wait_for(self, entry: stacks.ReleasedService) -> None:
         service = types.Service(id=entry.id, spec=types.ServiceSpec(name=entry.name), update_status=entry.before)
+        service.meta.version = self._release.meta.created_index
         known = next((each for each in self._begun.converged if each.summary.service.id == entry.id), None)
         if known and not (entry.decides and self._begun.is_new):
             return  # it is unchanged, and runs
@@ -113,6 +114,8 @@ class Follower:
             )
         except progress.AwaitsUser:
             raise  # the release has no outcome until then
+        except progress.RouteClosed as error:
+            self._print_error(entry.name, error)
         except progress.Overtaken:
             self._watch(lambda _: True, None)  # the release reports it
         except (DeadlineExceeded, NotFound) as error:
@@ -136,17 +139,19 @@ class Follower:
             self._print_error(release.failed_service, error)
         if release.state == stacks.RELEASE_STATE_ROLLED_BACK:
             self._follow_rollback()
-        elif self._errors and has_served(release):
+        elif has_served(release):
             self._note_what_stays()
         if first := next(iter(self._errors.values()), None):
             raise typer.Exit(first.exit_code)
 
     def _note_what_stays(self) -> None:
-        """The command fails because of services that the release did not change."""
+        """Explains the failure if the command fails because of services that the release did not change."""
         release = self._release
-        if changed := [each.name for each in release.services if each.decides and each.name not in self._errors]:
+        broken = [name for name, error in self._errors.items() if not isinstance(error, progress.RouteClosed)]
+        changed = [each.name for each in release.services if each.decides and each.name not in self._errors]
+        if broken and changed:
             output.note(f"Release {release.number} has updated {some_of(changed)}, and that stays.")
-            output.note(f"Nothing rolls back, because the release did not change {some_of(list(self._errors))}.")
+            output.note(f"Nothing rolls back, because the release did not change {some_of(broken)}.")
 
     def _follow_rollback(self) -> None:
         """Also follows the next one, if the rollback breaks a service."""

@@ -26,6 +26,7 @@ from orchestrator.cli.images.publishing import cluster_of, publish, takes_images
 from orchestrator.cli.invocation import Managers
 from orchestrator.client.objects import RESOLVE_TIMEOUT
 from orchestrator.client.session import Session
+from orchestrator.client.stacks.target import RemoteTarget
 from orchestrator.stacks.execution import NOTHING_DEPLOYED
 from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.plan import merged
@@ -116,7 +117,7 @@ def note_build(spec: types.ServiceSpec, built: Mapping[str, Built], resolve: str
 def check_images(
     managers: Managers, stack: Stack, resolving: Mapping[str, str], current: CurrentObjects, *, no_build: bool
 ) -> Collection[str]:
-    """Raises NotFound if registries lack images of the stack, and returns those to which they refuse access.
+    """Raises NotFound if registries lack images of the stack, and returns those that they refuse or do not answer for.
 
     `resolving`: see the flag --resolve-image, for each service."""
     used = {name: service.spec.task.container.image for name, service in current.by_name("service").items()}
@@ -130,10 +131,11 @@ def check_images(
         return ()
     request = control.CheckImagesRequest(images=sorted(images))
     response = managers.call(lambda stub: stub.CheckImages, request, timeout=RESOLVE_TIMEOUT)
+    unresolved = images - {each.reference for each in response.found}
     skipped = {name for build in stack.builds for name in (build.image, *build.tags) if no_build}
     unbuilt = {
         image: f'image "{image}" was not found; leave out --no-build to build it'
-        for image in sorted((images & skipped) - {each.reference for each in response.found})
+        for image in sorted(unresolved & skipped)
     }
     if response.missing:
         missing = (next((unbuilt[each] for each in unbuilt if f'"{each}"' in text), text) for text in response.missing)
@@ -141,31 +143,24 @@ def check_images(
     for image, advice in unbuilt.items():  # no registry answered, so nodes may still get it
         if not parse_image_reference(image).domain and takes_images(cluster_of(managers)):
             output.note(f"Warning: {advice}")
-    return response.refused
+    return unresolved
 
 
-def check_pinning(
-    managers: Managers,
-    stack: Stack,
-    resolving: Mapping[str, str],
-    current: CurrentObjects,
-    logins: Mapping[str, types.LoginSpec | None],
-    *,
-    refused: Collection[str],
-) -> None:
-    """Raises FailedPrecondition if a route names no port and its image does not expose exactly one, or if a service cannot get
-    a `refused` image with its own credentials either."""
+def check_pinning(target: RemoteTarget, stack: Stack, current: CurrentObjects, unresolved: Collection[str]) -> None:
+    """Raises FailedPrecondition if a route names no port and its image does not expose exactly one, or if the managers would
+    refuse an `unresolved` image, also with the service's own credentials."""
     problems: list[str] = []
     for spec in stack.services:
-        if not needs_default_port(spec) and spec.task.container.image not in refused:
+        if not needs_default_port(spec) and spec.task.container.image not in unresolved:
             continue
-        resolve, stored = resolving[spec.name], current.by_name("service").get(spec.name)
+        resolve, stored = target.resolving[spec.name], current.by_name("service").get(spec.name)
         routed = control.UpdateServiceRequest(
             spec=merged(spec, stored.spec, keep_digest=resolve != "always") if stored else spec,
             no_resolve_image=resolve == "never",
-            login=logins.get(spec.name),
+            login=target.logins.get(spec.name),
+            needs_registry=target.needs_registry,
         )
         request = control.CheckImagesRequest(routed=routed)
-        problems += managers.call(lambda stub: stub.CheckImages, request, timeout=RESOLVE_TIMEOUT).missing
+        problems += target.managers.call(lambda stub: stub.CheckImages, request, timeout=RESOLVE_TIMEOUT).missing
     if problems:
         raise FailedPrecondition("\n".join([*dict.fromkeys(problems), NOTHING_DEPLOYED]))

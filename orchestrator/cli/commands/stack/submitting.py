@@ -14,6 +14,7 @@ from swarm.v1.stacks_pb2 import Pruning, ReleaseLogin
 from swarm.v1.types_pb2 import LoginSpec
 
 from orchestrator.cli.formatting import output
+from orchestrator.cli.images.lookups import retry_lookups
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.stacks.messages import as_contents, size_problem
 from orchestrator.stacks.model import CurrentObjects, Stack
@@ -23,6 +24,7 @@ INLINE_BYTES = 2 << 20  # of secrets and configs in the request; each further on
 SUBMIT_TIMEOUT = 120.0  # seconds; the managers ask registries and nodes
 GIT_TIMEOUT = 10.0  # seconds
 ABANDON_TIMEOUT = 5.0  # seconds
+WITHOUT_REGISTRY = "add `--resolve-image changed` to keep the running versions"
 
 
 @dataclass
@@ -95,7 +97,9 @@ def submit(
         commit=git_commit(stack.directory),
     )
     request.MergeFrom(options)
-    return managers.call(lambda stub: stub.DeployStack, request, timeout=SUBMIT_TIMEOUT)
+    return retry_lookups(
+        lambda: managers.call(lambda stub: stub.DeployStack, request, timeout=SUBMIT_TIMEOUT), WITHOUT_REGISTRY
+    )
 
 
 def git_commit(directory: str) -> str:

@@ -2,12 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from swarm.basics.clock import seconds_of
 from swarm.v1.types_pb2 import ContainerSpec
 
 DEFAULT_GRACE_PERIOD = 10.0  # seconds
+LEAVE_MARGIN = 40.0  # seconds for the managers and the agent, beside the grace periods
 
 
 def grace_period(container: ContainerSpec) -> float:
     """Seconds between the stop signal and SIGKILL."""
     return seconds_of(container.stop_grace_period) if container.HasField("stop_grace_period") else DEFAULT_GRACE_PERIOD
+
+
+def stop_timeout(containers: Iterable[ContainerSpec]) -> float:
+    """Seconds to wait until stopping tasks have freed their networks, ports and volumes.
+
+    Each may drain its connections for its grace period, and then take as long to exit."""
+    return LEAVE_MARGIN + 2 * max(map(grace_period, containers), default=DEFAULT_GRACE_PERIOD)

@@ -19,7 +19,7 @@ from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 
 RUNNING, FAILED = types.TASK_STATE_RUNNING, types.TASK_STATE_FAILED
-OPENING = types.TASK_CAUSE_OPENING_PORTS
+OPENING, ROUTE_CLOSED = types.TASK_CAUSE_OPENING_PORTS, types.TASK_CAUSE_ROUTE_CLOSED
 INGRESS = types.Network(id="net", spec=types.NetworkSpec(ingress=True))
 OLD = Endpoint(network_id="net", task_id="t0", service_id="s1", address="10.0.0.4", revision_id="r0", serving=True)
 COMPARED = {"has_deadline": True, "route_checks": [{"host": "shop.test", "port": 80, "old_revision_id": "r0"}]}
@@ -202,6 +202,22 @@ async def test_a_first_task_serves_at_once_and_says_when_its_published_ports_are
         assert (
             (status.cause == types.TASK_CAUSE_PORT_CLOSED) == ("port 80 is closed" in status.message) == (seconds == 60)
         )
+
+
+@pytest.mark.parametrize("settings", [{}, CHECKED])
+@pytest.mark.parametrize(
+    ("sockets", "cause"),
+    [("", ROUTE_CLOSED), ("0.0.0.0:22", ROUTE_CLOSED), ("0.0.0.0:80", types.TASK_CAUSE_PORT_CLOSED)],
+)
+async def test_a_first_task_says_whether_the_port_that_stayed_closed_is_routed(
+    tmp_path: Path, settings: dict, sockets: str, cause: int
+) -> None:
+    async with Program(tmp_path, sockets, 80, {"is_first": True}, **settings) as program:
+        program.service.ports.add(target_port=22)
+        await program.start_agent()
+        status = await program.status(lambda status: status.state == RUNNING and status.cause != OPENING)
+        assert status.cause == cause and seconds_of(status.at) >= program.began + 60
+        assert f"port {80 if cause == ROUTE_CLOSED else 22} is closed" in status.message
 
 
 async def test_a_new_agent_ends_the_wait_of_a_first_deployment_if_the_managers_missed_its_end(tmp_path: Path) -> None:

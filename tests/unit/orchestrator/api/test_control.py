@@ -24,7 +24,7 @@ from swarm.identity.tokens import parse_token
 from swarm.rpc import servers
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 
-from orchestrator.api.services.images import pin_image
+from orchestrator.api.services.images import ImageLookup
 from orchestrator.core.consensus import Member, MemberStatus
 from orchestrator.core.objects.networks import remove_network
 from orchestrator.core.store import Change, Create, Result, Store, Update, copy_of
@@ -184,7 +184,7 @@ async def test_a_missing_image_without_a_registry_explains_the_default_one() -> 
 
     task = types_pb2.TaskSpec(container=types_pb2.ContainerSpec(image="alpine"))
     with pytest.raises(NotFound, match=r"reg\.example, which this swarm uses .* as in docker\.io/library/alpine"):
-        await pin_image(task, None, missing, default_registry="reg.example")
+        await ImageLookup(missing, "reg.example").pin(task, None)
 
 
 async def test_while_the_registry_is_down_a_new_service_gets_the_digest_of_another(api: Api) -> None:

@@ -145,6 +145,7 @@ def test_each_error_has_its_exit_code_and_one_sentence(script: Script, swarmctl:
     kinds = [
         kind for kind in vars(swarm.basics.errors).values() if isinstance(kind, type) and issubclass(kind, SwarmError)
     ]
+    script.answers["GetNetwork"] = control.GetNetworkResponse()
     for kind in kinds:
         if kind.exit_code in (5, 9) or kind is SwarmError:
             continue  # those are repeated: see test_session

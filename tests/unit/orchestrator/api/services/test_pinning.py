@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import pytest
 import pytest_asyncio
-from swarm.basics.errors import NotFound, Unavailable
+from swarm.basics.errors import NotFound, PermissionDenied, RegistrySilent, SwarmError, Unavailable
 from swarm.v1 import types_pb2
 from swarm.v1.control_pb2 import CheckImagesRequest, CreateServiceRequest, UpdateServiceRequest
 from swarm.v1.node_pb2 import ResolveImageResponse
@@ -76,6 +77,31 @@ async def test_without_an_answer_only_the_same_image_keeps_its_platforms(api: Ap
     service = await change(api, service, "web:1")
     assert pinned(service) == (DIGEST, ["amd64"])
     assert pinned(await change(api, service, "web:2")) == ("", [])
+
+
+@pytest.mark.parametrize(
+    ("image", "is_pinned", "error", "fails"),
+    [
+        ("web:1", True, Unavailable("nobody there"), True),
+        ("web:1", True, PermissionDenied("it answers"), False),
+        ("web:1", False, Unavailable("nobody there"), False),
+        ("web:2", True, Unavailable("nobody there"), False),
+    ],
+)
+async def test_only_an_old_digest_of_the_same_tag_needs_the_registry(
+    api: Api, image: str, is_pinned: bool, error: SwarmError, fails: bool
+) -> None:
+    service = await create(api, "web:1", no_resolve=not is_pinned)
+    api.images[image] = error
+    request = UpdateServiceRequest(
+        reference=service.id, spec=web(image=image), version=service.meta.version, needs_registry=True
+    )
+    if fails:
+        with pytest.raises(RegistrySilent, match=r"nobody there.*a newer version would be missed"):
+            await api.service.UpdateService(request, CONTEXT)
+        assert api.snapshot.services[service.id] == service
+    else:
+        assert str(error) in (await api.service.UpdateService(request, CONTEXT)).warnings[0]
 
 
 async def test_a_registry_that_returns_only_the_digest_changes_nothing(api: Api) -> None:
