@@ -12,14 +12,15 @@ from swarm.v1 import types_pb2 as types
 
 
 def effective_spec(summary: control.ServiceSummary) -> types.ServiceSpec:
-    """The spec, with the ports and the update order that the swarm chose."""
+    """The spec, with the ports and the update settings that the swarm chose."""
     service = summary.service
     spec = deepcopy(service.spec)
     if service.published_ports:
         del spec.ports[:]
         spec.ports.extend(service.published_ports)
     if summary.safe_order:
-        spec.update.order, spec.update.failure_action = summary.safe_order, types.FAILURE_ACTION_ROLLBACK
+        spec.update.order = spec.update.order or summary.safe_order
+        spec.update.failure_action = spec.update.failure_action or types.FAILURE_ACTION_ROLLBACK
         spec.rollback.order = spec.rollback.order or summary.safe_order
     return spec
 

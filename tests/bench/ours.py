@@ -124,7 +124,8 @@ class Ours:
     def update(self, service: str, *, parallelism: int, monitor: float) -> None:
         self.lab.swarmctl(
             "service", "update", "--detach", "--no-resolve-image", "--force", "--update-parallelism", str(parallelism),
-            "--update-monitor", f"{monitor:g}s", service, node=self._node(),
+            "--update-monitor", f"{monitor:g}s", "--update-order", "stop-first",  # as Docker does
+            service, node=self._node(),
         )  # fmt: skip
 
     def updated(self, service: str) -> bool:

@@ -64,7 +64,7 @@ def test_a_service_grows_and_breaks_before_the_users_eyes(lab: TestLab) -> None:
         expect(healthy).to_have_count(3)
 
         broken = ("--args", "sh -c 'echo out of luck; exit 3'", "--update-failure-action", "continue")
-        lab.swarmctl("service", "update", "--detach", *broken, "shop")
+        lab.swarmctl("service", "update", "--detach", "--update-order=stop-first", *broken, "shop")
         page.locator(".cells a.bad", has_text="shop.").first.click()  # the dashboard has updated itself
         expect(page.get_by_text("out of luck").first).to_be_visible()
 

@@ -29,7 +29,8 @@ def test_the_log_of_a_good_release_outlives_a_crash_loop(provide_web_image: Call
         (good,) = lab.running("app")
         eventually(lambda: "version good" in logs("app"))
 
-        code, said = lab.refused("service", "update", "--update-monitor", "60s", "--env-add", "V=bad", "app")
+        pausing = ("--update-failure-action=pause", "--update-monitor=60s")
+        code, said = lab.refused("service", "update", *pausing, "--env-add", "V=bad", "app")
         assert code == 7 and "Last lines of app.1 on w1:" in said and "  | ValueError: no table" in said
         eventually(lambda: good.id not in {task.id for task in lab.tasks("app")})
         assert "version good" not in logs("app")

@@ -124,7 +124,7 @@ def test_a_rolling_update_loses_no_request(lab: TestLab) -> None:
 def test_the_only_task_answers_until_its_successor_is_ready(lab: TestLab) -> None:
     """There must be no outage for the whole stop grace period: this server only takes note of SIGTERM."""
     server = "trap 'echo stopping >/www/state' TERM; httpd -f -p 80 -h /www & wait; wait"
-    options = ("--env", "VERSION=1", "--stop-signal", "SIGTERM", "--stop-grace-period", "10m")
+    options = ("--env", "VERSION=1", "--stop-signal=SIGTERM", "--stop-grace-period=10m", "--update-order=stop-first")
     lab.swarmctl("service", "create", "--name", "web", "-p", f"{PORT}:80", *options, "web", "/bin/sh", "-c", server)
     _, pid = lab.task_pid(lab.running("web")[0].id)
     eventually(lambda: lab.who("m2", PORT))

@@ -53,12 +53,11 @@ from orchestrator.core.services.declarations.labels import check_switches
 from orchestrator.core.services.edits import forget_undone_failure, note_failure
 from orchestrator.core.services.gate import Admitted
 from orchestrator.core.services.routes import check_routes, check_secrets, release_routes
-from orchestrator.core.services.update_defaults import default_order
+from orchestrator.core.services.update_defaults import effective_update, has_safe_defaults
 from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.threads import in_thread
 from orchestrator.core.teams.builds import rights_of
 from orchestrator.core.teams.sight import seen_by, seen_service_ids
-from orchestrator.core.volumes.anonymous import written_path
 from orchestrator.core.volumes.emptying import emptied, replacements_between
 from orchestrator.features.findings.routes.proxies import missing_proxies
 
@@ -134,8 +133,8 @@ class ServiceCalls(TrustCalls):
             service = find_service(snapshot, request.reference)
             notices = port_conflicts.notices(snapshot, service)
             summary = summarize(TaskCounts(snapshot), service)
-            if order := default_order(snapshot, service):
-                summary.safe_order = types_pb2.UPDATE_ORDER_STOP_FIRST if written_path(snapshot, service) else order
+            if has_safe_defaults(snapshot, service.spec):
+                summary.safe_order = effective_update(snapshot, service).order or types_pb2.UPDATE_ORDER_STOP_FIRST
             return control_pb2.GetServiceResponse(summary=summary, notices=notices)
 
         return await self._shown(request, show)

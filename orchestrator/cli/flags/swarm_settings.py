@@ -85,7 +85,7 @@ class ClusterFlags(AcmeFlags, ProxyFlags, EncryptionFlags):
         bool | None,
         typer.Option(
             "--safe-updates/--no-safe-updates",
-            help="Whether stacks and services with domains roll back and start first by default (on in new swarms)",
+            help="Whether services roll back and start first by default (on in new swarms)",
         ),
     ] = None
     team_limits: Annotated[

@@ -13,7 +13,7 @@ from swarm.rules.task_causes import is_silent
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1.proxy_pb2 import RoutedService
 from swarm.v1.routes_pb2 import ROUTE_PROTOCOL_H2C, Route
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_ORDER_START_FIRST, Expectation, Node, RouteCheck, Service, Task
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Expectation, Node, RouteCheck, Service, Task
 
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.pods import sidecars_of
@@ -135,8 +135,7 @@ class Expectations:
     @cached_property
     def _inherits_ports(self) -> bool:
         spec = self.service.spec
-        avoids_downtime = STACK_LABEL in spec.labels or spec.update.order == UPDATE_ORDER_START_FIRST
-        return avoids_downtime and not spec.routes and has_safe_updates(self.snapshot, spec)
+        return not spec.routes and has_safe_updates(self.snapshot, spec)
 
     @cached_property
     def _checks_routes(self) -> bool:

@@ -12,7 +12,7 @@ from orchestrator.core.store import Snapshot, kinds
 
 def services_of(snapshot: Snapshot, stack: str) -> list[Service]:
     """Without those that are being removed."""
-    found = (each for each in snapshot.services if each.spec.labels.get(STACK_LABEL) == stack and not each.removing)
+    found = (each for each in snapshot.services.in_stack(stack) if not each.removing)
     return sorted(found, key=lambda service: service.spec.name)
 
 

@@ -26,6 +26,9 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_confirmed_stopped, is_live
 
 _WEB_PORTS = frozenset((80, 443))
+_FRAMEWORK_PORTS = frozenset(
+    (3000, 4000, 5000, 8000, 8080, 8443)
+)  # the defaults of web frameworks; some databases use them
 
 
 def may_be_database(spec: types.ServiceSpec) -> bool:
@@ -36,10 +39,17 @@ class Role(NamedTuple):
     is_database: bool
     reason: str = ""  # empty if it writes no data
     is_guess: bool = False  # nothing but its data speaks for a database
+    is_like_site: bool = False  # a guess, although it publishes only the usual ports of web applications
 
     @property
     def is_known_database(self) -> bool:
         return self.is_database and not self.is_guess
+
+    @property
+    def shares_files(self) -> bool:
+        """Whether its replicas expect the same files. Releases may treat a site like a database, because it can have a database
+        file. Its replicas still belong together."""
+        return not self.is_database or self.is_like_site
 
     def __str__(self) -> str:
         return self.reason and f"{'a database' if self.is_database else 'an application'}: {self.reason}"
@@ -59,12 +69,14 @@ def role_of(snapshot: Snapshot, service: types.Service) -> Role:
     if (said := label_of(spec, DATABASE_LABEL)) is not None:
         return Role(said, f"its label {DATABASE_LABEL} says so")
     ports = {port for task in snapshot.tasks.of_service(service.id) for port in _ports_of(task)}
-    ports.update(port.target_port for port in spec.ports)
+    published = {port.target_port for port in spec.ports}
+    ports |= published
     if known := DATABASE_PORTS & ports:
         return Role(True, f"it uses port {min(known)}")
     if sign := next(_signs_of_application(snapshot, service, ports), ""):
         return Role(False, sign)
-    return Role(True, f"it writes to {min(written_data(spec))}", is_guess=True)
+    is_like_site = bool(published) and published <= _WEB_PORTS | _FRAMEWORK_PORTS
+    return Role(True, f"it writes to {min(written_data(spec))}", is_guess=True, is_like_site=is_like_site)
 
 
 def expected_role(snapshot: Snapshot, service: types.Service) -> Role:
@@ -124,8 +136,7 @@ def _is_client(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
 
 
 def _stack_of(snapshot: Snapshot, spec: types.ServiceSpec) -> list[types.ServiceSpec]:
-    stack = spec.labels.get(STACK_LABEL)
-    return [each.spec for each in snapshot.services if stack and each.spec.labels.get(STACK_LABEL) == stack]
+    return [each.spec for each in snapshot.services.in_stack(spec.labels.get(STACK_LABEL, ""))]
 
 
 def _original_of(snapshot: Snapshot, spec: types.ServiceSpec) -> types.ServiceSpec:

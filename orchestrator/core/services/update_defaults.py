@@ -1,4 +1,4 @@
-"""The update settings of services that have none, if the swarm has safe updates. Pure.
+"""The update settings that a service does not name, if the swarm has safe updates. Pure.
 
 A failed update rolls back. The new task starts first if the service serves requests and two of its tasks cannot get in each
 other's way. Specs stay as users wrote them, so a change of the swarm's setting applies to all services at once.
@@ -6,14 +6,12 @@ other's way. Specs stay as users wrote them, so a change of the swarm's setting 
 
 from __future__ import annotations
 
-import re
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from copy import deepcopy
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.specs.containers.devices import is_cdi_kind
-from swarm.specs.manifests import is_hook
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import is_job
@@ -26,7 +24,8 @@ from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.pods import main_of, sidecars_of
 from orchestrator.core.queries.quorums import is_member
 from orchestrator.core.queries.task_networks import is_ingress
-from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.services.clients import clients_at
+from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_serving
 from orchestrator.core.volumes.anonymous import written_path
 
@@ -50,26 +49,44 @@ def has_safe_updates(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
 
 
 def has_safe_defaults(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
-    """Whether the service gets the swarm's safe defaults for updates.
+    """Whether the service gets the swarm's defaults for its failure action and its order, as far as it names none."""
+    return has_safe_updates(snapshot, spec) and not _is_one_off(snapshot, spec)
 
-    Two update settings do not end them: users raise the monitor period to be safer, and the parallelism in an outage."""
-    is_tuned = any(field.name not in ("monitor", "parallelism") for field, _ in spec.update.ListFields())
-    return bool(spec.routes or STACK_LABEL in spec.labels) and not is_tuned and has_safe_updates(snapshot, spec)
+
+def _is_plain(spec: types.ServiceSpec) -> bool:
+    return not spec.routes and STACK_LABEL not in spec.labels
+
+
+def _is_one_off(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
+    """Whether a plain service stands in for a job. A rollback would run its previous command again."""
+    condition, stored = spec.task.restart.condition, snapshot.services.by_name(spec.name)
+    has_completed = stored is not None and snapshot.tasks.any_completed(stored.id)
+    is_done = condition == types.RESTART_CONDITION_ON_FAILURE and has_completed
+    return _is_plain(spec) and (condition == types.RESTART_CONDITION_NONE or is_done)
 
 
 def failure_action(snapshot: Snapshot, spec: types.ServiceSpec) -> types.FailureAction.ValueType:
     """What a failed update leads to."""
-    return types.FAILURE_ACTION_ROLLBACK if has_safe_defaults(snapshot, spec) else spec.update.failure_action
+    if not spec.update.failure_action and has_safe_defaults(snapshot, spec):
+        return types.FAILURE_ACTION_ROLLBACK
+    return spec.update.failure_action
 
 
 def default_order(snapshot: Snapshot, service: types.Service) -> types.UpdateOrder.ValueType:
-    """The default order of the service's updates, rollbacks and moves. Unspecified if the service has Docker's defaults."""
+    """The default order of the service's updates, rollbacks and moves.
+
+    If it is unspecified, updates stop first, but rebalancing and the shutdown of a host start first. That suits a plain service
+    too: nothing shows its clients, so it may serve requests although it looks like a worker."""
+    spec = service.spec
     if is_member(snapshot, service):
         return types.UPDATE_ORDER_STOP_FIRST  # two tasks of a slot would claim to be the same member
-    if not has_safe_defaults(snapshot, service.spec):
+    if not has_safe_defaults(snapshot, spec):
         return types.UPDATE_ORDER_UNSPECIFIED
-    is_safe = not why_not_twice(snapshot, service) and serves_requests(snapshot, service)
-    return types.UPDATE_ORDER_START_FIRST if is_safe else types.UPDATE_ORDER_STOP_FIRST
+    if spec.update.order:
+        return spec.update.order  # the user knows whether two tasks may run at once, also in a rollback
+    if not why_not_twice(snapshot, service) and serves_requests(snapshot, service):
+        return types.UPDATE_ORDER_START_FIRST
+    return types.UPDATE_ORDER_UNSPECIFIED if _is_plain(spec) else types.UPDATE_ORDER_STOP_FIRST
 
 
 def effective_update(snapshot: Snapshot, service: types.Service) -> types.UpdateConfig:
@@ -157,31 +174,8 @@ def serves_requests(snapshot: Snapshot, service: types.Service) -> bool:
 
 
 def clients_of(snapshot: Snapshot, service: types.Service) -> Iterator[types.Service]:
-    """The other services of its stack that depend on it, or that name its address.
-
-    Empty unless the service accepts connections."""
-    name, stack = service.spec.name, service.spec.labels.get(STACK_LABEL)
-    if not stack or not (ports := open_ports(snapshot, service)):
-        return
-    address = _address_pattern(service.spec, ports)
-    for other in snapshot.services:
-        if other.id != service.id and other.spec.labels.get(STACK_LABEL) == stack:
-            depends = not is_hook(other.spec) and any(each.service == name for each in other.spec.depends_on)
-            if depends or any(map(address.search, _settings(snapshot, other.spec.task.container))):
-                yield other
-
-
-def _address_pattern(spec: types.ServiceSpec, ports: Collection[int]) -> re.Pattern[bytes]:
-    """Matches `web:8000` and `http://web/`."""
-    names = "|".join(map(re.escape, (spec.name, *(alias for each in spec.task.networks for alias in each.aliases))))
-    mapped = (one.port for each in spec.task.networks for one in each.port_mappings if one.target_port in ports)
-    numbers = "|".join(map(str, (*ports, *mapped)))
-    return re.compile(rf"(?<![\w.-])({names}):({numbers})\b|://({names})(?![\w.:-])".encode())
-
-
-def _settings(snapshot: Snapshot, container: types.ContainerSpec) -> Iterator[bytes]:
-    yield from (text.encode() for text in (*container.command, *container.args, *container.env))
-    yield from (config.spec.data for each in container.configs if (config := snapshot.get(kinds.CONFIG, each.id)))
+    """The services of its stack that use it now."""
+    return clients_at(snapshot, service, open_ports(snapshot, service))
 
 
 def follows_rollback_settings(service: Service) -> bool:

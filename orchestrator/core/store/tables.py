@@ -12,6 +12,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from copy import copy
 from typing import Any, Generic, TypeVar
 
+from swarm.basics.names import STACK_LABEL
 from swarm.specs.containers.task_parts import image_users
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import PortKey, port_key
@@ -311,6 +312,10 @@ class ServiceTable(Table[Service]):
         """The service that publishes this ingress port."""
         return next(iter(self._find("port", key)), None)
 
+    def in_stack(self, stack: str) -> tuple[Service, ...]:
+        """The services of a stack, including those that are being removed."""
+        return self._find("stack", stack)
+
     def routed(self) -> tuple[Service, ...]:
         """The services that have routes."""
         return self._find("routed", True)
@@ -336,6 +341,8 @@ class ServiceTable(Table[Service]):
     @staticmethod
     def index_keys(obj: Service) -> Iterable[IndexKey]:
         keys: list[IndexKey] = [("virtual ip", (vip.network_id, vip.address)) for vip in obj.virtual_ips]
+        if stack := obj.spec.labels.get(STACK_LABEL):
+            keys.append(("stack", stack))
         if obj.removing:
             return [*keys, ("removing", obj.spec.name)]
         keys += [("name", obj.spec.name), ("lower name", obj.spec.name.lower())]

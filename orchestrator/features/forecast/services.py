@@ -112,11 +112,15 @@ def _obstacle(play: Play, service: types.Service, problem: str) -> tuple[str, st
 def _follow_dependencies(snapshot: Snapshot, services: Sequence[types.Service], effects: Mapping[str, Effect]) -> None:
     """It ends, because effects only get worse."""
     affected = [each for each in services if effects[each.spec.name].outcome != UNAFFECTED]
+    dependents: dict[str, list[types.Service]] = {}
+    for service in services:
+        for on in service.spec.depends_on:
+            dependents.setdefault(on.service, []).append(service)
     while affected:
         needed = affected.pop()
         if is_job(needed.spec):
             continue  # running tasks no longer need it
-        known = _clients(snapshot, services, needed)
+        known = _clients(snapshot, dependents, needed)
         follow = inherit if known else _doubt
         for client in known or _possible_clients(snapshot, services, needed):
             effect = effects.get(client.spec.name)
@@ -125,14 +129,12 @@ def _follow_dependencies(snapshot: Snapshot, services: Sequence[types.Service], 
                 affected.append(client)
 
 
-def _clients(snapshot: Snapshot, services: Sequence[types.Service], needed: types.Service) -> list[types.Service]:
+def _clients(
+    snapshot: Snapshot, dependents: Mapping[str, Sequence[types.Service]], needed: types.Service
+) -> list[types.Service]:
     """Those that name its address or depend on it, also through a job such as a migration."""
-
-    def dependents(names: set[str]) -> list[types.Service]:
-        return [each for each in services if any(on.service in names for on in each.spec.depends_on)]
-
-    direct = [*dependents({needed.spec.name}), *clients_of(snapshot, needed)]
-    return [*direct, *dependents({each.spec.name for each in direct if is_job(each.spec)})]
+    direct = [*dependents.get(needed.spec.name, ()), *clients_of(snapshot, needed)]
+    return [*direct, *(other for each in direct if is_job(each.spec) for other in dependents.get(each.spec.name, ()))]
 
 
 def _possible_clients(

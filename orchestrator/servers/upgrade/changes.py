@@ -144,7 +144,7 @@ def _backup_images(swarm: Inventory) -> Iterator[str]:
 
 def _settings(swarm: Inventory) -> Iterator[str]:
     if not swarm.spec.HasField("safe_updates"):
-        yield "Safe updates come on: stacks and services with domains start new tasks first, and roll back after a failure."
+        yield "Safe updates come on: services start new tasks first if that is safe, and roll back after a failure."
     if not swarm.spec.HasField("patch_layers"):
         yield "Patch layers come on: builds write only the changes of a large COPY."
     if swarm.spec.HasField("team_limits"):

@@ -1,4 +1,4 @@
-"""Updates of services without update settings, and what the controllers expect of new tasks."""
+"""The default settings of updates, and what the controllers expect of new tasks."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ from tests.simulation.control_plane.world import Agent, World
 
 DOMAIN = {"domain": ["shop.test,port=80"]}
 NGINX = {"domain": ["front.test,port=80"], "depends-on": ["web"]}
+PLAIN = {"label": [], "publish": ["80:80"]}
 MOVES = ("drain", "rebalancing")
 CAUSES = ("update", "rotation", "canary", *MOVES)
 
@@ -99,6 +100,12 @@ class Shop(World):
     [
         ({**DOMAIN, "label": [], "update-monitor": "9s"}, {}),
         ({"publish": ["80:80"], "mount": ["source=static,target=/static,ro", "type=tmpfs,target=/tmp"]}, {}),
+        (PLAIN, {}),
+        ({**PLAIN, "restart-condition": "on-failure"}, {}),
+        ({**DOMAIN, "update-delay": "1s"}, {}),
+        ({**DOMAIN, "update-parallelism": "0"}, {}),
+        ({**DOMAIN, "update-max-failure-ratio": "0.1"}, {}),
+        ({"update-order": "start-first"}, {}),
         ({}, NGINX),
         ({}, {"env": ["API=http://web/"]}),
         ({}, {"env": ["API=web:80"]}),
@@ -120,7 +127,11 @@ def test_a_server_starts_first_and_rolls_back(web: dict, other: dict) -> None:
         ({}, NGINX, 6379, "port 6379 is that of a database."),
         ({**DOMAIN, "mount": ["source=media,target=/media"]}, {}, 80, "it writes to media"),
         ({"publish": ["published=81,target=80,mode=host"]}, {}, 80, "mode: ingress"),
-        ({**DOMAIN, "update-order": "stop-first", "update-failure-action": "rollback"}, {}, 80, ""),
+        ({**DOMAIN, "update-order": "stop-first"}, {}, 80, ""),
+        ({"label": []}, {}, 80, ""),
+        ({**PLAIN, "mount": ["source=media,target=/media"]}, {}, 80, ""),
+        ({"label": [], "publish": ["5432:5432"]}, {}, 5432, ""),
+        ({"label": [], "publish": ["published=81,target=80,mode=host"]}, {}, 80, ""),
     ],
 )
 def test_workers_and_writers_never_run_twice(web: dict, other: dict, port: int, said: str) -> None:
@@ -135,14 +146,55 @@ def test_workers_and_writers_never_run_twice(web: dict, other: dict, port: int, 
 
 
 @pytest.mark.parametrize(
-    ("web", "is_on"),
-    [(DOMAIN, False), ({"label": [], "publish": ["80:80"]}, True), ({**DOMAIN, "update-delay": "1s"}, True)],
+    ("web", "is_on"), [(DOMAIN, False), (PLAIN, False), ({**PLAIN, "restart-condition": "none"}, True)]
 )
 def test_others_keep_dockers_defaults(web: dict, is_on: bool) -> None:
     shop = Shop(web, {}, is_on=is_on)
     shop.release("crashing")
     shop.run(10)
     assert is_paused(shop.service) and not shop.keeps_old_task()
+
+
+def test_a_named_failure_action_leaves_the_default_order() -> None:
+    shop = Shop({**PLAIN, "update-failure-action": "pause"}, {})
+    shop.release("crashing")
+    shop.run(10)
+    assert is_paused(shop.service) and shop.keeps_old_task()
+
+
+def test_a_rollback_stops_first_if_the_updates_must() -> None:
+    shop = Shop({**PLAIN, "update-order": "stop-first"}, {})
+    shop.release("next")
+    shop.run(20)
+    shop.roll_back(shop.web)
+    for _ in range(50):
+        shop.run(0.2)
+        assert sum(task.id in shop.containers() for task in shop.tasks(shop.web)) <= 1
+    assert [task.revision_id for task in shop.serving(shop.web)] == [shop.old.revision_id]
+
+
+def test_a_command_that_has_completed_does_not_run_again_because_the_next_one_fails() -> None:
+    shop = Shop({"label": [], "restart-condition": "on-failure"}, {}, port=0)
+    shop.job_completes(shop.agents[shop.old.node_id], shop.old)
+    shop.run(5)
+    shop.release("crashing")
+    shop.run(20)
+    assert is_paused(shop.service)
+    assert [task.id for task in shop.tasks(shop.web) if task.revision_id == shop.old.revision_id] == [shop.old.id]
+
+
+def test_a_plain_service_without_known_clients_still_moves_without_a_gap() -> None:
+    shop = Shop({"label": []}, {})
+    shop.replace_task("rebalancing")
+    assert [task.desired_state for task in shop.tasks(shop.web)] == [types.TASK_STATE_RUNNING] * 2
+
+
+def test_a_plain_service_keeps_its_old_task_until_the_new_one_listens() -> None:
+    shop = Shop(PLAIN, {})
+    shop.warm_up = 1000
+    shop.release("next")
+    shop.run(100)
+    assert was_rolled_back(shop.service) and shop.keeps_old_task()
 
 
 def test_the_client_that_changes_the_tasks_chooses_the_defaults() -> None:
@@ -285,7 +337,7 @@ def test_only_the_first_deployment_waits_for_published_ports() -> None:
 
 @pytest.mark.parametrize(("is_on", "is_kept"), [(True, True), (False, False)])
 def test_a_task_on_a_silent_host_is_not_given_up_for_one_whose_port_is_closed(is_on: bool, is_kept: bool) -> None:
-    shop = Shop({"label": [], "publish": ["80:80"]}, {}, is_on=is_on)
+    shop = Shop(PLAIN, {}, is_on=is_on)
     shop.warm_up = 15
     shop.cut(shop.old.node_id)
     shop.run(10)

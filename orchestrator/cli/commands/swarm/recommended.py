@@ -34,7 +34,7 @@ RECOMMENDATIONS = (
     Recommendation(
         "--safe-updates",
         ClusterSpec(safe_updates=True),
-        "Stacks and services with domains start new tasks first, and roll back after a failure.",
+        "Services start new tasks first if that is safe, and roll back after a failure.",
     ),
     Recommendation("--patch-layers", ClusterSpec(patch_layers=True), "Builds write only the changes of a large COPY."),
     Recommendation(
