@@ -58,11 +58,14 @@ def _is_plain(spec: types.ServiceSpec) -> bool:
 
 
 def _is_one_off(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
-    """Whether a plain service stands in for a job. A rollback would run its previous command again."""
-    condition, stored = spec.task.restart.condition, snapshot.services.by_name(spec.name)
-    has_completed = stored is not None and snapshot.tasks.any_completed(stored.id)
-    is_done = condition == types.RESTART_CONDITION_ON_FAILURE and has_completed
-    return _is_plain(spec) and (condition == types.RESTART_CONDITION_NONE or is_done)
+    """Whether a plain service may stand in for a job: it may exit for good, and has no port.
+
+    A rollback would run its previous command again."""
+    may_finish = spec.task.restart.condition in (types.RESTART_CONDITION_NONE, types.RESTART_CONDITION_ON_FAILURE)
+    if not may_finish or not _is_plain(spec) or spec.ports:
+        return False
+    stored = snapshot.services.by_name(spec.name)
+    return stored is None or not any(task.status.open_ports for task in snapshot.tasks.of_service(stored.id))
 
 
 def failure_action(snapshot: Snapshot, spec: types.ServiceSpec) -> types.FailureAction.ValueType:

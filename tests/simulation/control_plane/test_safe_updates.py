@@ -128,7 +128,8 @@ def test_a_server_starts_first_and_rolls_back(web: dict, other: dict) -> None:
         ({**DOMAIN, "mount": ["source=media,target=/media"]}, {}, 80, "it writes to media"),
         ({"publish": ["published=81,target=80,mode=host"]}, {}, 80, "mode: ingress"),
         ({**DOMAIN, "update-order": "stop-first"}, {}, 80, ""),
-        ({"label": []}, {}, 80, ""),
+        ({"label": []}, {}, 0, ""),
+        ({"label": [], "restart-condition": "on-failure"}, {}, 80, ""),
         ({**PLAIN, "mount": ["source=media,target=/media"]}, {}, 80, ""),
         ({"label": [], "publish": ["5432:5432"]}, {}, 5432, ""),
         ({"label": [], "publish": ["published=81,target=80,mode=host"]}, {}, 80, ""),
@@ -145,9 +146,7 @@ def test_workers_and_writers_never_run_twice(web: dict, other: dict, port: int, 
     assert was_rolled_back(shop.service) and shop.serving(shop.web)
 
 
-@pytest.mark.parametrize(
-    ("web", "is_on"), [(DOMAIN, False), (PLAIN, False), ({**PLAIN, "restart-condition": "none"}, True)]
-)
+@pytest.mark.parametrize(("web", "is_on"), [(DOMAIN, False), (PLAIN, False)])
 def test_others_keep_dockers_defaults(web: dict, is_on: bool) -> None:
     shop = Shop(web, {}, is_on=is_on)
     shop.release("crashing")
@@ -173,14 +172,15 @@ def test_a_rollback_stops_first_if_the_updates_must() -> None:
     assert [task.revision_id for task in shop.serving(shop.web)] == [shop.old.revision_id]
 
 
-def test_a_command_that_has_completed_does_not_run_again_because_the_next_one_fails() -> None:
-    shop = Shop({"label": [], "restart-condition": "on-failure"}, {}, port=0)
+@pytest.mark.parametrize("condition", ["none", "on-failure"])
+def test_a_command_that_has_completed_does_not_run_again_because_the_next_ones_fail(condition: str) -> None:
+    shop = Shop({"label": [], "restart-condition": condition}, {}, port=0)
     shop.job_completes(shop.agents[shop.old.node_id], shop.old)
-    shop.run(5)
-    shop.release("crashing")
-    shop.run(20)
-    assert is_paused(shop.service)
-    assert [task.id for task in shop.tasks(shop.web) if task.revision_id == shop.old.revision_id] == [shop.old.id]
+    for image in ("crashing", "bad"):
+        shop.run(5)
+        shop.release(image)
+        shop.run(20)
+        assert is_paused(shop.service) and shop.service.spec.task.container.image == image
 
 
 def test_a_plain_service_without_known_clients_still_moves_without_a_gap() -> None:

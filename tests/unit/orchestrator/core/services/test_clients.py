@@ -23,7 +23,7 @@ def service(name: str, stack: str = "shop", setting: str = "", config: str = "")
 
 
 def snapshot_of(config: bytes, *services: Service) -> Snapshot:
-    objects = Config(id="c", spec=FileSpec(name="c", data=config)), *services
+    objects = Config(id="c", number=1, spec=FileSpec(name="c", data=config)), *services
     return Snapshot().with_changes([Create(each) for each in objects])
 
 
