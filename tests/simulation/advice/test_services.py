@@ -35,7 +35,7 @@ from tests.simulation.control_plane.releases import ReleaseWorld, routed_spec
 from tests.simulation.control_plane.stacks import StackWorld
 from tests.simulation.control_plane.test_expected_tasks import exit_with_0, on_failure
 from tests.simulation.control_plane.test_scenarios import image
-from tests.simulation.control_plane.world import World, service_spec
+from tests.simulation.control_plane.world import World, pausing, service_spec
 
 
 def one_on_each_node(world: World, replicas: int = 3) -> str:
@@ -140,7 +140,7 @@ def a_route_needs_the_console() -> World:
 @case("service:canary", "service rollback")
 def a_canary_runs(name: str = "better") -> World:
     world = ReleaseWorld(1)
-    world.request(start(world, service_spec(2)), image(name), canary_tasks=1)
+    world.request(start(world, pausing(service_spec(2))), image(name), canary_tasks=1)
     return world
 
 
@@ -153,7 +153,7 @@ def a_canary_fails() -> World:
 @case("service:update-paused", "service update", OPTIONS="--image better")
 def an_update_is_paused() -> World:
     world = swarm()
-    world.update_service(start(world, service_spec(2)), image("crashing"))
+    world.update_service(start(world, pausing(service_spec(2))), image("crashing"))
     return world
 
 

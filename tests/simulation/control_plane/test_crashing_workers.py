@@ -57,7 +57,7 @@ class Workers(World):
 
 
 def test_a_crash_after_the_monitor_period_fails_an_update_that_still_runs() -> None:
-    world = Workers({"update-delay": "15s", "update-monitor": "1s"})
+    world = Workers({"update-delay": "15s", "update-monitor": "1s", "update-failure-action": "pause"})
     world.update("late")
     assert world.status.state == types.UPDATE_STATE_PAUSED and world.survivors() == 1
 
@@ -136,7 +136,8 @@ def test_a_crash_after_its_own_update_fails_a_release_that_waits_for_another_ser
 
 
 def test_a_server_that_exits_with_0_fails_its_update_at_the_first_replica() -> None:
-    world = Workers({"restart-condition": "on-failure", "publish": ["80:80"]})
+    stops = {"update-order": "stop-first", "update-failure-action": "pause"}
+    world = Workers({"restart-condition": "on-failure", "publish": ["80:80"], **stops})
     world.crashing_images["quits"] = 1.0
     world.container_ends = lambda agent, task_id: world._end(agent, task_id, types.TASK_STATE_COMPLETE, "")
     world.update("quits")

@@ -24,7 +24,7 @@ from orchestrator.core.controllers.pace import VERDICT_TIMEOUT
 from orchestrator.core.services.update_defaults import DEFAULT_MONITOR
 from tests.simulation.control_plane.releases import ReleaseWorld, routed_spec
 from tests.simulation.control_plane.test_scenarios import current_images, image, status
-from tests.simulation.control_plane.world import service_spec
+from tests.simulation.control_plane.world import pausing, service_spec
 
 ORDERS = pytest.mark.parametrize("order", [UPDATE_ORDER_STOP_FIRST, UPDATE_ORDER_START_FIRST])
 
@@ -54,7 +54,7 @@ def test_a_bad_release_is_rolled_back(order: UpdateOrder.ValueType, replicas: in
 
 @ORDERS
 def test_a_paused_update_leaves_the_requests_to_the_old_revision(order: UpdateOrder.ValueType) -> None:
-    spec = routed_spec(3)
+    spec = pausing(routed_spec(3))
     spec.update.order = order
     world, web = updating(spec)
     world.run(3)
@@ -69,7 +69,7 @@ def test_a_paused_update_leaves_the_requests_to_the_old_revision(order: UpdateOr
 
 def test_a_paused_update_keeps_a_bad_task_if_no_old_one_is_left() -> None:
     spec = routed_spec(1)
-    spec.update.failure_action = FAILURE_ACTION_PAUSE
+    spec.update.order, spec.update.failure_action = UPDATE_ORDER_STOP_FIRST, FAILURE_ACTION_PAUSE
     world, web = updating(spec)
     world.run(20)
     assert status(world, web).state == UPDATE_STATE_PAUSED and status(world, web).message.endswith("old one before")
@@ -136,7 +136,7 @@ def test_an_outage_that_hits_both_revisions_fails_no_update(begins: float) -> No
 )
 def test_the_death_of_the_databases_host_fails_no_update_of_its_stack(stack: str, dead_for: int, end: int) -> None:
     """A host that died long before the update excuses nothing."""
-    world, spec, database = ReleaseWorld(1), routed_spec(1), service_spec(1)
+    world, spec, database = ReleaseWorld(1), pausing(routed_spec(1)), service_spec(1)
     spec.labels[STACK_LABEL], database.labels[STACK_LABEL] = "shop", stack
     spec.update.order, spec.update.monitor.seconds = UPDATE_ORDER_STOP_FIRST, 10
     db = world.create_service("db", database)

@@ -82,10 +82,8 @@ def test_a_higher_reservation_does_not_get_the_reserve() -> None:
 
 
 def test_a_rollback_gets_back_the_reservation_that_a_failed_update_has_lowered() -> None:
-    world, db, _ = overbooked()
+    world, db, _ = overbooked("replicated")
     update(world, db, GIB, image="crashing")
-    world.roll_back(db)
-    world.run(60)
     (task,) = world.serving(db)
     assert world.snapshot.revisions[task.revision_id].spec.task.reservations.memory_bytes == 3 * GIB
 

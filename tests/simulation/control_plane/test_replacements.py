@@ -30,7 +30,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.controllers.stall_reason import stall_reason
 from orchestrator.core.store import Create
 from tests.simulation.control_plane.test_scenarios import current_images, image, status
-from tests.simulation.control_plane.world import World, service_spec
+from tests.simulation.control_plane.world import World, pausing, service_spec
 
 GIB = 1 << 30
 
@@ -185,7 +185,7 @@ def _nowhere(spec: ServiceSpec) -> None:
 @pytest.mark.parametrize("change", [image("bad"), _nowhere])
 def test_in_a_full_network_a_bad_update_costs_one_task(change: Callable[[ServiceSpec], None]) -> None:
     world = World(47)
-    web = in_full_network(world, service_spec(4))
+    web = in_full_network(world, pausing(service_spec(4)))
     world.update_service(web, change)
     assert fewest(world, web, 30) == 3
     world.roll_back(web)
@@ -341,7 +341,7 @@ def test_a_drain_leaves_one_of_several_tasks_serving() -> None:
 def test_a_paused_update_takes_back_what_has_not_started() -> None:
     """One version fails on the first node; the others must not get it when a place becomes free later."""
     world = World(51, nodes=3)
-    spec = service_spec(3)
+    spec = pausing(service_spec(3))
     spec.update.parallelism = 2
     web = world.create_service("web", spec)
     world.run(10)

@@ -42,7 +42,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.objects.networks import remove_network
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
-from tests.simulation.control_plane.world import World, service_spec
+from tests.simulation.control_plane.world import World, pausing, service_spec
 
 
 def image(name: str):
@@ -185,7 +185,7 @@ def test_an_update_waits_its_delay_between_slots() -> None:
 
 def test_an_update_that_cannot_be_prepared_costs_no_running_task_and_pauses() -> None:
     world = World(6)
-    web = world.create_service("web", service_spec(3))
+    web = world.create_service("web", pausing(service_spec(3)))
     world.run(10)
     world.update_service(web, image("bad"))
     for _ in range(300):
@@ -722,7 +722,7 @@ def test_an_update_that_fails_does_not_return_to_a_removed_network() -> None:
 def test_a_port_published_after_an_update_was_paused_reaches_the_tasks() -> None:
     """A user saw a port published, and no task of the service with an address behind it."""
     world = World(28)
-    web = world.create_service("web", service_spec(3))
+    web = world.create_service("web", pausing(service_spec(3)))
     world.run(10)
     world.update_service(web, image("bad"))
     world.run(60)
@@ -761,7 +761,7 @@ def test_a_slot_that_a_paused_update_tried_keeps_its_old_spec(loss: str, start_f
     """A user whose update to a wrong image had paused lost a replica for good with one crash: only the wrong image was tried
     in its place."""
     world = World(30)
-    spec = service_spec(3)
+    spec = pausing(service_spec(3))
     if start_first:
         spec.update.order = UPDATE_ORDER_START_FIRST
     web = world.create_service("web", spec)

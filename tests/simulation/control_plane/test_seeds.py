@@ -10,7 +10,7 @@ from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,
     AVAILABILITY_DRAIN,
     AVAILABILITY_PAUSE,
-    FAILURE_ACTION_ROLLBACK,
+    FAILURE_ACTION_PAUSE,
     PUBLISH_MODE_HOST,
     REBALANCE_AUTO,
     UPDATE_ORDER_START_FIRST,
@@ -57,8 +57,8 @@ def test_a_random_day_keeps_the_rules_and_converges(seed: int) -> None:
             spec.update.monitor.seconds = rng.randrange(0, 3)
             if rng.random() < 0.4:
                 spec.update.order = UPDATE_ORDER_START_FIRST
-            if rng.random() < 0.7:
-                spec.update.failure_action = FAILURE_ACTION_ROLLBACK
+            if rng.random() >= 0.7:
+                spec.update.failure_action = FAILURE_ACTION_PAUSE
             draw_needs(rng, spec, 9000 + names)
             for secret in sorted({secret.spec.name for secret in world.snapshot.table(kinds.SECRET)}):
                 if rng.random() < 0.5:

@@ -21,6 +21,7 @@ from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1.store_pb2 import Command, CommandResult
 from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,
+    FAILURE_ACTION_PAUSE,
     NODE_ROLE_WORKER,
     NODE_STATE_DOWN,
     NODE_STATE_READY,
@@ -520,6 +521,12 @@ def copy_of_spec(spec: ServiceSpec) -> ServiceSpec:
     copy = ServiceSpec()
     copy.CopyFrom(spec)
     return copy
+
+
+def pausing(spec: ServiceSpec) -> ServiceSpec:
+    """The spec, changed so that a failed update pauses."""
+    spec.update.failure_action = FAILURE_ACTION_PAUSE
+    return spec
 
 
 def service_spec(replicas: int, image: str = "good", *ports: int) -> ServiceSpec:
