@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm.basics.errors import InvalidArgument, SwarmError
-from swarm.host.docker_logins import docker_config, encoded, login_from, read_config, server_of
+from swarm.host.docker_logins import docker_config, encoded, login_from, one_per_registry, read_config, server_of
 from swarm.specs.images.registries import registry_name
 from swarm.v1.types_pb2 import LoginSpec
 
@@ -140,6 +140,8 @@ async def _of_host(registry: str) -> dict[str, Any]:
         except InvalidArgument as error:
             log.warning("%s", error)
             continue
+        if isinstance(config.get("auths"), dict):
+            config["auths"] = one_per_registry(config["auths"])
         if config.get("credsStore") and isinstance(config.get("auths"), dict):
             for key, entry in config["auths"].items():  # Docker leaves an empty entry for each stored login
                 if not entry and registry in ("", registry_name(key)):

@@ -24,6 +24,8 @@ from swarm.v1.types_pb2 import LoginSpec
 PUBLIC_SERVER = "https://index.docker.io/v1/"  # Docker's name of Docker Hub in credentials
 IDENTITY_TOKEN = "<token>"  # the user name of credentials whose password is an identity token
 HELPER_TIMEOUT = 60.0  # seconds; the user may have to unlock the store
+# `docker login` through a browser stores these beside the login. They are no passwords of the registry.
+_BROWSER_TOKENS = (f"{PUBLIC_SERVER}access-token", f"{PUBLIC_SERVER}refresh-token")
 _NO_LOGIN = "credentials not found in native keychain"  # printed by all credential helpers
 
 
@@ -59,7 +61,17 @@ def _entry(table: Any, registry: str) -> Any:
         return None
     if server_of(registry) in table:
         return table[server_of(registry)]
-    return next((value for key, value in table.items() if registry_name(key) == registry), None)
+    logins = ((key, value) for key, value in table.items() if key not in _BROWSER_TOKENS)
+    return next((value for key, value in logins if registry_name(key) == registry), None)
+
+
+def one_per_registry(auths: Mapping[str, Any]) -> dict[str, Any]:
+    """Keeps only the entry that `login_from` takes for each registry, and those for parts of one, such as `HOST/team`.
+
+    buildah takes any of the entries that mean one host, by chance."""
+    parts = {key: entry for key, entry in auths.items() if "/" in key and "://" not in key}
+    whole = {key: entry for key, entry in auths.items() if key not in (*parts, *_BROWSER_TOKENS)}
+    return {server_of(name): _entry(whole, name) for name in map(registry_name, whole)} | parts
 
 
 def server_of(registry: str) -> str:

@@ -73,6 +73,21 @@ async def test_the_login_of_the_request_comes_first_then_the_swarms_then_the_hos
     assert "mine.example" not in (await held.file())["auths"], "a removed login is not used for the next pull"
 
 
+async def test_buildah_gets_one_login_for_each_registry(home: Path) -> None:
+    hub, part = "https://index.docker.io/v1/", {"a.example/team": {"auth": coded("team:1")}}
+    tokens = {f"{hub}{kind}-token": {"auth": coded(f"ann:{kind}")} for kind in ("access", "refresh")}
+    chosen = {hub: {"auth": coded("ann:sesame")}, "a.example": {"auth": coded("new:1")}}
+    write(
+        home / ".docker/config.json",
+        {"auths": tokens | part | {"https://a.example/v1/": {"auth": coded("old:1")}} | chosen},
+    )
+    assert (await Logins().file("docker.io"))["auths"] == chosen | part
+    assert await Logins().find("docker.io") == login("docker.io")
+    write(home / "run/containers/auth.json", {"auths": {"docker.io": {"auth": coded("podman:1")}}})
+    assert (await Logins().file("docker.io"))["auths"] == chosen | part | {hub: {"auth": coded("podman:1")}}
+    assert await Logins().find("docker.io") == login("docker.io", "podman", "1")
+
+
 async def test_an_identity_token_is_passed_as_one() -> None:
     held = Logins()
     held.use([login("r.example", "<token>", "long")])
