@@ -38,6 +38,10 @@ class HostAddresses:
         """In the kernel's order, which has an interface's primary address first."""
         return await asyncio.to_thread(_read)
 
+    async def interfaces(self) -> set[str]:
+        """The names of those that can have an address. Ports of a bridge or a bond cannot."""
+        return await asyncio.to_thread(_interfaces)
+
     @contextlib.contextmanager
     def changes(self) -> Iterator[Callable[[], Awaitable[None]]]:
         """Yields a function that waits until an address has changed since its last call."""
@@ -50,6 +54,11 @@ class HostAddresses:
                 discard_unread(source)
 
             yield changed
+
+
+def _interfaces() -> set[str]:
+    with NetlinkSocket() as netlink:
+        return {link.name for link in rtnetlink.list_links(netlink) if not link.master}
 
 
 def _read() -> list[HostAddress]:

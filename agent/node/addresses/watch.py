@@ -59,7 +59,7 @@ class AddressWatch:
             place = before.get(address, [])
             if not await asyncio.to_thread(_is_gone, address, place, present):
                 continue
-            new = successor(address, place, present)
+            new = successor(address, place, present, await self._host.interfaces())
             if new and address != self._fixed:
                 log.warning("this node moves from %s to %s", address, new)
                 await self._change(self._record().moved(address, new))
