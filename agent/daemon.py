@@ -28,6 +28,7 @@ from swarm.concurrency.retry import keep_trying
 from swarm.concurrency.supervision import Loop, Supervisor
 from swarm.concurrency.timers import sleep_about
 from swarm.host import footprint
+from swarm.host.labs import in_lab
 from swarm.host.mount_table import mount_points
 from swarm.monitoring.service import MetricsService
 from swarm.rpc import reads
@@ -44,6 +45,7 @@ from swarm.v1.traffic_pb2_grpc import add_NodeProxyServicer_to_server
 from agent.containers.backends import Backends, Networks
 from agent.containers.engine import Engine
 from agent.containers.events import EventFeed
+from agent.containers.lab_socket import LabSocket
 from agent.exec.sessions import Sessions
 from agent.host import systemd
 from agent.host.layout import Directories, Owner
@@ -176,6 +178,7 @@ class Daemon:
                 supervisor,
                 cdi=cdi,
                 freezer=freezer,
+                lab_socket=LabSocket(options.docker_socket or options.run / "docker.sock") if in_lab() else None,
             )
         )
         self._may_serve = asyncio.Event()

@@ -12,6 +12,7 @@ from swarm.basics.clock import Clock
 from swarm.concurrency.supervision import Supervisor
 
 from agent.containers.events import EventFeed
+from agent.containers.lab_socket import LabSocket
 from agent.host.fanotify import MountWatcher
 from agent.host.layout import Directories, Owner
 from agent.images.interface import ImageStore
@@ -44,4 +45,5 @@ class Backends:
     mount_timeout: float = 10.0  # seconds to check whether the source of a mount exists
     cdi: CdiFiles = field(default_factory=CdiFiles)
     freezer: Freezer | None = None
+    lab_socket: LabSocket | None = None  # on a host of a lab
     mount_watcher: MountWatcher = field(default_factory=MountWatcher)

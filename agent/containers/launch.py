@@ -61,6 +61,7 @@ class Launch(ABC):
             etc=directories.etc(container_id, self.owner),
             log=directories.log(container_id, self.owner),
             files=directories.files / container_id,
+            lab_socket=backends.lab_socket,
         )
         self.slot: AbstractAsyncContextManager[Any] = nullcontext()  # limits how many CPU-heavy steps run at once
         self.is_brief = False  # see `ImageStore.mount`
@@ -200,13 +201,18 @@ async def check_user(launch: Launch) -> None:
         )
 
 
+def _source_of(launch: Launch, bind: types.Mount) -> Path:
+    in_lab = launch.paths.lab_socket
+    return in_lab.source_for(Path(bind.source)) if in_lab else Path(bind.source)
+
+
 async def provide_mounts(launch: Launch) -> None:
     """Refuses mounts whose source is missing or does not respond. This may take minutes, so it holds no slot."""
     container, advice, timeout = launch.spec.container, launch.missing_source, launch.backends.mount_timeout
     for mount in container.mounts:
         if mount.type in (types.MOUNT_TYPE_BIND, types.MOUNT_TYPE_UNSPECIFIED):
             subject = f"the bind mount {mount.source}"
-            await launch.provide_host_path(subject, Path(mount.source), mount.target, create=mount.create_source)
+            await launch.provide_host_path(subject, _source_of(launch, mount), mount.target, create=mount.create_source)
     for own in settings.volumes_of(launch.id, container, launch.image.config):
         volume = replace(own, name=launch.paths.lasting.get(own.name, own.name))
         spec = types.VolumeSpec()
@@ -234,7 +240,7 @@ async def copy_host_paths(launch: Launch) -> None:
     for position, mount in enumerate(launch.spec.container.mounts):
         if mount.type in (types.MOUNT_TYPE_BIND, types.MOUNT_TYPE_UNSPECIFIED):
             try:
-                notice = await asyncio.to_thread(copy_host_path, Path(mount.source), copies / str(position))
+                notice = await asyncio.to_thread(copy_host_path, _source_of(launch, mount), copies / str(position))
             except OSError as error:
                 raise FailedPrecondition(f"{mount.source} cannot be copied on this node: {error.strerror}") from error
             launch.notices += (notice,) if notice else ()

@@ -23,6 +23,7 @@ from swarm.text.signals import parse_signal
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer, MountPoint
 
+from agent.containers.lab_socket import LabSocket
 from agent.images.interface import ImageConfig
 from agent.images.storage.layers import parse_configuration
 from agent.runtime.devices import DeviceNode
@@ -135,6 +136,7 @@ class HostPaths:
     network_namespace: Path | None = None  # None: the host's network
     host_copies: Path | None = None  # if set, it has the sources of the bind mounts, numbered like the spec's mounts
     lasting: Mapping[str, str] = field(default_factory=dict)  # anonymous volumes → those that are mounted instead
+    lab_socket: LabSocket | None = None
 
 
 def arguments_of(container: types.ContainerSpec, image: ImageConfig) -> tuple[str, ...]:
@@ -213,7 +215,8 @@ def mounts_of(
             mounts.append(BindMount(paths.host_copies / str(position), mount.target, read_only=True))
         elif is_bind:
             propagation = mount.propagation or BindMount.propagation
-            mounts.append(BindMount(Path(mount.source), mount.target, mount.read_only, propagation=propagation))
+            bind = BindMount(Path(mount.source), mount.target, mount.read_only, propagation=propagation)
+            mounts += paths.lab_socket.mounts_for(bind) if paths.lab_socket else [bind]
         elif mount.type == types.MOUNT_TYPE_TMPFS:
             mode = 0 if mount.tmpfs_mode_is_zero else mount.tmpfs_mode or TmpfsMount.mode
             mounts.append(

@@ -78,6 +78,16 @@ def implied(root: Path | None = None, *, flag: str = "--lab") -> str | None:
     return there[0] if there else None
 
 
+def chosen() -> str:
+    """The lab that a command without flags builds or changes. It never guesses."""
+    return os.environ.get("SWARM_LAB") or DEFAULT_LAB
+
+
+def dev_command(verb: str, lab: str) -> str:
+    """A command of `./dev` for this lab, as its reader must type it. `sudo` drops the user's variables."""
+    return sudo.as_root(f"env SWARM_LAB={lab} " * (lab != DEFAULT_LAB) + f"./dev {verb}")
+
+
 def no_lab(name: str, root: Path | None = None) -> NotFound:
     """The error if no lab has this name."""
     from swarm.basics.errors import NotFound
@@ -123,8 +133,8 @@ def sudo_advice() -> str:
 
     if Path(sys.argv[0]).name != "swarmctl":
         return ""
-    chosen = {"SWARM_LAB": os.environ.get("SWARM_LAB") or in_use.get(), "SWARM_NODE": os.environ.get("SWARM_NODE")}
-    variables = [f"{name}={value}" for name, value in chosen.items() if value]
+    given = {"SWARM_LAB": os.environ.get("SWARM_LAB") or in_use.get(), "SWARM_NODE": os.environ.get("SWARM_NODE")}
+    variables = [f"{name}={value}" for name, value in given.items() if value]
     prefix = ("sudo", "env", *variables) if variables else ("sudo",)
     return f", as in `{shlex.join(prefix)} {sudo.program()} {shlex.join(sys.argv[1:])}`"
 

@@ -12,8 +12,7 @@ from pathlib import Path
 import typer
 from swarm.basics.errors import FailedPrecondition, SwarmError
 
-from orchestrator.client.labs import DEFAULT_LAB
-from orchestrator.client.sudo import as_root
+from orchestrator.client import labs
 from orchestrator.lab import lab
 from orchestrator.lab.layout import load
 from orchestrator.lab.quickstart import SWARMCTL, libraries_of, say, select_lab, show, steps, swarmctl
@@ -40,9 +39,10 @@ def image_archive(directory: Path) -> Path:
 
 async def main() -> None:
     lab.require_root()
-    if load(DEFAULT_LAB) is None:
-        raise FailedPrecondition(f"there is no lab yet; run `{as_root('./dev quickstart')}` first")
-    select_lab(DEFAULT_LAB)
+    name = labs.chosen()
+    if load(name) is None:
+        raise FailedPrecondition(f"there is no lab {name!r} yet; run `{labs.dev_command('quickstart', name)}` first")
+    select_lab(name)
     say("Making the image `prometheus` from Debian's package")
     with tempfile.TemporaryDirectory(prefix="swarm-monitoring-") as directory:
         await swarmctl("image", "import", *IMPORT_FLAGS, str(image_archive(Path(directory))), "prometheus")

@@ -374,10 +374,10 @@ def run(lab_name: str, further: Mapping[str, str] | None = None) -> None:
 if __name__ == "__main__":  # `./dev quickstart`
     try:
         run(
-            DEFAULT_LAB,
+            labs.chosen(),
             {
-                sudo.as_root("./dev monitoring"): "start Prometheus, for dashboards and alerts",
-                sudo.as_root("./dev examples"): "prepare more applications to deploy",
+                labs.dev_command("monitoring", labs.chosen()): "start Prometheus, for dashboards and alerts",
+                labs.dev_command("examples", labs.chosen()): "prepare more applications to deploy",
             },
         )
     except SwarmError as error:

@@ -275,7 +275,7 @@ def test_dokploy(manager: Socket) -> None:
         "name": "proxy",
         "Image": "web",
         "NetworkingConfig": {"EndpointsConfig": {"dokploy-network": {}}},
-        "HostConfig": {"RestartPolicy": {"Name": "always"}, "Binds": [f"{manager.path}:/var/run/docker.sock"]},
+        "HostConfig": {"RestartPolicy": {"Name": "always"}, "Binds": ["/var/run/docker.sock:/var/run/docker.sock"]},
     }
     manager.post("/containers/create", proxy, **proxy)
     manager.post("/containers/proxy/start")
