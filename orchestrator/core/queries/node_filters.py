@@ -190,13 +190,14 @@ def whole_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
 
 
 def _needs_of_templates(snapshot: Snapshot, spec: TaskSpec) -> Iterator[Need]:
+    secrets, configs = snapshot.table(kinds.SECRET), snapshot.table(kinds.CONFIG)
     for container in containers_of(spec):
-        secrets = (*container.secrets, *container.secret_variables)
-        for kind, references in ((kinds.SECRET, secrets), (kinds.CONFIG, container.configs)):
-            for used in references:
-                file = snapshot.table(kind).get(used.id)
-                if file is not None and file.spec.template_driver:
-                    yield Need(needed_level(file.spec).level, f'the template of "{used.name}"')
+        for file in (
+            *(secrets.get(used.id) for used in (*container.secrets, *container.secret_variables)),
+            *(configs.get(used.id) for used in container.configs),
+        ):
+            if file is not None and file.spec.template_driver:
+                yield Need(needed_level(file.spec).level, f'the template of "{file.spec.name}"')
 
 
 def explain_one(reason: Reason, refusals: Refusals, demand: Demand) -> str:

@@ -198,14 +198,14 @@ def as_first_replica(text: str, service: types.Service) -> str:
 
     if is_plain(text) and not trims(text):
         return _ACTION.sub(placeholder, text)
-    parts = []
-    for part in parts_of(text, Budget()):
-        action = _OF_SERVICE.sub(in_action, text[part.start : part.end]) if isinstance(part, Action) else ""
+    filled, position = "", 0
+    for part in (each for each in parts_of(text, Budget()) if isinstance(each, Action)):
+        action = _OF_SERVICE.sub(in_action, text[part.start : part.end])
         if ".Service" in re.sub(STRING, "", action):  # no literal can stand for all labels
             subject = f"a template of {service.spec.name!r} that reads all labels cannot use the task or the node here"
             return _literal(valid_unicode(_evaluated(text, values, task_budget(), subject)))
-        parts.append(action or str(part))
-    return "".join(parts)
+        filled, position = filled + text[position : part.start] + action, part.end
+    return filled + text[position:]
 
 
 def _literal(text: str) -> str:

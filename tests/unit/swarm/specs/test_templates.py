@@ -143,7 +143,7 @@ def test_the_error_of_a_task_shows_no_secret(action: str) -> None:
     "text",
     [
         '{{.Service.Name}}-{{index .Service.Labels "a.b"}}-{{.Task.ID}}',
-        "a {{- .Service.Name -}} b",
+        "{ {{- .Service.Name -}} b {{- /* c */ -}} d",
         '{{if eq $.Service.Labels.tier "front"}}{{print .Service.ID ".Service.ID" .Task.ID}}{{end}}',
         '{{index .Service.Labels "a.b" | printf "%s.%s" .Node.ID}}',
         "{{range .Service.Labels}}{{.}}{{`{{`}}{{end}}",
