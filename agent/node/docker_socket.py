@@ -116,7 +116,6 @@ class DockerSocket:
     async def _start(self, listening: socket.socket, over_tls: socket.socket | None) -> processes.Handle:
         options, passed = self._options, [listening.fileno()]
         command = [*self._program, "--run-dir", str(options.run), "--socket-fd", str(listening.fileno())]
-        command += ["--hostname", options.hostname or socket.gethostname()]
         if over_tls is not None:
             passed.append(over_tls.fileno())
             command += ["--tls-fd", str(over_tls.fileno()), "--tls", self._tls_directory]

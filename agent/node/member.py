@@ -184,7 +184,7 @@ class Member:
             ),
             answers=lambda peer: answers(self._agent_address(peer), DEAD_PEER_TIMEOUT),
             report=self.session.describe,
-            host_name=self._options.hostname,
+            host_name=lambda: self._options.hostname,
             is_leased=self._leases.holds,
         )
         self._discarder = Discarder(self.volumes)
@@ -496,7 +496,7 @@ class Member:
     async def _watch_host(self) -> None:
         """Opens a new session to report it if the host's problems have changed."""
         seen: object = None
-        cdi = self._parts.engine.backends.cdi
+        name, cdi = self._options.hostname, self._parts.engine.backends.cdi
         while True:
             routing = self._routing
             await self._read_routes()
@@ -504,8 +504,8 @@ class Member:
                 self.session.describe()
                 self.firewall.changed()
             offers, of_host = await asyncio.to_thread(lambda: (cdi.offers(), self.check_host_health()))
-            if self._cdi_devices != offers:
-                self._cdi_devices = offers
+            if (self._cdi_devices, name) != (current := (offers, self._options.hostname)):
+                self._cdi_devices, name = current
                 self.session.describe()
             # Both also change by themselves, after a crash or when their ports are free.
             if seen != (listening := (self.proxy.pid, self.data_plane.ipv6_ports())):

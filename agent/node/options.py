@@ -39,7 +39,7 @@ class Options:
     state: Path = STATE_DIRECTORY
     run: Path = RUN_DIRECTORY
     cgroup_parent: str = "/swarm"
-    hostname: str = ""
+    fixed_hostname: str = ""  # empty: the node follows its host's name
     metrics: str = f"127.0.0.1:{AGENT_METRICS_PORT}"  # empty: off
     manager_metrics: str = f"127.0.0.1:{MANAGER_METRICS_PORT}"
     metrics_token: Path | None = None  # without it, only this host can read the metrics
@@ -59,6 +59,11 @@ class Options:
     log_retention: Retention = field(default_factory=Retention)
     plugin_directories: tuple[Path, ...] = ()  # with the sockets of the host's own plugins
     cdi_directories: tuple[Path, ...] = ()  # with the descriptions of GPUs and other devices
+
+    @property
+    def hostname(self) -> str:
+        """The node's name now."""
+        return self.fixed_hostname or socket.gethostname()
 
     @property
     def node_socket(self) -> Path:
@@ -184,7 +189,7 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
         chosen.state_dir.absolute(),
         chosen.run_dir.absolute(),
         chosen.cgroup_parent,
-        chosen.hostname or socket.gethostname(),
+        chosen.hostname,
         metrics,
         manager_metrics,
         chosen.metrics_token.absolute() if chosen.metrics_token is not None else None,

@@ -6,7 +6,6 @@ Clients that connect then wait in the kernel's queue of the socket, until `swarm
 Only `swarmd` starts it, with pairs of an option and its value:
 
     --run-dir DIR           of swarmd
-    --hostname NAME         of this node
     --socket-fd NUMBER      a socket that listens
     --ready-fd NUMBER       gets a line when this process serves
     --tls-fd NUMBER         a TCP socket that listens; optional, as the next two
@@ -41,7 +40,7 @@ async def serve() -> None:
     from orchestrator.docker_api.remote import ManagersHere, Node
 
     run_directory, ready = Path(OPTIONS["--run-dir"]), int(OPTIONS["--ready-fd"])
-    node = Node(Endpoint(THIS_HOST, str(run_directory / NODE_SOCKET)), OPTIONS["--hostname"])
+    node = Node(Endpoint(THIS_HOST, str(run_directory / NODE_SOCKET)))
     managers = ManagersHere(run_directory / CONTROL_SOCKET, node)
     server = HttpServer(api_of_node(managers, node).answer, LIMITS)
     await server.start_socket(_socket("--socket-fd"))

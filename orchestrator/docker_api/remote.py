@@ -110,8 +110,7 @@ class Node:
     # Whether this host is in a swarm, and how it joins and leaves.
     membership: LocalNodeAsyncStub = _lazy("node_pb2_grpc", "LocalNodeStub")
 
-    def __init__(self, endpoint: Endpoint, hostname: str = "") -> None:
-        self.hostname = hostname
+    def __init__(self, endpoint: Endpoint) -> None:
         self.caller = AsyncCaller(lambda: [endpoint], Policy("node daemon", at_most_once=True))
 
     def _service(self, make_stub: Callable[[grpc.aio.Channel], Any]) -> Any:

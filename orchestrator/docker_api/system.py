@@ -61,7 +61,7 @@ async def info(call: Call) -> Json:
         of_manager = await _from_managers(call) if state.control_socket else None
     except SwarmError as error:
         of_manager = error
-    return of_host(call.node.hostname, state, facts, of_manager)
+    return of_host(state.hostname, state, facts, of_manager)
 
 
 async def _counts(call: Call) -> Json:

@@ -138,7 +138,7 @@ class PrimaryVolumes:
     connect: ConnectToPeer
     report: Callable[[], None]
     is_leased: Callable[[str], bool]
-    host_name: str = "this node"
+    host_name: Callable[[], str] = lambda: "this node"
     answers: Callable[[dispatcher.NodePeer], Awaitable[bool]] = _always
 
     def __post_init__(self) -> None:
@@ -472,7 +472,7 @@ class PrimaryVolumes:
         paces = {} if _is_leaving(volume) else {primary.next_node_id: partial(self._pace, volume, progress)}
         targets = {
             id_: CopyTarget(
-                _route(self.host_name, peers[id_]),
+                _route(self.host_name(), peers[id_]),
                 partial(self.connect, peers[id_]),
                 paces.get(id_),
                 why_not_wait=partial(self._why_not_wait, volume, peers[id_], receivers - {id_}),

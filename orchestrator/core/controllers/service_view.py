@@ -303,7 +303,7 @@ class ServiceState:
             old = self.snapshot.revisions.get(task.revision_id)
             self._constrained[task.revision_id] = old is not None and only_constrains(self.revision, old)
         node = self.snapshot.nodes.get(task.node_id)
-        return not (self._constrained[task.revision_id] and meets(node, self.revision.spec.task))
+        return not (self._constrained[task.revision_id] and meets(node, task, self.revision.spec.task))
 
     def is_dirty(self, task: Task) -> bool:
         """Whether the task must be replaced by one of the current revision."""

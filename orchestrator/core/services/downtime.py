@@ -72,7 +72,7 @@ def _replaces_serving_task(snapshot: Snapshot, service: types.Service, spec: typ
     running = snapshot.revisions.get(task.revision_id)
     if running is None or not replaces(new, running):
         return False
-    return not (only_constrains(new, running) and meets(snapshot.nodes.get(task.node_id), spec.task))
+    return not (only_constrains(new, running) and meets(snapshot.nodes.get(task.node_id), task, spec.task))
 
 
 def _stops_all_tasks(snapshot: Snapshot, service: types.Service) -> bool:

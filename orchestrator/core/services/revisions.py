@@ -11,8 +11,9 @@ from swarm.specs.manifests import clear_later_settings, is_of_manifest
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.volumes import without_new_declarations
-from swarm.v1.types_pb2 import Node, Service, ServiceRevision, ServiceSpec, TaskSpec
+from swarm.v1.types_pb2 import Node, Service, ServiceRevision, ServiceSpec, Task, TaskSpec
 
+from orchestrator.core.queries.renamed_hosts import may_keep
 from orchestrator.core.store import Snapshot
 
 KEPT_REVISIONS = 10  # newest revisions of each service, for `service history` and `service rollback --to`
@@ -52,8 +53,9 @@ def only_constrains(new: ServiceRevision, old: ServiceRevision) -> bool:
     return not replaces(new, same)
 
 
-def meets(node: Node | None, spec: TaskSpec) -> bool:
-    return node is not None and all(parse_constraint(text).allows(node) for text in spec.placement.constraints)
+def meets(node: Node | None, task: Task, spec: TaskSpec) -> bool:
+    """Whether the constraints of `spec` let the task stay on its node."""
+    return node is not None and all(may_keep(node, task, parse_constraint(text)) for text in spec.placement.constraints)
 
 
 def _to_compare(revision: ServiceRevision) -> TaskSpec:

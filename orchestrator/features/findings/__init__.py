@@ -18,6 +18,7 @@ from orchestrator.features.findings.cluster.cleanup import cleanup_findings
 from orchestrator.features.findings.cluster.clocks import future_findings
 from orchestrator.features.findings.cluster.faults import fault_findings, state_findings, unchecked_findings
 from orchestrator.features.findings.cluster.fitness import fitness_findings
+from orchestrator.features.findings.cluster.host_names import host_name_findings
 from orchestrator.features.findings.cluster.leaderless import leaderless_findings
 from orchestrator.features.findings.cluster.limits import limit_findings
 from orchestrator.features.findings.cluster.managers import manager_findings
@@ -79,6 +80,7 @@ def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Cal
         "managers": lambda: manager_findings(snapshot, observed, now),
         "tasks without a leader": lambda: leaderless_findings(snapshot, observed.answers),
         "nodes": lambda: node_findings(snapshot, observed, now),
+        "host names": lambda: host_name_findings(snapshot),
         "old nodes": lambda: old_node_findings(snapshot, now),
         "objects that are set aside": lambda: fault_findings(snapshot, observed.faults),
         "the managers' states": lambda: state_findings(snapshot, observed),

@@ -45,7 +45,7 @@ Kind = Literal[
     "superseded", "team-constraint", "unconnected", "unfit", "unreachable", "unstable", "untrusted-image", "update-paused",
     "out-of-memory", "upgrade-running", "upgrade-unfinished", "waits-for-data", "wireguard-go", "without-vote",
     "backups-ahead", "runs-ahead", "just-started", "not-checked", "not-compared", "set-aside", "state-differs", "too-old",
-    "replicas-differ",
+    "replicas-differ", "renamed-host", "shared-name",
 ]  # fmt: skip
 OpenKind = NewType("OpenKind", str)  # one that has a port or a role in it, or that an agent or an issuer reports
 

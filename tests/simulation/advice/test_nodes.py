@@ -55,6 +55,13 @@ def a_node_is_paused() -> World:
     return with_hostile_name(spec={"availability": types.AVAILABILITY_PAUSE})
 
 
+@case("node:shared-name", "node update --name", NAME="other")
+def two_nodes_have_one_name() -> World:
+    world = with_hostile_name()
+    change(world, world.snapshot.nodes["n3"], description={"hostname": HOSTILE})
+    return world
+
+
 @case("node:unstable", "--availability drain")
 def a_node_flaps() -> World:
     world = with_hostile_name()

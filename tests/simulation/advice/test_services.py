@@ -34,6 +34,7 @@ from tests.simulation.control_plane.health import findings_of
 from tests.simulation.control_plane.releases import ReleaseWorld, routed_spec
 from tests.simulation.control_plane.stacks import StackWorld
 from tests.simulation.control_plane.test_expected_tasks import exit_with_0, on_failure
+from tests.simulation.control_plane.test_renamed_hosts import rename
 from tests.simulation.control_plane.test_scenarios import image
 from tests.simulation.control_plane.world import World, pausing, service_spec
 
@@ -42,6 +43,15 @@ def one_on_each_node(world: World, replicas: int = 3) -> str:
     spec = routed_spec(replicas)
     spec.task.placement.max_replicas_per_node = 1
     return start(world, spec)
+
+
+@case("service:renamed-host", "--constraint-add")
+def the_host_in_a_constraint_is_renamed() -> World:
+    world, spec = swarm(), service_spec(1)
+    spec.task.placement.constraints.append(f"node.hostname=={world.snapshot.nodes['n2'].description.hostname}")
+    start(world, spec)
+    rename(world, "n2", HOSTILE)
+    return world
 
 
 @case("service:held", "--update-parallelism")

@@ -100,7 +100,7 @@ class Host:
     def __init__(self, world, name, address, *, is_manager):
         self.world, self.name, self.address, self.is_manager = world, name, address, is_manager
         directory = world.directory / name
-        self.options = Options(state=directory / "state", run=directory / "run", hostname=name)
+        self.options = Options(state=directory / "state", run=directory / "run", fixed_hostname=name)
         self.paths = ManagerPaths(self.options.state, self.options.run)
         self.directories = Directories(self.options.state, self.options.run)
         self.runtime, self.images = Runtime(self), Images(world.registry)

@@ -3,7 +3,8 @@
 A node is suitable if it meets the constraints, can run the image, is not drained and has not left the swarm. A paused node
 keeps its task but gets no new one. If a node is down, its slot stays, and the task continues when the node returns.
 
-An update that excludes a task's node keeps that task until the new spec has found a node.
+An update that excludes a task's node keeps that task until the new spec has found a node. A host that gives up the name
+in a constraint keeps its task too, but gets no new one.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from weakref import WeakKeyDictionary
 from swarm.basics.names import UNFINISHED_DEPLOY
 from swarm.rules.task_causes import cause_of, has_left
 from swarm.specs.images.platforms import runs_on
-from swarm.specs.scheduling.constraints import parse_constraint
+from swarm.specs.scheduling.constraints import HOST_NAME, parse_constraint
 from swarm.specs.scheduling.modes import mode_name
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
@@ -33,6 +34,7 @@ from orchestrator.core.controllers.disruption import Disruptions
 from orchestrator.core.controllers.modes.mode import Arrangement, Mode
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
 from orchestrator.core.queries.quorums import is_member
+from orchestrator.core.queries.renamed_hosts import may_keep
 from orchestrator.core.queries.team_rules import constraints_of
 from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.store import Change, Snapshot
@@ -50,9 +52,9 @@ class Global(Mode):
     def desired(self, snapshot: Snapshot, service: Service) -> int:
         active, paused = _suitable(snapshot, service)
         suitable = active + sum(any(map(is_wanted, tasks)) for _, tasks in snapshot.tasks.slots(service.id, paused))
-        return suitable or sum(
-            snapshot.nodes[id_].status.state == NODE_STATE_READY for id_ in kept_nodes(snapshot, service)
-        )
+        if any(parse_constraint(text).key == HOST_NAME for text in constraints_of(snapshot, service.spec)):
+            suitable += _count_ready(snapshot, _renamed_nodes(snapshot, service))
+        return suitable or _count_ready(snapshot, kept_nodes(snapshot, service))
 
     def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
         nodes = view.snapshot.nodes
@@ -61,7 +63,7 @@ class Global(Mode):
         used = {slot.key for slot in slots if slot.current}
         leaving = {slot.key for slot in slots if slot.leaving}
         excluded = [slot for slot in slots if slot.current and slot.key not in allowed]
-        kept = kept_nodes(view.snapshot, view.service) if excluded else ()
+        kept = kept_nodes(view.snapshot, view.service) | _renamed_nodes(view.snapshot, view.service) if excluded else ()
         changes = _stop(view, [slot for slot in excluded if slot.key not in kept])
         running = {node_id for node_id, node in sorted(allowed.items()) if _should_run(node, used)}
         changes += [view.new_task(node_id, opens_slot=True) for node_id in sorted(running - used - leaving)]
@@ -79,6 +81,10 @@ class Global(Mode):
             elif node.status.state == NODE_STATE_READY:
                 stay.append(slot)
         return Arrangement(_stop(view, go), stay)
+
+
+def _count_ready(snapshot: Snapshot, node_ids: Iterable[str]) -> int:
+    return sum(snapshot.nodes[id_].status.state == NODE_STATE_READY for id_ in node_ids)
 
 
 def _stop(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
@@ -111,6 +117,21 @@ def kept_nodes(snapshot: Snapshot, service: Service) -> set[str]:
     return kept
 
 
+def _renamed_nodes(snapshot: Snapshot, service: Service) -> set[str]:
+    """The ids of the nodes that keep a task of the current spec, although their hosts have lost the name that it asks for."""
+    revision = snapshot.revisions.get(service.revision_id)
+    if revision is None:
+        return set()
+    state, kept = ServiceState(snapshot, service, revision, now=0.0), set()
+    for task in filter(is_live, snapshot.tasks.of_service(service.id)):
+        node = snapshot.nodes.get(task.node_id)
+        if node is None or task.status.state < TASK_STATE_ASSIGNED or state.has_old_spec(task):
+            continue
+        if _allowed(snapshot, [node], service.spec, task) and not _allowed(snapshot, [node], service.spec):
+            kept.add(node.id)
+    return kept
+
+
 def keeps_old_tasks(service: Service) -> bool:
     """Whether `kept_nodes` applies. A deployment may exclude all nodes on purpose, to stop the tasks."""
     is_global = mode_name(service.spec) == Global.name and not service.stopped
@@ -137,7 +158,7 @@ def _is_excluded(state: ServiceState, task: Task) -> bool:
     ):
         return False
     node = [snapshot.nodes[task.node_id]]
-    return bool(_allowed(snapshot, node, own.spec)) and not _allowed(snapshot, node, state.service.spec)
+    return bool(_allowed(snapshot, node, own.spec, task)) and not _allowed(snapshot, node, state.service.spec)
 
 
 def nodes_to_run_on(snapshot: Snapshot, service: Service, used: Collection[SlotKey]) -> list[str]:
@@ -160,15 +181,15 @@ def _suitable(snapshot: Snapshot, service: Service) -> tuple[int, list[str]]:
     return known[key]
 
 
-def _allowed(snapshot: Snapshot, nodes: Iterable[Node], spec: ServiceSpec) -> dict[str, Node]:
-    """The nodes that may keep a task with this spec, by id."""
+def _allowed(snapshot: Snapshot, nodes: Iterable[Node], spec: ServiceSpec, task: Task | None = None) -> dict[str, Node]:
+    """The nodes that may keep a task with this spec, by id. For a given `task`, the former names of its host count too."""
     placement = spec.task.placement
     constraints = [parse_constraint(text) for text in constraints_of(snapshot, spec)]
     return {
         node.id: node
         for node in nodes
         if not _is_given_up(node)
-        and all(constraint.allows(node) for constraint in constraints)
+        and all(may_keep(node, task, each) if task else each.allows(node) for each in constraints)
         and runs_on(placement.platforms, node.description)
     }
 

@@ -15,6 +15,7 @@ from swarm.rules.task_causes import is_out_of_service, why_unfit
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.identity.membership import use_mesh_address
+from orchestrator.core.queries.renamed_hosts import note_former_name
 from orchestrator.core.store import Snapshot, Update, copy_of
 from orchestrator.core.volumes.given import after_report
 
@@ -124,6 +125,7 @@ class NodeIntents:
                 wanted.description.CopyFrom(description)
                 if not wanted.description.address:
                     wanted.description.address = node.description.address
+                note_former_name(wanted, node.description.hostname, now)
                 use_mesh_address(wanted)
                 if node.description.address not in ("", wanted.description.address):
                     wanted.status.moved_at.CopyFrom(timestamp(now))

@@ -1,4 +1,4 @@
-"""A node follows its host to a new address. `tests/cluster/test_new_addresses.py` has real hosts."""
+"""A node follows its host to a new address or name. `tests/cluster/test_new_addresses.py` has real hosts."""
 
 from __future__ import annotations
 
@@ -31,9 +31,13 @@ RECORD = NodeRecord("n1", "c1", "10.1.0.5", listen_address="127.0.0.1", agent_po
 
 
 def addresses(text: str) -> list[HostAddress]:
-    """A word is INTERFACE=CIDR. A `*` after it marks a lease, and a `!` an address that is not usable."""
+    """A word is INTERFACE=CIDR. A `*` after it marks a lease, and a `!` an address that is not usable. CIDR may be empty."""
     words = (word.split("=") for word in text.split())
-    return [HostAddress(name, cidr.rstrip("*!"), "*" in cidr, "!" not in cidr) for name, cidr in words]
+    return [HostAddress(name, cidr.rstrip("*!"), "*" in cidr, "!" not in cidr) for name, cidr in words if cidr]
+
+
+def interfaces(text: str) -> set[str]:
+    return {word.partition("=")[0] for word in text.split()}
 
 
 class Host(HostAddresses):
@@ -42,12 +46,15 @@ class Host(HostAddresses):
         self.set(text)
 
     def set(self, text: str) -> None:
-        self._present = addresses(text)
+        self._present, self._interfaces = addresses(text), interfaces(text)
         self._changed.set()
 
     async def read(self) -> list[HostAddress]:
         self._changed.clear()
         return self._present
+
+    async def interfaces(self) -> set[str]:
+        return self._interfaces
 
     def changes(self):
         return contextlib.nullcontext(self._changed.wait)
@@ -75,11 +82,15 @@ def _without_this_machine(monkeypatch: pytest.MonkeyPatch) -> None:
         pytest.param("eth0=10.1.0.5/24", "eth0=10.1.0.100/32", "", id="our floating address"),
         pytest.param("eth0=10.1.0.5/24* eth0=10.1.0.100/24", "eth0=10.1.0.100/24", "", id="another floating address"),
         pytest.param("eth0=10.1.0.5/24*", "eth0=169.254.3.4/16 eth0=fd00::5/64", "", id="no DHCP server"),
+        pytest.param("eth0=10.1.0.5/24* wlan0=10.1.0.6/24*", "eth0= wlan0=10.1.0.6/24*", "", id="the link is lost"),
+        pytest.param("eth0=10.1.0.5/24*", "eth0= wlan0=10.1.0.6/24*", "", id="Wi-Fi steps in"),
+        pytest.param("usb0=10.1.0.5/24* wlan0=10.1.0.6/24*", "wlan0=10.1.0.7/24*", "", id="the adapter resets"),
+        pytest.param("eth0=10.1.0.5/24* wlan0=10.1.0.6/24*", "wlan0=10.1.0.6/24* eth0=10.1.0.9/24*", "10.1.0.9", id="both"),
     ],
 )  # fmt: skip
 def test_only_an_address_in_the_same_place_replaces_the_first_one(before: str, after: str, chosen: str) -> None:
     old = addresses(before)[0].ip
-    assert successor(old, place_of(old, addresses(before)), addresses(after)) == chosen
+    assert successor(old, place_of(old, addresses(before)), addresses(after), interfaces(after)) == chosen
 
 
 async def boot(state: Path, record: NodeRecord, text: str, option: str = "") -> tuple[NodeRecord, str]:
@@ -101,6 +112,15 @@ async def test_the_interfaces_are_remembered_across_boots_without_an_address(tmp
     assert unchanged == record and "no longer has its address 10.1.0.5" in problem
     moved, problem = await boot(tmp_path, record, "eth1=10.4.0.5/24 eth0=10.3.0.5/24")
     assert (moved.address, moved.data_path_address, problem) == ("10.3.0.5", "10.4.0.5", "")
+
+
+async def test_a_boot_in_which_wifi_is_faster_moves_nothing(tmp_path: Path) -> None:
+    both = "eth0=10.1.0.5/24* wlan0=10.1.0.6/24*"
+    await boot(tmp_path, RECORD, both)
+    for early in ("wlan0=10.1.0.6/24*", "eth0= wlan0=10.1.0.6/24*", "wlan0=10.1.0.6/24*"):
+        record, problem = await boot(tmp_path, RECORD, early)
+        assert record == RECORD and "no longer has its address 10.1.0.5" in problem
+    assert await boot(tmp_path, RECORD, both) == (RECORD, "")
 
 
 @pytest.mark.parametrize("content", ["", "[]", '{"10.1.0.5": [[]]}'])
@@ -177,4 +197,17 @@ async def test_new_addresses_of_managers_are_stored_before_the_old_ones(tmp_path
     await recovery.rejoin(node.membership, LocalRejoinRequest(addresses=["10.1.0.2:2377", "fd00::2"]))
     stored = NodeFile(node.options.state).load()
     assert stored.managers == ("10.1.0.2:2378", "[fd00::2]:2378", "10.1.0.1:2378") and "m1" in stored.manager_ids
+    await node.close()
+
+
+async def test_a_member_reports_its_hosts_new_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = Node(tmp_path)
+    node.certify(WORKER)
+    member, reported = node.membership.begin(RECORD), []
+    await member.recovered.wait()
+    await asyncio.sleep(0.05)  # for the reports of its start
+    monkeypatch.setattr(member.session, "describe", lambda: reported.append(member.described().hostname))
+    monkeypatch.setattr("socket.gethostname", lambda: "north")
+    await until(lambda: "north" in reported)
+    assert node.membership.local_state().hostname == "north"
     await node.close()

@@ -1,0 +1,28 @@
+"""The former names of hosts. A task keeps its node if a constraint names the host as it was called in the task's time."""
+
+from __future__ import annotations
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.specs.scheduling.constraints import HOST_NAME, Constraint
+from swarm.v1.types_pb2 import Node, Task
+
+MAX_FORMER_NAMES = 8
+
+
+def note_former_name(node: Node, name: str, now: float) -> None:
+    """Changes `node`, if `name` is not its host's name any more."""
+    if name not in ("", node.description.hostname):
+        others = [each for each in node.former_names if each.name != name][1 - MAX_FORMER_NAMES :]
+        del node.former_names[:]
+        node.former_names.extend([*others, Node.FormerName(name=name, until=timestamp(now))])
+
+
+def was_named(node: Node, constraint: Constraint, since: float = 0.0) -> bool:
+    """Whether the constraint asks for a name that the host has given up after the wall-clock time `since`."""
+    names = (each.name.casefold() for each in node.former_names if seconds_of(each.until) >= since)
+    return constraint.key == HOST_NAME and constraint.equal and constraint.value.casefold() in names
+
+
+def may_keep(node: Node, task: Task, constraint: Constraint) -> bool:
+    """Whether the constraint lets a task stay on its node."""
+    return constraint.allows(node) or was_named(node, constraint, seconds_of(task.meta.created_at))

@@ -1,0 +1,62 @@
+"""Names that mean several nodes, and constraints with a name that its host has given up."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from swarm.basics.names import some_of
+from swarm.specs.scheduling.constraints import HOST_NAME, parse_constraint
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
+
+from orchestrator.core.queries.advice import origin_of
+from orchestrator.core.queries.renamed_hosts import was_named
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.findings.finding import finding
+
+
+def host_name_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    yield from _shared_names(snapshot)
+    if renamed := sorted((node for node in snapshot.nodes if node.former_names), key=node_name):
+        yield from _former_names(snapshot, renamed)
+
+
+def _shared_names(snapshot: Snapshot) -> Iterator[Finding]:
+    """A node that is down has its own finding, and is often the earlier life of its namesake."""
+    bearers = defaultdict(list)
+    for node in sorted(snapshot.nodes, key=lambda each: each.number):
+        if node.status.state != NODE_STATE_DOWN and node_name(node):
+            bearers[node_name(node)].append(node.id)
+    for name, ids in bearers.items():
+        if len(ids) > 1:
+            yield finding(
+                "node",
+                name,
+                "shared-name",
+                f"is the name of {len(ids)} nodes ({some_of(ids)}), so commands and constraints cannot tell them apart",
+                "rename a host with hostnamectl. Or give its node another name for commands: "
+                + swarmctl("node update --name NAME {}", ids[-1]),
+            )
+
+
+def _former_names(snapshot: Snapshot, renamed: list[Node]) -> Iterator[Finding]:
+    for service in sorted(snapshot.services, key=lambda each: each.spec.name):
+        for text in () if service.removing else service.spec.task.placement.constraints:
+            constraint = parse_constraint(text)
+            node = next((each for each in renamed if was_named(each, constraint)), None)
+            if node is None or any(map(constraint.allows, snapshot.nodes)):
+                continue
+            current = f"{HOST_NAME}=={node.description.hostname}"
+            update = swarmctl(
+                "service update --constraint-rm {} --constraint-add {} {}", text, current, service.spec.name
+            )
+            yield finding(
+                "service",
+                service.spec.name,
+                "renamed-host",
+                f"has the constraint {text}, but that host is now called {node.description.hostname}, so no new task can start",
+                origin_of(snapshot, service.spec.labels).lasting(update),
+            )
