@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -12,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from agent.images.storage.layers import Layers
+from orchestrator.cli.images.lookups import RETRY_FOR
 from orchestrator.lab import hosts
 from orchestrator.lab.quickstart import BUSYBOX
 from tests.support import commands
@@ -75,6 +77,19 @@ def registry_on_manager(lab: TestLab, directory: Path) -> Iterator[None]:
     finally:
         registry.kill()
         registry.wait()
+
+
+def test_an_update_to_a_running_tag_fails_if_its_registry_stays_down(small_lab: TestLab, tmp_path: Path) -> None:
+    lab, image = small_lab, f"{REGISTRY}/moving"
+    (tmp_path / "Dockerfile").write_text("FROM scratch\nCOPY Dockerfile /moving\n")
+    with registry_on_manager(lab, tmp_path):
+        lab.swarmctl("image", "build", "--push", "-t", image, str(tmp_path), node="m1")
+        lab.swarmctl("service", "create", "-d", "--name=moving", "--replicas=0", image)
+    before, began = lab.services()["moving"]["service"]["spec"], time.monotonic()
+    code, said = lab.refused("service", "update", "--image", image, "--env-add=A=b", "moving")
+    assert code == 10 and "--no-resolve-image" in said and time.monotonic() - began >= RETRY_FOR, said
+    assert lab.services()["moving"]["service"]["spec"] == before
+    lab.remove_services()
 
 
 def create_service(lab: TestLab, directory: Path) -> None:
