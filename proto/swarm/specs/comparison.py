@@ -13,7 +13,7 @@ from typing import Any
 from google.protobuf.descriptor import FieldDescriptor
 
 from swarm.specs.https.routes import match_labels, needs_default_port
-from swarm.v1.types_pb2 import ServiceSpec
+from swarm.v1.types_pb2 import PORT_PROTOCOL_UDP, ServiceSpec
 
 IMAGE, RESTART = "image", "restart counter"
 _NAMES = {
@@ -23,7 +23,7 @@ _NAMES = {
     **{f"task.container.{field}": IMAGE for field in ("image", "image_digest", "image_in_swarm")},
 }
 _ITEMS: Mapping[str, Callable[[Any], str]] = {  # the lists in which each item is a setting
-    "ports": lambda port: f"port {port.target_port}",
+    "ports": lambda port: f"port {port.target_port}{'/udp' if port.protocol == PORT_PROTOCOL_UDP else ''}",
     "routes": lambda route: f"route {route.domain}{route.path}",
     "task.placement.constraints": lambda text: f"constraint {text}",
     "task.container.env": lambda entry: f"variable {entry.partition('=')[0]}",

@@ -23,6 +23,8 @@ CHANGES = {
     "container.args": spec(args=["serve", "--fast"]),
     "container.start_timeout": spec(start_timeout={}),
     "limits.nano_cpus": spec(task={"limits": {"nano_cpus": 1}}),
+    "port 53": spec(service={"ports": [{"target_port": 53, "protocol": "PORT_PROTOCOL_TCP"}]}),
+    "port 53/udp": spec(service={"ports": [{"target_port": 53, "protocol": "PORT_PROTOCOL_UDP"}]}),
     "route shop.test/api": spec(service={"routes": [{"domain": "shop.test", "path": "/api", "port": 80}]}),
 }
 
