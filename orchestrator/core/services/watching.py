@@ -19,14 +19,13 @@ WHY_WATCHED = f"is watched for {WATCH_PERIOD:g} s, because it has neither a port
 
 def watched_until(snapshot: Snapshot, service: types.Service, now: float) -> float | None:
     """When the watch ends, if one is under way. Both times are wall-clock times."""
-    if not _may_be_watched(service):
+    # A new task reports its ports a moment after its start, so those of the old version count too.
+    revision_ids = (service.revision_id, service.previous_revision_id)
+    if not _may_be_watched(service) or any(map(snapshot.tasks.any_listening, revision_ids)):
         return None
     began, ends = seconds_of(service.update_status.started_at), []
-    for task in snapshot.tasks.of_service(service.id):
-        # A new task reports its ports a moment after its start, so those of the old version count too.
-        if task.status.open_ports and task.revision_id in (service.revision_id, service.previous_revision_id):
-            return None
-        if task.revision_id != service.revision_id or seconds_of(task.meta.created_at) < began or task.canary:
+    for task in snapshot.tasks.of_revision(service.revision_id):
+        if seconds_of(task.meta.created_at) < began or task.canary:
             continue
         if task.consecutive_failures:
             return None  # the update has tolerated an exit; a worker that exits regularly would never pass

@@ -46,7 +46,9 @@ def _entries(task: Task) -> list[_Entry]:
     """What the task adds to the tallies."""
     status, id_, node_id, revision_id = task.status, task.id, task.node_id, task.revision_id
     state, wanted = status.state, is_wanted(task)
-    entries: list[_Entry] = [("revisions", "", revision_id)]
+    entries: list[_Entry] = [("revision", revision_id, id_)]
+    if status.open_ports:
+        entries.append(("listening", "", revision_id))
     if node_id:
         entries.append(("node", node_id, id_))
     healthy = state == TASK_STATE_RUNNING and is_healthy(task)
@@ -171,8 +173,15 @@ class TaskTable(Table[Task]):
     def any_wanted(self, service_id: str) -> bool:
         return any(desired < TASK_STATE_SHUTDOWN for _, desired, _ in self.states(service_id))
 
+    def of_revision(self, revision_id: str) -> Iterator[Task]:
+        return self._with_ids(self._tally("revision", revision_id))
+
     def any_of_revision(self, revision_id: str) -> bool:
-        return revision_id in self._tally("revisions")
+        return bool(self._tally("revision", revision_id))
+
+    def any_listening(self, revision_id: str) -> bool:
+        """Whether a task of the revision has reported an open port."""
+        return revision_id in self._tally("listening")
 
     def running(self, service_id: str) -> tuple[int, int]:
         """The number of live running tasks of a service, and how many of these are healthy."""

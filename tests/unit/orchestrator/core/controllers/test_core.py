@@ -135,7 +135,6 @@ def costs(hosts):
     service = leader.snapshot.services.by_name("web")
     spec = copy_of(service).spec
     spec.task.container.image = "newer"
-    spec.update.monitor.seconds = 5  # without it, the watch of a worker reads all its tasks in each round
     leader.commit(update_service(leader.snapshot, service, spec, service.meta.version, ids=leader.ids).changes)
     for step in ("prepared", "stopped", "started"):
         note(f"a task of an update is {step}", obeyed(leader))
