@@ -180,11 +180,12 @@ def roll_back(
     if_failed: bool = False,
     keeps_data: bool = False,
 ) -> Changed:
-    """Returns a service to its previous revision, or to the given one. `if_failed`: only after the user's failed change."""
+    """Undoes the last change of a service, or returns it to `revision`. `if_failed`: only after the user's failed change."""
     read = get_service(managers, reference) if dry_run else types.Service()
     request = control.UpdateServiceRequest(
         reference=reference,
         rollback=True,
+        skips_rolled_back=True,
         revision=revision,
         dry_run=dry_run,
         if_failed=if_failed,

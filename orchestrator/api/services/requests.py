@@ -19,17 +19,12 @@ from orchestrator.core.controllers.rebalancing import Move, Plan, plan_moves
 from orchestrator.core.queries.lookup import find
 from orchestrator.core.queries.quorums import is_member
 from orchestrator.core.services.canaries import as_canary, as_promoted
-from orchestrator.core.services.changes import (
-    check_updatable,
-    roll_back_service,
-    scale_sidecars,
-    undo_own_failure,
-    update_service,
-    without_failure,
-)
+from orchestrator.core.services.changes import check_updatable, scale_sidecars, update_service
 from orchestrator.core.services.closed_paths import without_orphans
 from orchestrator.core.services.edits import with_edits
 from orchestrator.core.services.gate import Admitted
+from orchestrator.core.services.requested_rollbacks import roll_back_service, undo_own_failure, without_failure
+from orchestrator.core.services.undoing import earlier_revision
 from orchestrator.core.services.verdicts import outcomes
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
@@ -73,7 +68,8 @@ def _change(
     snapshot: Snapshot, service: types_pb2.Service, request: control_pb2.UpdateServiceRequest, now: float, ids: IdSource
 ) -> Admitted:
     if request.rollback:
-        return roll_back_service(snapshot, service, request.version, now, request.revision)
+        toggles = not request.skips_rolled_back
+        return roll_back_service(snapshot, service, request.version, now, request.revision, ids=ids, toggles=toggles)
     if request.promote:
         promoted = as_promoted(snapshot, service).spec
         return update_service(snapshot, service, promoted, request.version or service.meta.version, ids=ids)
@@ -165,4 +161,6 @@ def list_revisions(snapshot: Snapshot, reference: str) -> control_pb2.ListRevisi
         previous_id=service.previous_revision_id,
         canary_id=service.canary.revision_id,
         served=outcomes(snapshot, service),
+        rollback_id=earlier.id if (earlier := earlier_revision(snapshot, service)) else "",
+        rolled_back_ids=[each.id for each in revisions if each.number in service.rolled_back_revisions],
     )

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 from swarm.basics.clock import seconds_of, timestamp
 from swarm.basics.names import some_of
-from swarm.specs.comparison import RESTART, changed_settings
+from swarm.specs.comparison import RESTART, changed_in_tasks, changed_settings
 from swarm.v1.stacks_pb2 import RELEASE_STATE_SUPERSEDED, Release
 from swarm.v1.types_pb2 import Edit, Service, ServiceSpec
 
@@ -86,7 +86,7 @@ def after_first_change(service: Service, served: ServiceSpec) -> set[str]:
     """Returns the settings of the later edits among those that make the tasks differ from `served`.
 
     An edit counts if it came after the first of those edits, and after any of them that a release made."""
-    differing = changed_settings(ServiceSpec(task=served.task), ServiceSpec(task=service.spec.task)) - {RESTART}
+    differing = changed_in_tasks(served, service.spec)
     later: set[str] = set()
     for edit in reversed(service.edits):
         if own := differing.intersection(edit.settings):

@@ -4,21 +4,20 @@ from __future__ import annotations
 
 from swarm.basics.errors import FailedPrecondition, SwarmError
 from swarm.basics.ids import IdSource
-from swarm.specs.comparison import with_settings
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.update_status import set_status
 from orchestrator.core.services.databases import endangers_data, is_database, is_other_version, opened_revision
 from orchestrator.core.services.edits import after_first_change
 from orchestrator.core.services.gate import Proposal, admit, check_transaction
-from orchestrator.core.services.revisions import next_revision
 from orchestrator.core.services.rollbacks import restored_spec
+from orchestrator.core.services.undoing import Why, undo
 from orchestrator.core.services.update_defaults import failure_action
-from orchestrator.core.store import Change, Create, Snapshot, copy_of
+from orchestrator.core.store import Change, Snapshot, copy_of
 
 
 def after_failure(
-    snapshot: Snapshot, service: types.Service, reason: str, now: float, *, has_old_spec: bool
+    snapshot: Snapshot, service: types.Service, reason: str, now: float, *, ids: IdSource, has_old_spec: bool
 ) -> types.Service:
     """The changed service. `has_old_spec`: the tasks from before the update had another spec, and not only other ports."""
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
@@ -28,7 +27,7 @@ def after_failure(
         try:
             if not has_old_spec:  # the previous revision belongs to an earlier update
                 raise FailedPrecondition("only ports changed")
-            return _rolled_back(snapshot, service, previous, reason, now)
+            return _rolled_back(snapshot, service, previous, reason, now, ids=ids)
         except SwarmError as error:
             reason += f"; not rolled back, because {error}"
             if previous is not None and endangers_data(snapshot, service, previous.spec):
@@ -48,17 +47,12 @@ def keeping_later_edits(
     Only the first change is undone. The later ones may be the cause, so they are an update again, which can fail in turn."""
     if back.update_status.state != types.UPDATE_STATE_ROLLBACK_STARTED:
         return []
-    if not (settings := after_first_change(failed, back.spec)):
+    if not (kept := after_first_change(failed, back.spec)):
         return []
-    changed = copy_of(back)
-    changed.spec.CopyFrom(with_settings(back.spec, failed.spec, settings))
-    revision = next_revision(snapshot, failed, changed.spec, ids)
-    changed.revision_id, changed.previous_revision_id = revision.id, back.revision_id
-    set_status(
-        changed, types.UPDATE_STATE_UPDATING, now, cause=types.UPDATE_CAUSE_FAILURE, reason=back.update_status.reason
-    )
+    why, target = Why(types.UPDATE_CAUSE_FAILURE, back.update_status.reason), snapshot.revisions[back.revision_id]
+    undone = undo(snapshot, failed, back.spec, why, now, ids=ids, kept=kept, target=target)
     try:
-        changes = admit(snapshot, Proposal(failed, changed, [Create(revision)], is_rollback=True)).changes
+        changes = admit(snapshot, Proposal(failed, *undone, is_rollback=True)).changes
         check_transaction(snapshot, changes, None)
     except SwarmError:
         return []  # they cannot stand alone
@@ -86,7 +80,13 @@ def rollback_target(snapshot: Snapshot, service: types.Service) -> types.Service
 
 
 def _rolled_back(
-    snapshot: Snapshot, service: types.Service, previous: types.ServiceRevision | None, reason: str, now: float
+    snapshot: Snapshot,
+    service: types.Service,
+    previous: types.ServiceRevision | None,
+    reason: str,
+    now: float,
+    *,
+    ids: IdSource,
 ) -> types.Service:
     """A copy of the service that rolls back to `previous`. Raises a SwarmError that says why the service cannot go back."""
     if previous is None:
@@ -97,15 +97,12 @@ def _rolled_back(
         raise FailedPrecondition("the new version may have converted its data")
     if one_way := snapshot.releases.one_way_between(previous, snapshot.revisions[service.revision_id]):
         raise FailedPrecondition(f"release {one_way.number} is one-way")
-    back = copy_of(service)
     restored, problem = restored_spec(snapshot, service, previous)
-    back.spec.CopyFrom(restored)
-    back.revision_id, back.previous_revision_id = previous.id, ""  # never roll back to the failed revision
     failed = (task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id)
     if any(task.status.data == types.DATA_OUTCOME_RESTORED for task in failed):
         reason += "; it had answered no client, so its data returned to the snapshot"
     if problem:
         reason += f"; it keeps its routes, because {problem}"
-    set_status(back, types.UPDATE_STATE_ROLLBACK_STARTED, now, cause=types.UPDATE_CAUSE_FAILURE, reason=reason)
+    back, _ = undo(snapshot, service, restored, Why(types.UPDATE_CAUSE_FAILURE, reason), now, ids=ids, target=previous)
     check_transaction(snapshot, admit(snapshot, Proposal(service, back, is_rollback=True)).changes, None)
     return back

@@ -4,7 +4,8 @@ A rollback restores the task spec, and undoes the changes of routes that came wi
 since then stay, like all other settings.
 
 A rollback never removes or changes a guard (`basic-auth`, `allow`), even if it came with the update. It can bring a guard
-back, and then takes the newest version of its secret, so that a removed user stays removed.
+back, and then takes the newest version of its secret, so that a removed user stays removed. Nor does it take a service out
+of its quorum.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from swarm.specs.https.conflicts import route_conflicts
 from swarm.specs.https.guards import changed_guards, guards_of, prefix_of, table_with, with_guards_of
 from swarm.specs.https.proxies import publishes_proxy_port
 from swarm.specs.https.routes import Routes, match_labels, needs_default_port, route_secrets, show_route
+from swarm.specs.scheduling.declarations import keep_quorum
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING, RELEASE_STATE_UPDATING
 from swarm.v1.types_pb2 import (
@@ -49,6 +51,7 @@ def restored_spec(
     `takes_closed`: the caller commits the changes of the gate, which take closed routes from other services."""
     kept = deepcopy(service.spec)
     kept.task.CopyFrom(target.spec.task)
+    keep_quorum(kept, service.spec)
     ports = target.spec.image_ports or service.spec.image_ports
     _set_routes(kept, service.spec.routes, ports)
     restored = deepcopy(kept)

@@ -40,6 +40,11 @@ def changed_settings(one: ServiceSpec, other: ServiceSpec) -> set[str]:
     return set(_differing(one, other, ""))
 
 
+def changed_in_tasks(one: ServiceSpec, other: ServiceSpec) -> set[str]:
+    """The names of the settings in which their tasks differ. A restart is no difference."""
+    return set(_differing(one.task, other.task, "task.")) - {RESTART}
+
+
 def with_settings(spec: ServiceSpec, source: ServiceSpec, names: Collection[str]) -> ServiceSpec:
     """A copy of `spec` that has these settings as `source` has them. One that `source` lacks is removed."""
     made = deepcopy(spec)

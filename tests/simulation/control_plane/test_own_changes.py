@@ -262,6 +262,34 @@ def test_a_failed_command_is_undone_although_the_rollback_of_a_release_has_kept_
     assert not world.service("worker").spec.task.placement.constraints and has_served(world.releases[-1])
 
 
+@pytest.mark.parametrize("action", [types.FAILURE_ACTION_ROLLBACK, types.FAILURE_ACTION_PAUSE])
+@pytest.mark.parametrize("image", ["better", "later"])
+def test_a_colleagues_unfinished_update_continues_without_the_settings_of_a_failed_release(
+    world, image, action
+) -> None:
+    world.crashing_images["later"] = 20.0
+    world.request(world.service("worker").id, lambda spec: setattr(spec.update, "failure_action", action))
+    stack = failing_late(world)
+    stack.services[2].task.container.env.append("BAD=1")
+    world.submit(stack)
+    world.run(38)
+    assert world.service("worker").update_status.state == types.UPDATE_STATE_COMPLETED
+    update_image(world, "worker", image, "bob")
+    world.finish()
+    world.run(120)
+    is_paused = (image, action) == ("later", types.FAILURE_ACTION_PAUSE)
+    assert variables(world, "worker") == ["VERSION=B"]
+    assert world.service("worker").spec.task.container.image == (image if image == "better" or is_paused else "good")
+    assert world.releases[-1].restores == 3 and has_served(world.releases[-1]) != is_paused
+    if is_paused:
+        ask(world, "worker", "bob", rollback=True, skips_rolled_back=True)
+        world.run(30)
+        assert (world.service("worker").spec.task.container.image, variables(world, "worker")) == (
+            "good",
+            ["VERSION=B"],
+        )
+
+
 def test_workers_are_watched_when_their_new_tasks_all_find_a_node_at_once(world) -> None:
     world.crashing_images["late"] = 7.0
     world.scale(world.service("worker").id, 3)

@@ -86,6 +86,28 @@ def test_a_paused_update_stays_at_the_first_member_until_it_is_corrected(shape):
     assert world.served() == ["C"] * 5
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("on_container", [False, True])
+@pytest.mark.parametrize("whole", [True, False])
+def test_a_rollback_keeps_the_label_that_came_with_the_release(on_container, whole):
+    world = running("services", declared=False)
+    stack = world.stack("B")
+    for spec in stack.services:
+        (spec.task.container if on_container else spec).labels["swarm.quorum"] = "db"
+    world.deploy(stack)
+    world.finish()
+    world.run(10)
+    world.checks = True
+    if whole:
+        world.roll_back_stack()
+        assert "keeps the label swarm.quorum" in "".join(world.releases[-1].warnings)
+    else:
+        for service in list(world.snapshot.services):
+            world.roll_back(service.id)
+    world.run(90)
+    assert world.served() == ["A"] * 3
+
+
 @shapes
 def test_broken_members_are_replaced_together(shape):
     world = QuorumWorld(1, shape)

@@ -14,7 +14,7 @@ from swarm.v1.stacks_pb2 import RehearsalSpec, ReleasePolicy
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.core.queries.clones import stack_named
-from orchestrator.core.services.changes import roll_back_service
+from orchestrator.core.services.requested_rollbacks import roll_back_service
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests.approval import approve
@@ -222,7 +222,7 @@ def test_a_one_way_release_is_crossed_only_with_consent(world) -> None:
     world.ask(approve, 2)
     assert world.releases[-1].one_way and world.production() == {"C"}
     with pytest.raises(FailedPrecondition, match="one-way"):
-        roll_back_service(world.snapshot, world.service("web"), 0, world.now)
+        roll_back_service(world.snapshot, world.service("web"), 0, world.now, ids=world.new_id)
     world.submit(files("D"), no_rehearsal=True)
     world.until_quiet()
     world.ask(roll_back)

@@ -66,6 +66,7 @@ from orchestrator.core.scheduler.node_cache import SMALL, NodeCache
 from orchestrator.core.services import changes as services
 from orchestrator.core.services.edits import with_edits
 from orchestrator.core.services.references import with_object_ids
+from orchestrator.core.services.requested_rollbacks import roll_back_service
 from orchestrator.core.store import (
     Change,
     Create,
@@ -478,7 +479,7 @@ class World:
 
     def roll_back(self, service_id: str) -> None:
         service = self.snapshot.services[service_id]
-        rollback = services.roll_back_service(self.snapshot, service, service.meta.version, self.now)
+        rollback = roll_back_service(self.snapshot, service, service.meta.version, self.now, ids=self.new_id)
         self._api(with_edits(self.snapshot, rollback.changes))
 
     def set_stopped(self, service_id: str, stopped: bool) -> None:

@@ -29,7 +29,8 @@ def history(context: typer.Context, service: Service, *, options: SwarmListOptio
     """List the revisions of a service: its earlier task specs, newest first."""
     managers = reading(context, options.stale)
     response = managers.call(lambda stub: stub.ListRevisions, control.GetRequest(reference=service))
-    states = {response.previous_id: "previous", response.current_id: "current", response.canary_id: "canary"}
+    states = {response.previous_id: "previous", **dict.fromkeys(response.rolled_back_ids, "rolled back")}
+    states |= {response.rollback_id: "previous", response.current_id: "current", response.canary_id: "canary"}
     older = dict(zip((one.id for one in response.revisions), response.revisions[1:], strict=False))
 
     def row(revision: types.ServiceRevision) -> list[str | Cell]:

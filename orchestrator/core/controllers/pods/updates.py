@@ -13,7 +13,7 @@ from swarm.basics.clock import seconds_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import Service, Task
 
-from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
+from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot
 from orchestrator.core.queries.update_status import IN_PROGRESS, complete, is_paused, set_status
 from orchestrator.core.services.failure_actions import after_failure, paused
 from orchestrator.core.services.verdicts import failed_task
@@ -69,15 +69,15 @@ def failed_in_pod(state: ServiceState, service: Service, slot: Slot) -> Task | N
     return failed
 
 
-def after_pod_failure(state: ServiceState, main: Service, reason: str, *, has_old_spec: bool) -> list[Service]:
+def after_pod_failure(state: ServiceView, main: Service, reason: str, *, has_old_spec: bool) -> list[Service]:
     """Like `after_failure`, for all services that the update changes. If one cannot roll back, none does."""
-    snapshot, now = state.snapshot, state.now
+    snapshot, now, ids = state.snapshot, state.now, state.new_id
     sidecars = [each for each in state.sidecars if each.update_status.state in IN_PROGRESS and not each.waiting]
     if not sidecars:
-        return [after_failure(snapshot, main, reason, now, has_old_spec=has_old_spec)]
-    changed = [after_failure(snapshot, each, reason, now, has_old_spec=True) for each in sidecars]
+        return [after_failure(snapshot, main, reason, now, ids=ids, has_old_spec=has_old_spec)]
+    changed = [after_failure(snapshot, each, reason, now, ids=ids, has_old_spec=True) for each in sidecars]
     if has_old_spec or main.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
-        changed.append(after_failure(snapshot, main, reason, now, has_old_spec=has_old_spec))
+        changed.append(after_failure(snapshot, main, reason, now, ids=ids, has_old_spec=has_old_spec))
     else:
         changed.append(copy_of(main))  # it keeps its spec, and a new update replaces the pods with the failed sidecars
         set_status(changed[-1], types.UPDATE_STATE_UPDATING, now)

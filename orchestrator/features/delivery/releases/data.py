@@ -154,6 +154,8 @@ def with_version(spec: types.ServiceSpec, opened: types.ServiceSpec) -> types.Se
 def fallback_of(snapshot: Snapshot, rollback: Release, entry: ReleasedService) -> types.ServiceSpec | None:
     """The spec that a service gets if the rollback breaks it. None if it has to stay as it is."""
     service = snapshot.services[entry.id]
+    if service.update_status.state == types.UPDATE_STATE_PAUSED:
+        return None  # the update of another command has failed, and not the rollback
     if worked := snapshot.revisions.get(entry.worked_revision_id):
         stays = endangers_data(snapshot, service, worked.spec) and has_been_ready(snapshot, service)
         return None if stays else restored_spec(snapshot, service, worked)[0]

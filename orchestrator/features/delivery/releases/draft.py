@@ -29,7 +29,7 @@ from orchestrator.core.services import changes as services
 from orchestrator.core.services.closed_paths import closed_notes
 from orchestrator.core.services.edits import with_edits
 from orchestrator.core.services.gate import Admitted, check_transaction
-from orchestrator.core.services.verdicts import is_held_back
+from orchestrator.core.services.verdicts import is_held_back, last_served
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.core.store.changes import key_of_change, to_action
 from orchestrator.core.store.hidden import values_at
@@ -191,7 +191,7 @@ class Draft:
             )
         changes, warnings = self._admitted(old, spec, take_routes=bool(step.taken))
         if self.release.restores:
-            changes = as_rollback(snapshot, spec.name, changes, self.release, self.now)
+            changes = as_rollback(snapshot, spec.name, changes, self.release, self.now, ids=self.ids)
         elif is_hook(spec):
             stack = spec.labels[STACK_LABEL]
             event = event_of(snapshot, stack, snapshot.releases.of_stack(stack))
@@ -231,7 +231,8 @@ class Draft:
         entry.decides |= new.spec != old.spec or new.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED
         entry.routes_changed |= bool(old.id) and new.spec.routes != old.spec.routes
         if self.release.restores and old.id and new.revision_id != old.revision_id and self._has_worked(old):
-            entry.worked_revision_id = old.revision_id
+            is_update = new.update_status.state == types.UPDATE_STATE_UPDATING  # it keeps an unfinished change
+            entry.worked_revision_id = last_served(self.snapshot, old) if is_update else old.revision_id
         if is_still_paused:
             warnings = [
                 *warnings,

@@ -6,8 +6,9 @@ from collections.abc import Collection, Iterator
 from dataclasses import replace
 
 from swarm.basics.errors import SwarmError
-from swarm.basics.names import some_of
+from swarm.basics.names import QUORUM_LABEL, some_of
 from swarm.specs.https.routes import route_secrets
+from swarm.specs.scheduling.declarations import keep_quorum
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.writers import common_data
 from swarm.v1 import stacks_pb2 as stacks
@@ -176,6 +177,9 @@ def _add(
     for spec in stack.services:
         for secret in route_secrets(spec.routes):
             secret.id = ""
+    specs = by_name(running, "service")
+    if members := [spec.name for spec in stack.services if spec.name in specs and keep_quorum(spec, specs[spec.name])]:
+        release.warnings.append(f"the rollback keeps the label {QUORUM_LABEL} of {some_of(members)}")
     unwritten = unwritten_volumes(snapshot, stack, empty)
     release.warnings.extend(keep_volumes(stack, history.ever_served_stack(), unwritten))
     release.warnings.extend(checks.warnings(stack, current, prune=True))

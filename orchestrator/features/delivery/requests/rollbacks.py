@@ -9,7 +9,7 @@ from dataclasses import replace
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.basics.ids import IdSource
-from swarm.specs.comparison import RESTART, changed_settings
+from swarm.specs.comparison import changed_in_tasks
 from swarm.text.advice import swarmctl
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release, StackRequest
@@ -36,6 +36,7 @@ from orchestrator.stacks.states import has_failed, has_outcome, has_run, has_ser
 SCRIPT_DELAY = 30.0  # seconds in which a script runs its rollback; a release that began meanwhile is not its target
 _AUTOMATIC = stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
 _ASKED = (stacks.RELEASE_SOURCE_DEPLOY, stacks.RELEASE_SOURCE_ROLLBACK)
+_BROKEN = (stacks.RELEASE_STATE_FAILED, stacks.RELEASE_STATE_ROLLED_BACK)
 _FAILURES = (
     StackRequest.STAGE_FAILED,
     StackRequest.STAGE_ROLLED_BACK,
@@ -73,8 +74,12 @@ def roll_back(
         raise NotFound(f"nothing found in stack: {name}")
     user = options.user
     is_disarmed = not number and _is_disarmed(ledger, history, user, now, if_failed=if_failed)
-    target = _numbered(history, number) if number else None if is_disarmed else joined or _previous(history, now)
-    if if_failed or (not number and _is_own_unserved(ledger, history, user)):
+    undoes_last = if_failed or (not number and _is_own_unserved(ledger, history, user))
+    if number or is_disarmed:
+        target = _numbered(history, number) if number else None
+    else:
+        target = joined or _previous(history, now, undoes_last=undoes_last)
+    if undoes_last:
         options = undoing(history.last, options)
 
     request = ledger.add(StackRequest.TRIGGER_ROLLBACK, options, now)
@@ -177,14 +182,15 @@ def _unreached(history: History, rollback: Release) -> Release | None:
         return None
     wanted = by_name(history.as_served(target), "service")
     for spec in captured(history.snapshot, history.name).services:
-        tasks = (ServiceSpec(task=each.task) for each in (spec, wanted.get(spec.name, ServiceSpec())))
-        if spec.name in rollback.kept and changed_settings(*tasks) - {RESTART}:
+        if spec.name in rollback.kept and changed_in_tasks(spec, wanted.get(spec.name, ServiceSpec())):
             return target
     return None
 
 
-def _previous(history: History, now: float) -> Release | None:
-    """Chooses the target of a rollback that names no release. Returns None if the stack is going back already."""
+def _previous(history: History, now: float, *, undoes_last: bool) -> Release | None:
+    """Chooses the target of a rollback that names no release. Returns None if the stack is going back already.
+
+    It skips what was rolled back, unless it only `undoes_last`: a failed deployment gives way to what served before it."""
     current, served = history.last, [each for each in history.served if each is not history.last]
     if current.restores and not has_outcome(current):
         kept = (each for each in services_of(history.snapshot, history.name) if each.spec.name in current.kept)
@@ -204,13 +210,29 @@ def _previous(history: History, now: float) -> Release | None:
         if target := _unreached(history, current):
             return target
         served = [each for each in served if each.number < (current.restores or current.number)]
-    elif current.restores and current.state == stacks.RELEASE_STATE_SUPERSEDED:
-        # Another command has interrupted a rollback. The release that it was to undo must not return.
-        served = [each for each in served if each.number <= current.restores]
     served = [each for each in served if each.contents.services]
-    if not served:
-        raise FailedPrecondition(f'stack "{history.name}" has no earlier release that served; deploy files that work')
-    return served[-1]
+    if good := [each for each in served if undoes_last or not _was_rolled_back(history, each)]:
+        return good[-1]
+    if served:
+        raise FailedPrecondition(
+            f'the earlier releases of stack "{history.name}" were rolled back; choose one with --to '
+            f"(`{swarmctl('stack history {}', history.name)}` lists them)"
+        )
+    raise FailedPrecondition(f'stack "{history.name}" has no earlier release that served; deploy files that work')
+
+
+def _was_rolled_back(history: History, release: Release) -> bool:
+    """Whether a user has undone the release, or the version of one of its services. A rollback that failed does not count."""
+    later = (each for each in history.releases if each.number > release.number)
+    asked = (each for each in later if each.source == stacks.RELEASE_SOURCE_ROLLBACK)
+    if rollbacks := [each for each in asked if each.restores < (release.restores or release.number)]:
+        return any(each.state not in _BROKEN for each in rollbacks)
+    services, revisions = history.snapshot.services, history.snapshot.revisions
+    return any(
+        revision.number in services[entry.id].rolled_back_revisions
+        for entry in release.services
+        if entry.id in services and (revision := revisions.get(entry.revision_id))
+    )
 
 
 def _has_tasks_of(release: Release, specs: Iterable[ServiceSpec]) -> bool:

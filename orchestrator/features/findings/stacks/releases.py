@@ -14,8 +14,9 @@ from swarm.v1.types_pb2 import Service, Task
 
 from orchestrator.core.controllers.runs import running_task
 from orchestrator.core.queries.advice import origin_of
-from orchestrator.core.services.changes import roll_back_service
 from orchestrator.core.services.databases import endangers_data
+from orchestrator.core.services.requested_rollbacks import roll_back_service
+from orchestrator.core.services.undoing import earlier_revision
 from orchestrator.core.services.verdicts import has_crashed
 from orchestrator.core.store import Snapshot
 from orchestrator.features.findings.finding import NOTE, WARNING, finding
@@ -72,10 +73,10 @@ def paused_advice(snapshot: Snapshot, service: Service, now: float) -> str:
 
 def _or_return(snapshot: Snapshot, service: Service, now: float) -> str:
     """Names a rollback only if the managers would make it, and if it harms no data. That of the stack might."""
-    previous = snapshot.revisions.get(service.previous_revision_id)
+    previous = earlier_revision(snapshot, service)
     if previous is None or endangers_data(snapshot, service, previous.spec):
         return ""
     with suppress(SwarmError):
-        if roll_back_service(snapshot, service, service.meta.version, now).changes:
+        if roll_back_service(snapshot, service, service.meta.version, now, ids=str).changes:  # nothing is stored
             return ", or return: " + swarmctl("service rollback {}", service.spec.name)
     return ""

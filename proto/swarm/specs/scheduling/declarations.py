@@ -49,3 +49,14 @@ def quorum_of(spec: ServiceSpec) -> Quorum | None:
     if stack and spec.name.startswith(f"{stack}_"):
         return Quorum(stack, name, is_in_stack=True)
     return Quorum(spec.name, name, is_in_stack=False)
+
+
+def keep_quorum(restored: ServiceSpec, running: ServiceSpec) -> bool:
+    """Keeps a service in its quorum through a rollback, whose members would otherwise restart together.
+
+    Changes `restored` if necessary, and says whether it did. The label goes on the service, so it replaces no task."""
+    quorum = quorum_of(running)
+    if quorum is None or quorum_of(restored) is not None:
+        return False
+    restored.labels[QUORUM_LABEL] = quorum.name
+    return True

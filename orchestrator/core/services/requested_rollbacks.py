@@ -1,0 +1,189 @@
+"""`service rollback`: which change it undoes, or why it changes nothing. `undoing` does the rest. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from swarm.basics.errors import FailedPrecondition, NotFound
+from swarm.basics.ids import IdSource
+from swarm.specs.comparison import with_settings
+from swarm.v1 import types_pb2
+
+from orchestrator.core.queries.update_status import is_automatic_rollback, is_paused
+from orchestrator.core.services.changes import check_updatable
+from orchestrator.core.services.databases import is_database
+from orchestrator.core.services.edits import (
+    OwnChange,
+    change_at,
+    forget_failures,
+    is_failure_undone,
+    own_failure,
+    settings_of,
+    settings_of_others,
+)
+from orchestrator.core.services.gate import Admitted, Proposal, admit
+from orchestrator.core.services.rollbacks import restored_spec
+from orchestrator.core.services.undoing import Why, earlier_revision, undo
+from orchestrator.core.services.verdicts import last_served
+from orchestrator.core.store import Snapshot, Update, copy_of
+
+
+def roll_back_service(
+    snapshot: Snapshot,
+    service: types_pb2.Service,
+    version: int,
+    now: float,
+    number: int = 0,
+    *,
+    ids: IdSource,
+    toggles: bool = False,
+) -> Admitted:
+    """Restores the task spec of revision `number`, or of the `earlier_revision` if `number` is 0. It ends a canary,
+    and without a number it then does nothing else. Without a number it also joins a rollback that is under way.
+
+    `toggles`: it returns to the previous revision even if that was rolled back, as Docker does.
+    `restored_spec` says what else it restores. Raises FailedPrecondition, Conflict, NotFound."""
+    check_updatable(service, version or service.meta.version)
+    if service.HasField("canary") and number in (0, snapshot.revisions[service.revision_id].number):
+        changed = copy_of(service)
+        changed.ClearField("canary")
+        return Admitted([Update(changed)])
+    if not number and _went_back_unasked(snapshot, service):
+        return Admitted([], [f"service {service.spec.name} went back already; --to chooses an earlier revision"])
+    is_rolling_back = service.update_status.state == types_pb2.UPDATE_STATE_ROLLBACK_STARTED
+    if not number and is_rolling_back and not is_automatic_rollback(service):
+        return Admitted([], [f"service {service.spec.name} is rolling back already; --to chooses another revision"])
+    if number:
+        return _return_to(snapshot, service, _numbered(snapshot, service, number), now, ids=ids)
+    previous = snapshot.revisions.get(service.previous_revision_id) if toggles else earlier_revision(snapshot, service)
+    if previous is None:
+        raise FailedPrecondition(_without_previous(snapshot, service))
+    _check_not_one_way(snapshot, service, previous)
+    return _return_to(snapshot, service, previous, now, ids=ids)
+
+
+def undo_own_failure(
+    snapshot: Snapshot, service: types_pb2.Service, user: str, now: float, *, ids: IdSource
+) -> Admitted | None:
+    """Undoes only what the user's failed command has changed. This is the second half of `update || rollback`.
+
+    Returns None if `roll_back_service` must answer instead. Raises what that raises."""
+    if (failed := own_failure(service, user, now)) is None:
+        return None
+    own, name = change_at(service, failed.index + 1), service.spec.name
+    service = copy_of(service)
+    forget_failures(service, user)
+
+    def staying(reason: str) -> Admitted:
+        warning = f"{reason}, so nothing rolls back; to roll back anyway, repeat the command"
+        return Admitted([Update(service)], [warning])
+
+    if reason := _why_nothing_is_left(snapshot, own, failed):
+        return staying(reason)
+    has_own_tasks = failed.served_revision_id != failed.revision_id
+    served = snapshot.revisions.get(failed.served_revision_id if has_own_tasks else last_served(snapshot, service))
+    if served is None:
+        return None
+    restored = restored_spec(snapshot, service, served)[0]
+    kept = settings_of(own.later) | settings_of_others(snapshot, service, user)
+    spec = with_settings(restored, service.spec, kept)
+    if spec.task == service.spec.task:
+        return None if own.is_undone(snapshot) else staying(f"nothing is left of your last change of service {name}")
+    _check_not_one_way(snapshot, service, served)
+    undone = _return_to(snapshot, service, served, now, ids=ids, kept=kept)
+    notes = [f"service {name} keeps the changes of other commands"] if spec != restored else []
+    return Admitted(undone.changes, [*undone.warnings, *notes])
+
+
+def without_failure(snapshot: Snapshot, service: types_pb2.Service, user: str, now: float) -> Admitted | None:
+    """The result of `rollback --if-failed`, if the user has no failed change to undo. None otherwise."""
+    name, failed = service.spec.name, own_failure(service, user, now)
+    if failed is None:
+        return Admitted([], [f"you have no failed change of service {name} to undo, so it stays as it is"])
+    if is_failure_undone(snapshot, service, failed):
+        return Admitted([], [f"your last change of service {name} was rolled back already"])
+    return None
+
+
+def _why_nothing_is_left(snapshot: Snapshot, own: OwnChange, failed: types_pb2.Edit) -> str:
+    """Says why a failed command has left nothing to undo. Empty if a rollback may have something to undo."""
+    change = f"your last change of service {own.service.spec.name}"
+    if sentence := own.overtaken():
+        return f"your last change was overtaken when {sentence}"
+    if failed.revision_id == failed.served_revision_id == last_served(snapshot, own.service):
+        return f"{change} replaced no tasks"
+    return f"{change} was rolled back already" if own.later and own.is_undone(snapshot) else ""
+
+
+def _check_not_one_way(snapshot: Snapshot, service: types_pb2.Service, previous: types_pb2.ServiceRevision) -> None:
+    if one_way := snapshot.releases.one_way_between(previous, snapshot.revisions[service.revision_id]):
+        raise FailedPrecondition(
+            f'service "{service.spec.name}" failed with its previous version on the data of release {one_way.number}, '
+            f"which was approved as one-way; deploy a fix, or return to its snapshots as `swarmctl status` says; "
+            f"--to {previous.number} starts that revision on today's data"
+        )
+
+
+def _return_to(
+    snapshot: Snapshot,
+    service: types_pb2.Service,
+    target: types_pb2.ServiceRevision,
+    now: float,
+    *,
+    ids: IdSource,
+    kept: Collection[str] = (),
+) -> Admitted:
+    restored, problem = restored_spec(snapshot, service, target, takes_closed=True)
+    changed, revisions = undo(snapshot, service, restored, Why(), now, ids=ids, kept=kept, target=target)
+    changed.ClearField("canary")
+    if (gone := snapshot.missing(changed.spec.task)) or problem:
+        which = "its previous version" if target.id == service.previous_revision_id else f"revision {target.number}"
+        reason = f"{gone} that it used was removed" if gone else problem
+        raise FailedPrecondition(
+            f'service "{service.spec.name}" cannot return to {which}: {reason}; update the service to what it should be'
+        )
+    return admit(snapshot, Proposal(service, changed, revisions, is_rollback=True))
+
+
+def _without_previous(snapshot: Snapshot, service: types_pb2.Service) -> str:
+    name = service.spec.name
+    if len(snapshot.revisions.of_service(service.id)) == 1:
+        return (
+            f'service "{name}" does not have a previous spec to return to; update it to what it should be '
+            "(ports, for example, with --publish-add and --publish-rm)"
+        )
+    if is_automatic_rollback(service):
+        reason = "went back already, because its update failed"
+    elif (
+        is_paused(service) and is_database(snapshot, service) and last_served(snapshot, service) == service.revision_id
+    ):
+        reason = "has opened its data with the new version, and an earlier one may not read it"
+    elif service.rolled_back_revisions:
+        reason = "has no earlier revision that served and was not rolled back"
+    else:
+        reason = "has no previous revision that served"
+    return f'service "{name}" {reason}; choose a revision with --to (`swarmctl service history {name}` lists them)'
+
+
+def _went_back_unasked(snapshot: Snapshot, service: types_pb2.Service) -> bool:
+    """Whether the swarm's defaults or the service's stack have done what `deploy || service rollback` asks for.
+
+    The service's own `failure_action: rollback` does not count: scripts know a further rollback as an error."""
+    if is_paused(service):
+        return False
+    has_asked = service.spec.update.failure_action == types_pb2.FAILURE_ACTION_ROLLBACK
+    last = snapshot.releases.last_of(service)
+    failed = last and snapshot.releases.undone_by(last)
+    if last and failed and any(each.revision_id == service.revision_id for each in last.services):
+        return not (has_asked and failed.failed_service == service.spec.name)
+    return is_automatic_rollback(service) and not has_asked
+
+
+def _numbered(snapshot: Snapshot, service: types_pb2.Service, number: int) -> types_pb2.ServiceRevision:
+    name = service.spec.name
+    for revision in snapshot.revisions.of_service(service.id):
+        if revision.number == number:
+            if revision.id == service.revision_id:
+                raise FailedPrecondition(f'service "{name}" is at revision {number} already')
+            return revision
+    raise NotFound(f'service "{name}" has no revision {number}; `swarmctl service history {name}` shows which it has')
