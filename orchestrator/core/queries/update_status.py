@@ -9,6 +9,7 @@
     UPDATING          UPDATING            the controllers, after a failure, to try only the later of several changes
     UPDATING          UPDATING            `swarm resume`, so that the failures of an isolated swarm do not count
     any               ROLLBACK_STARTED    a user, or the rollback of its stack
+    any               UPDATING            the same, if the rollback keeps an unfinished change (`services.undoing`)
     ROLLBACK_STARTED  ROLLBACK_COMPLETED  the controllers
     ROLLBACK_STARTED  ROLLBACK_PAUSED     the controllers, after a failure
 
