@@ -64,6 +64,9 @@ def paused(snapshot: Snapshot, service: types.Service, reason: str, now: float) 
     changed = copy_of(service)
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
         set_status(changed, types.UPDATE_STATE_ROLLBACK_PAUSED, now, cause=service.update_status.cause, reason=reason)
+        served = snapshot.revisions.get(service.previous_revision_id)
+        if served is not None and served.number in changed.rolled_back_revisions:
+            changed.rolled_back_revisions.remove(served.number)  # a rollback that has failed does not count
     else:
         set_status(changed, types.UPDATE_STATE_PAUSED, now, cause=types.UPDATE_CAUSE_FAILURE, reason=reason)
     return changed

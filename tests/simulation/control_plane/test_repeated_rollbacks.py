@@ -113,11 +113,20 @@ def test_a_version_that_served_only_in_a_failed_release_is_skipped(world) -> Non
     assert version_of(world.service("worker").spec) == "C"
 
 
-def test_after_a_failed_rollback_the_next_one_returns_to_what_served(world) -> None:
+def test_a_stack_joins_the_second_rollback_of_a_service(world) -> None:
+    play(world, "service")
+    ask(world, "web", "bob", rollback=True, skips_rolled_back=True)
+    assert play(world, "stack") == "A"
+
+
+@pytest.mark.parametrize("is_updated", [False, True])
+def test_after_a_failed_rollback_the_next_one_returns_to_what_served(world, is_updated) -> None:
     world.submit(files("D", web="better"))
     world.finish()
     world.crashing_images["good"] = 1.0
     assert play(world, "service") == "C"
     assert world.service("web").update_status.state == types.UPDATE_STATE_ROLLBACK_PAUSED
+    if is_updated:
+        update(world, "web", "VERSION=E")
     assert play(world, "service") == "D"
     assert len(world.task_ids("web")) == 2

@@ -167,12 +167,12 @@ def _joined(history: History) -> Release | None:
     """The release to which a `service rollback` is taking the stack. As a manual change, it would be undone instead."""
     if history.unfinished or not history.served or history.served[-1] is not history.last:
         return None
-    released = {entry.revision_id for entry in history.last.services}
-    for service in services_of(history.snapshot, history.name):
-        if service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED and not is_automatic_rollback(service):
-            earlier = [each for each in history.served if each.number < (history.last.restores or history.last.number)]
-            return earlier[-1] if earlier and service.previous_revision_id in released else history.last
-    return None
+    services, last = services_of(history.snapshot, history.name), history.last
+    going_back = (each for each in services if each.update_status.state == UPDATE_STATE_ROLLBACK_STARTED)
+    if all(map(is_automatic_rollback, going_back)):
+        return None
+    earlier = (each for each in reversed(history.served) if each.number < (last.restores or last.number))
+    return next((each for each in (last, *earlier) if not _was_rolled_back(history, each)), last)
 
 
 def _unreached(history: History, rollback: Release) -> Release | None:
