@@ -220,6 +220,8 @@ def _has_taken_over(snapshot: Snapshot, service: types.Service) -> bool:
     status, tasks = service.update_status, list(snapshot.tasks.of_service(service.id))
     if status.state in (types.UPDATE_STATE_ROLLBACK_STARTED, types.UPDATE_STATE_ROLLBACK_COMPLETED):
         return True
+    if is_rollback(service) and service.previous_revision_id and is_held_back(snapshot, service):
+        return False  # the rollback has failed, however well its revision once served
     ignores_failures = service.spec.update.failure_action == types.FAILURE_ACTION_CONTINUE
     if status.state == types.UPDATE_STATE_COMPLETED and not ignores_failures:
         return True

@@ -78,6 +78,13 @@ def test_rolling_back_to_a_numbered_revision_keeps_the_replicas(managers: Served
 
 
 @pytest.mark.usefixtures("three_revisions")
+def test_the_history_shows_what_was_rolled_back_and_where_the_next_rollback_goes(swarmctl: Run) -> None:
+    swarmctl("service", "rollback", "--detach", "web")
+    third, second, first = swarmctl("service", "history", "web").splitlines()[1:]
+    assert "rolled back" in third and "current" in second and "previous" in first
+
+
+@pytest.mark.usefixtures("three_revisions")
 def test_a_rollback_does_not_return_to_an_update_that_failed(managers: ServedApi, swarmctl: Run) -> None:
     _run_tasks(managers)
     managers.api.clock.advance(1)
