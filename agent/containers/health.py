@@ -126,7 +126,7 @@ class HealthMonitor:
             summary = str(error)[:MAX_SUMMARY]
         except OSError as error:  # the host is short of memory, processes or descriptors
             summary = f"the check could not be run: {error}"[:MAX_SUMMARY]
-        probe.output = probe.output or summary
+        probe.output = probe.output or (summary if probe.exit_code else "")
         probe.ended_at.CopyFrom(timestamp(self._clock.wall()))
         return ProbeResult(probe.exit_code == 0, summary, probe)
 

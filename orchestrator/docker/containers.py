@@ -310,6 +310,7 @@ def _host_config(each: containers.LocalContainer, document: Loose) -> Json:
     if not spec.host.privileged and UNCONFINED_PATHS not in spec.host.security_options:
         for key, default in (("MaskedPaths", MASKED_PATHS), ("ReadonlyPaths", READ_ONLY_PATHS)):
             found[key] = list(default) if found[key] is None else found[key]
+    found["MemorySwappiness"] = None if found["MemorySwappiness"] == -1 else found["MemorySwappiness"]
     found["ShmSize"] = found["ShmSize"] or HOST_CONFIG["ShmSize"]
     found["NetworkMode"] = BRIDGE if found["NetworkMode"] == "default" else found["NetworkMode"]
     modes = {"NetworkMode": spec.network_mode, "IpcMode": spec.host.ipc_mode, "PidMode": spec.host.pid_mode}

@@ -45,7 +45,8 @@ def put(document: dict[str, Any], path: str, value: Any) -> None:
     """Adds a value, and the objects around it."""
     *parents, last = path.split(".")
     for parent in parents:
-        document = document.setdefault(parent, {})
+        document[parent] = document.get(parent) or {}
+        document = document[parent]
     document[last] = value
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable
 
 from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import INGRESS_NETWORK
@@ -13,6 +13,7 @@ from swarm.specs.networking.networks import BUILTIN, mtu_of
 from swarm.specs.networking.options import bridge_warnings
 from swarm.v1 import containers_pb2 as containers
 
+from orchestrator.docker.containers import docker_id, is_up
 from orchestrator.docker.loose import Loose, parse, taken
 from orchestrator.docker.parts import Json, ignored, parsing, refuse_unknown
 from orchestrator.docker.times import moment, when
@@ -88,8 +89,8 @@ def _shown_pool(pool: containers.LocalNetworkSpec | containers.AddressPool) -> J
     return {key: value if isinstance(value, str) else dict(value) for key, value in values.items() if value}
 
 
-def shown_network(each: containers.LocalNetwork, users: Mapping[str, containers.LocalContainer] | None = None) -> Json:
-    """`users`: the containers of the node, by id; lists omit them."""
+def shown_network(each: containers.LocalNetwork) -> Json:
+    """As in lists, which omit the `members`."""
     spec = each.spec
     return {
         "Name": spec.name,
@@ -109,14 +110,23 @@ def shown_network(each: containers.LocalNetwork, users: Mapping[str, containers.
         "Ingress": spec.driver == "overlay" and spec.name == INGRESS_NETWORK,
         "ConfigFrom": {"Network": ""},
         "ConfigOnly": False,
-        "Containers": {id_: _endpoint(each, users[id_]) for id_ in each.containers if users and id_ in users},
+        "Containers": {},
         "Options": dict(spec.options),
         "Labels": dict(spec.labels),
     }
 
 
-def _endpoint(network: containers.LocalNetwork, container: containers.LocalContainer) -> Json:
-    found = next((one for one in container.endpoints if one.network_id == network.id), containers.LocalEndpoint())
+def members(network_id: str, of_node: Iterable[containers.LocalContainer]) -> Json:
+    """The `Containers` of a network: the running containers and tasks that have joined it."""
+    return {
+        docker_id(container): _endpoint(container, one)
+        for container in filter(is_up, of_node)
+        for one in container.endpoints
+        if one.network_id == network_id
+    }
+
+
+def _endpoint(container: containers.LocalContainer, found: containers.LocalEndpoint) -> Json:
     return {
         "Name": container.name,
         "EndpointID": found.endpoint_id,

@@ -20,13 +20,13 @@ Json = dict[str, Any]
 CONTAINER_SPEC = "TaskTemplate.ContainerSpec"
 # Settings of services that change nothing here if they have these values. Clients read them back.
 WITHOUT_EFFECT = {
-    f"{CONTAINER_SPEC}.Isolation": "default",
     f"{CONTAINER_SPEC}.OpenStdin": True,  # services have no standard input
     f"{CONTAINER_SPEC}.Privileges.SELinuxContext.Disable": True,  # containers have no SELinux labels
 }
 # Values that clients send and that have no effect, or that the swarm determines itself.
 MEANINGLESS: dict[str, tuple[Any, ...]] = {
     "TaskTemplate.Runtime": ("container",),
+    f"{CONTAINER_SPEC}.Isolation": ("default",),
     "BindOptions.Propagation": PRIVATE,  # of a mount
     "BindOptions.ReadOnlyForceRecursive": (True,),  # read-only mounts always are
     "Consistency": ("default", "consistent", "cached", "delegated"),  # of a mount; they are the same on Linux

@@ -32,7 +32,7 @@ _TRANSLATED = tuple(field for field in FIELDS if field.path)
 
 
 def shown_spec(spec: types.ServiceSpec) -> Json:
-    found: Json = {"Labels": {}, "TaskTemplate": {"ContainerSpec": {}, "Runtime": "container"}}
+    found: Json = {"Labels": {}, "TaskTemplate": _blank_task()}
     for field in _TRANSLATED:
         value = value_at(spec, field.path)
         if value is not None and not (spec.hides_platforms and field.path == "task.placement.platforms"):
@@ -47,13 +47,27 @@ def shown_spec(spec: types.ServiceSpec) -> Json:
         tag = "" if spec.hides_platforms or ":" in image.rpartition("/")[2] else ":latest"
         image = f"{image}{tag}@{container.image_digest}"
     found["TaskTemplate"]["ContainerSpec"]["Image"] = image
-    found["TaskTemplate"].setdefault("ForceUpdate", 0)
+    if "RestartPolicy" in found["TaskTemplate"]:
+        found["TaskTemplate"]["RestartPolicy"].setdefault("MaxAttempts", 0)
     found["Mode"] = _mode(spec)
     found.setdefault("EndpointSpec", {}).setdefault("Mode", "vip")
     for key, config in (("UpdateConfig", spec.update), ("RollbackConfig", spec.rollback)):
         if config.ByteSize():
             found.setdefault(key, {})["Parallelism"] = 0 if config.all_at_once else config.parallelism or 1
+            found[key].setdefault("MaxFailureRatio", 0)
     return found
+
+
+def _blank_task() -> Json:
+    """What Docker shows of a service without settings. Templates fail at an object that is missing."""
+    privileges = {"CredentialSpec": None, "SELinuxContext": None, "NoNewPrivileges": False}
+    return {
+        "ContainerSpec": {"Init": False, "Privileges": privileges, "DNSConfig": {}, "Isolation": "default"},
+        "Resources": {"Limits": {}, "Reservations": {}},
+        "Placement": {},
+        "ForceUpdate": 0,
+        "Runtime": "container",
+    }
 
 
 def with_current_replicas(summary: ServiceSummary) -> types.ServiceSpec:

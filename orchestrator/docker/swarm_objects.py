@@ -7,11 +7,14 @@ import ipaddress
 from collections.abc import Iterable, Mapping
 
 from swarm.basics.names import PREDEFINED_NETWORKS, VXLAN_PORT
+from swarm.rules.task_causes import cause_of
+from swarm.specs.containers import log_drivers
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.syntax.wording import enum_word
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.docker.authority import tls_info
 from orchestrator.docker.info import MACHINES, joined_at
 from orchestrator.docker.parts import PORTS, Json, generic_resource, ignored
 from orchestrator.docker.service_spec import shown_spec, with_current_replicas
@@ -25,7 +28,11 @@ RAFT = {  # Docker's names for the fields of RaftSettings
     "ElectionTick": "election_tick",
     "HeartbeatTick": "heartbeat_tick",
 }
+DRIVERS = {"Log": sorted(log_drivers.OPTIONS.keys() - {"none"}), "Network": ["bridge", "host", "null", "overlay"]}
 _ONLY_STORED = ("KeepOldSnapshots", "ElectionTick", "HeartbeatTick")
+_ENDED_UPDATES = (types.UPDATE_STATE_COMPLETED, types.UPDATE_STATE_ROLLBACK_COMPLETED)
+_UNPLACED = (types.TASK_CAUSE_NO_SUITABLE_NODE, types.TASK_CAUSE_AWAITS_DATA)
+_VNI_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
 Networks = Mapping[str, types.Network]  # by id
 
 
@@ -41,9 +48,12 @@ def _head(id_: str, meta: types.Meta) -> Json:
 # ---------------------------------------------------------------------------------------------------------------- nodes
 
 
-def node(each: types.Node, members: Iterable[control.RaftMemberInfo] = ()) -> Json:
-    """`members`: the managers as the leader sees them."""
+def node(
+    each: types.Node, members: Iterable[control.RaftMemberInfo] = (), cluster: types.Cluster | None = None
+) -> Json:
+    """`members`: the managers as the leader sees them. `TLSInfo` needs the `cluster`."""
     described, member = each.description, next((one for one in members if one.node_id == each.id), None)
+    drivers = {**DRIVERS, "Volume": _volume_drivers(described)}
     found = {
         **_head(each.id, each.meta),
         "Spec": node_spec(each),
@@ -58,10 +68,9 @@ def node(each: types.Node, members: Iterable[control.RaftMemberInfo] = ()) -> Js
             "Engine": {
                 "EngineVersion": described.engine_version,
                 "Labels": dict(described.engine_labels),
-                "Plugins": [
-                    {"Type": "Volume", "Name": one.name} for one in each.description.volume_drivers if one.ready
-                ],
+                "Plugins": [{"Type": kind, "Name": name} for kind, names in drivers.items() for name in names],
             },
+            "TLSInfo": tls_info(cluster or types.Cluster(), each),
         },
         "Status": {
             "State": enum_word(types.NodeState.DESCRIPTOR, each.status.state) or "unknown",
@@ -76,6 +85,10 @@ def node(each: types.Node, members: Iterable[control.RaftMemberInfo] = ()) -> Js
             "Addr": joined_at(each.manager.address),
         }
     return found
+
+
+def _volume_drivers(described: types.NodeDescription) -> list[str]:
+    return ["local", *(driver.name for driver in described.volume_drivers if driver.ready)]
 
 
 def node_spec(each: types.Node) -> Json:
@@ -110,7 +123,7 @@ def service(summary: control.ServiceSummary, networks: Networks) -> Json:
         },
         "ServiceStatus": {
             "RunningTasks": summary.running,
-            "DesiredTasks": summary.desired,
+            "DesiredTasks": _desired_tasks(summary),
             "CompletedTasks": summary.completed,
         },
     }
@@ -118,15 +131,24 @@ def service(summary: control.ServiceSummary, networks: Networks) -> Json:
         found["UpdateStatus"] = {
             "State": enum_word(types.UpdateState.DESCRIPTOR, each.update_status.state).replace("-", "_"),
             "StartedAt": when(each.update_status.started_at),
-            "CompletedAt": when(each.update_status.completed_at),
             "Message": each.update_status.message,
         }
+    if each.update_status.state in _ENDED_UPDATES:
+        found["UpdateStatus"]["CompletedAt"] = when(each.update_status.completed_at)
     if is_job(each.spec) and each.runs:
         found["JobStatus"] = {
             "JobIteration": {"Index": each.runs[-1].number},
             "LastExecution": when(each.runs[-1].started_at),
         }
     return found
+
+
+def _desired_tasks(summary: control.ServiceSummary) -> int:
+    """Of a job, Docker counts only the tasks that may run at once. Clients add those that have completed."""
+    mode = summary.service.spec.mode
+    if mode.HasField("replicated_job"):
+        return min(mode.replicated_job.max_concurrent or summary.desired, summary.desired)
+    return max(0, summary.desired - summary.completed) if mode.HasField("global_job") else summary.desired
 
 
 def previous_spec(spec: Json, revisions: control.ListRevisionsResponse) -> Json:
@@ -142,38 +164,49 @@ def with_prefix(address: str, of: types.Network | None) -> str:
 
 def task(each: types.Task, spec: types.ServiceSpec, networks: Networks) -> Json:
     """`spec`: that of the task's revision."""
-    status = each.status
     found = {
         **_head(each.id, each.meta),
         "Labels": {},
-        "Spec": shown_spec(spec)["TaskTemplate"],
+        "Spec": {key: value for key, value in shown_spec(spec)["TaskTemplate"].items() if key != "Runtime"},
         "ServiceID": each.service_id,
         "NodeID": each.node_id,
-        "Status": {
-            "Timestamp": when(status.at),
-            "State": _task_state(status.state),
-            "Message": status.message or _task_state(status.state),
-            "ContainerStatus": {
-                "ContainerID": status.container.container_id,
-                "PID": status.container.pid,
-                "ExitCode": status.container.exit_code,
-            },
-            "PortStatus": {"Ports": PORTS.show(each.host_ports)} if each.host_ports else {},
-        },
-        "DesiredState": _task_state(each.desired_state),
+        "Status": _task_status(each),
+        "DesiredState": desired_state(each),
         "NetworksAttachments": [
             {"Network": attached_network(networks[one.network_id]), "Addresses": [one.address]}
             for one in each.attachments
             if one.network_id in networks
         ],
         "GenericResources": [generic_resource(held) for held in each.resources if held.count],
+        "Volumes": None,
     }
     if each.slot:
         found["Slot"] = each.slot
-    if status.error:
-        found["Status"]["Err"] = status.error
     if each.run:
         found["JobIteration"] = {"Index": each.run}
+    return found
+
+
+def desired_state(each: types.Task) -> str:
+    """Here the last task of a slot stays desired after its end. In Docker only the completed task of a job does."""
+    if each.status.state <= types.TASK_STATE_RUNNING or each.desired_state > types.TASK_STATE_RUNNING:
+        return _task_state(each.desired_state)
+    return "complete" if each.run and each.status.state == types.TASK_STATE_COMPLETE else "shutdown"
+
+
+def _task_status(each: types.Task) -> Json:
+    status, container = each.status, each.status.container
+    found: Json = {
+        "Timestamp": when(status.at),
+        "State": _task_state(status.state),
+        "Message": status.message or _task_state(status.state),
+        "PortStatus": {"Ports": PORTS.show(each.host_ports)} if each.host_ports else {},
+    }
+    if error := status.message if cause_of(status) in _UNPLACED else status.error:  # `service ps` shows no messages
+        found["Err"] = error
+    if each.node_id:
+        id_ = "" if status.state == types.TASK_STATE_REJECTED else container.container_id
+        found["ContainerStatus"] = {"ContainerID": id_, "PID": container.pid, "ExitCode": container.exit_code}
     return found
 
 
@@ -201,9 +234,13 @@ def network(each: types.Network) -> Json:
         "ConfigFrom": {"Network": ""},
         "ConfigOnly": False,
         "Containers": {},
-        "Options": dict(each.spec.options),
+        "Options": _driver_options(each),
         "Labels": dict(each.spec.labels),
     }
+
+
+def _driver_options(each: types.Network) -> dict[str, str]:
+    return {**each.spec.options, **({_VNI_OPTION: str(each.vni)} if each.vni else {})}
 
 
 def predefined_networks() -> list[types.Network]:
@@ -216,6 +253,7 @@ def predefined_networks() -> list[types.Network]:
 
 def attached_network(each: types.Network) -> Json:
     """A network as it appears in a task."""
+    ipam = {"Driver": {"Name": "default"}, "Configs": [{"Subnet": each.subnet, "Gateway": each.gateway}]}
     return {
         **_head(each.id, each.meta),
         "Spec": {
@@ -225,10 +263,11 @@ def attached_network(each: types.Network) -> Json:
             "Ingress": each.spec.ingress,
             "Attachable": each.spec.attachable,
             "Internal": each.spec.internal,
+            "IPAMOptions": ipam,
             "Scope": "swarm",
         },
-        "DriverState": {"Name": "overlay", "Options": dict(each.spec.options)},
-        "IPAMOptions": {"Driver": {"Name": "default"}, "Configs": [{"Subnet": each.subnet, "Gateway": each.gateway}]},
+        "DriverState": {"Name": "overlay", "Options": _driver_options(each)},
+        "IPAMOptions": ipam,
     }
 
 
@@ -248,8 +287,8 @@ def file(each: types.Secret | types.Config) -> Json:
 def event(each: types.Event) -> Json:
     attributes = dict(each.attributes)
     for key in ("updatestate.old", "updatestate.new"):
-        if key in attributes:
-            attributes[key] = attributes[key].replace(" ", "_")
+        if state := attributes.pop(key, ""):
+            attributes[key] = state.replace(" ", "_")
     return {
         "Type": each.type,
         "Action": each.action,
@@ -280,12 +319,7 @@ def described(info: control.GetInfoResponse, cluster: types.Cluster, nodes: Iter
         "DriverStatus": [],
         "LoggingDriver": "json-file",
         "Labels": [f"{key}={value}" for key, value in here.engine_labels.items()],
-        "Plugins": {
-            "Volume": ["local", *(driver.name for driver in here.volume_drivers if driver.ready)],
-            "Network": ["overlay", *PREDEFINED_NETWORKS],
-            "Authorization": None,
-            "Log": [],
-        },
+        "Plugins": {**DRIVERS, "Volume": _volume_drivers(here), "Authorization": None},
         "RegistryConfig": {"IndexConfigs": {}, "InsecureRegistryCIDRs": [], "Mirrors": []},
         "Warnings": _warnings(cluster.spec),
         "Swarm": {
@@ -324,7 +358,7 @@ def swarm(cluster: types.Cluster) -> Json:
             "TaskDefaults": {},
             "EncryptionConfig": {"AutoLockManagers": cluster.spec.autolock},
         },
-        "TLSInfo": {"TrustRoot": cluster.ca.certificate_pem.decode()},
+        "TLSInfo": tls_info(cluster),
         "RootRotationInProgress": bool(cluster.ca.cross_signed_pem),
         "DefaultAddrPool": list(cluster.spec.address_pools) or ["10.0.0.0/8"],
         "DataPathPort": cluster.spec.data_path_port or VXLAN_PORT,

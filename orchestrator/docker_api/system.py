@@ -77,7 +77,7 @@ async def _counts(call: Call) -> Json:
 async def _from_managers(call: Call) -> Json:
     managers = call.managers.control
     found = await managers.GetInfo(control.GetInfoRequest())
-    cluster = (await managers.GetCluster(control.GetClusterRequest())).cluster
+    cluster = await lookup.cluster(call.managers)
     known: list[types.Node] = [node async for page in lookup.pages(managers.ListNodes, {}) for node in page.nodes]
     return swarm_objects.described(found, cluster, known)
 

@@ -5,13 +5,13 @@ Nothing here waits, so two containers cannot get the same. The texts of errors a
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from swarm.basics import names
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, PermissionDenied
 from swarm.basics.names import split_link
+from swarm.specs.networking.networks import endpoint_id
 from swarm.specs.networking.options import endpoint_sysctls
 from swarm.v1 import containers_pb2 as containers
 
@@ -144,10 +144,6 @@ class Allocations:
 def names_of(container_id: str, held: Allocation, wanted: containers.LocalEndpointSpec) -> list[str]:
     """The names that lead to the container in a user-defined network."""
     return list(dict.fromkeys(filter(None, (held.name, *wanted.aliases, container_id[:12], held.hostname))))
-
-
-def endpoint_id(container_id: str, network_id: str) -> str:
-    return hashlib.sha256(f"{container_id}/{network_id}".encode()).hexdigest()
 
 
 def endpoint_of(container_id: str, interface: Interface) -> containers.LocalEndpoint:

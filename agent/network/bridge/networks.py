@@ -27,14 +27,14 @@ from swarm.basics.errors import (
 )
 from swarm.basics.ids import is_id
 from swarm.concurrency.cancellation import run_shielded
-from swarm.specs.networking.networks import check_bridge_name
+from swarm.specs.networking.networks import check_bridge_name, endpoint_id
 from swarm.specs.networking.options import bridge_options, endpoint_sysctls
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
 from agent.host.layout import Owner
 from agent.network.bridge.allocation import check_spec, choose_subnet, choose_subnet6
-from agent.network.bridge.endpoints import ONLY_HOST, Allocation, Allocations, endpoint_id, endpoint_of, names_of
+from agent.network.bridge.endpoints import ONLY_HOST, Allocation, Allocations, endpoint_of, names_of
 from agent.network.bridge.interface import StandalonePlane
 from agent.network.bridge.ports import HostPorts
 from agent.network.bridge.store import DEFAULT, HOST, NONE, OVERLAY, PREDEFINED, NetworkStore

@@ -7,11 +7,11 @@ import platform
 from pathlib import Path
 
 from swarm.basics.clock import timestamp
-from swarm.basics.names import PREDEFINED_NETWORKS, STATE_DIRECTORY
-from swarm.specs.containers import log_drivers
+from swarm.basics.names import STATE_DIRECTORY
 
 from orchestrator.docker.info import ENGINE_VERSION
 from orchestrator.docker.parts import Json
+from orchestrator.docker.swarm_objects import DRIVERS
 from orchestrator.docker.times import when
 
 
@@ -34,12 +34,7 @@ def described(now: float) -> Json:
         "LoggingDriver": "json-file",
         "CgroupDriver": "cgroupfs",
         "CgroupVersion": cgroup_version(),
-        "Plugins": {
-            "Volume": ["local"],
-            "Network": ["bridge", "overlay", *PREDEFINED_NETWORKS],
-            "Authorization": None,
-            "Log": sorted(log_drivers.OPTIONS),
-        },
+        "Plugins": {**DRIVERS, "Volume": ["local"], "Authorization": None},
         "RegistryConfig": {"IndexConfigs": {}, "InsecureRegistryCIDRs": [], "Mirrors": []},
         "IndexServerAddress": "https://index.docker.io/v1/",
         "Runtimes": {"runc": {"path": "runc"}},
@@ -48,6 +43,8 @@ def described(now: float) -> Json:
         **dict.fromkeys(("MemoryLimit", "SwapLimit", "CpuCfsPeriod", "CpuCfsQuota", "CPUShares", "CPUSet"), True),
         **dict.fromkeys(("PidsLimit", "IPv4Forwarding", "BridgeNfIptables", "BridgeNfIp6tables"), True),
         **dict.fromkeys(("Debug", "ExperimentalBuild", "LiveRestoreEnabled", "OomKillDisable"), False),
+        **dict.fromkeys(("HttpProxy", "HttpsProxy", "NoProxy", "Isolation"), ""),
+        "GenericResources": None,
         "Labels": [],
         "Warnings": [],
     }

@@ -25,7 +25,7 @@ from swarm.v1.control_pb2 import RemoveRequest
 from orchestrator.docker.container_spec import read_endpoint
 from orchestrator.docker.containers import is_up
 from orchestrator.docker.loose import Loose, read_body
-from orchestrator.docker.networks import FILTERS, is_wanted, network_warnings, read_network, shown_network
+from orchestrator.docker.networks import FILTERS, is_wanted, members, network_warnings, read_network, shown_network
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node.lookup import all_containers
@@ -60,7 +60,7 @@ async def inspect(call: Call) -> Json:
     found = await _found(call)
     if call.query.get("scope", found["Scope"]) != found["Scope"]:
         raise NotFound(f"network {call.name} not found")
-    return found
+    return {**found, "Containers": members(found["Id"], await all_containers(call))}
 
 
 async def _found(call: Call) -> Json:
@@ -71,11 +71,10 @@ async def _found(call: Call) -> Json:
         except NotFound:
             pass
         else:
-            known = await all_containers(call)
-            shown = shown_network(found, {each.id: each for each in known})
+            shown = shown_network(found)
             if shown["Scope"] == "swarm":
                 with suppress(NotFound):  # a manager has more details of the swarm's networks
-                    return {**await _from_managers(call), "Containers": shown["Containers"]}
+                    return await _from_managers(call)
             return shown
     return await _from_managers(call)
 

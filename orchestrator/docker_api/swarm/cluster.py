@@ -14,6 +14,7 @@ from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import state_of
 from orchestrator.docker_api.router import Routes
+from orchestrator.docker_api.swarm import lookup
 from orchestrator.docker_api.swarm.changes import in_sequence, index
 
 routes, membership = Routes(), Routes()
@@ -24,7 +25,7 @@ MEMBERSHIP_TIMEOUT = 900.0  # seconds for a slow host to initialize or join a sw
 @routes.add("GET", "/swarm")
 async def swarm(call: Call) -> Json:
     managers = call.managers.control
-    cluster = (await managers.GetCluster(control.GetClusterRequest())).cluster
+    cluster = await lookup.cluster(call.managers)
     tokens = await managers.GetJoinTokens(control.GetJoinTokensRequest())
     return {**swarm_objects.swarm(cluster), "JoinTokens": {"Worker": tokens.worker, "Manager": tokens.manager}}
 
@@ -32,7 +33,7 @@ async def swarm(call: Call) -> Json:
 @routes.add("POST", "/swarm/update")
 async def update(call: Call) -> None:
     managers, body = call.managers.control, await call.json()
-    cluster = (await managers.GetCluster(control.GetClusterRequest())).cluster
+    cluster = await lookup.cluster(call.managers)
     before = deepcopy(cluster.spec)
     with parsing("the swarm"):
         swarm_specs.apply_cluster_spec(cluster.spec, body)
@@ -80,7 +81,7 @@ async def _recover(call: Call, request: InitRequest) -> str:
         recovered = await call.node.membership.Recover(recovery, timeout=MEMBERSHIP_TIMEOUT)
     except ManagerLocked as error:
         raise FailedPrecondition(f"{error}; `swarmctl swarm recover --force` asks for it") from error
-    cluster = (await call.managers.control.GetCluster(control.GetClusterRequest())).cluster  # waits until it leads
+    cluster = await lookup.cluster(call.managers)  # waits until it leads
     if (spec := swarm_specs.recovered_spec(cluster.spec, request.spec)) != cluster.spec:
         await call.managers.control.UpdateCluster(control.UpdateClusterRequest(spec=spec, version=cluster.meta.version))
     return recovered.node_id

@@ -37,9 +37,14 @@ async def pages(method: Any, filters: Filters, *, kind: str = "", request: Any =
             return
 
 
+async def cluster(managers: Managers) -> types.Cluster:
+    return (await managers.control.GetCluster(control.GetClusterRequest())).cluster
+
+
 async def nodes(managers: Managers, filters: Filters) -> list[Json]:
+    swarm = await cluster(managers)
     return [
-        swarm_objects.node(node, page.members)
+        swarm_objects.node(node, page.members, swarm)
         async for page in pages(managers.control.ListNodes, filters)
         for node in page.nodes
     ]
@@ -125,12 +130,18 @@ async def tasks_with_specs(managers: Managers, filters: Filters) -> AsyncIterato
     """With the spec that each task was made with. The labels of tasks are those of their service."""
     filters = dict(filters)
     only_current = filters.pop("_up-to-date", ["false"]) == ["true"]  # Docker's client waits until enough of these run
+    desired = set(filters.pop("desired-state", ()))  # the managers' filter knows only their own desired states
+    if "running" in desired:
+        desired.add("ready")
+    if desired == {"running", "ready"}:
+        filters["desired-state"] = ["running"]  # most tasks are history
     found = await services(managers, {"label": filters.pop("label", [])})
     known = {summary.service.id: summary.service for summary in found}
     specs = _Specs(managers, known)
     async for page in pages(managers.control.ListTasks, filters, request=control.ListTasksRequest()):
         for task, names in zip(page.tasks, page.names, strict=True):
-            if (service := known.get(task.service_id)) is None:
+            service = known.get(task.service_id)
+            if service is None or (desired and swarm_objects.desired_state(task) not in desired):
                 continue
             if not only_current or names.is_kept or task.revision_id == service.revision_id:
                 yield task, await specs.of(task)

@@ -23,8 +23,8 @@ async def nodes(call: Call) -> list[Json]:
 @routes.add("GET", "/nodes/{name}")
 async def node(call: Call) -> Json:
     found = await lookup.node(call.managers, call.name)
-    if found.role != types.NODE_ROLE_MANAGER:
-        return swarm_objects.node(found)  # `docker service ps` asks for thousands
+    if found.role != types.NODE_ROLE_MANAGER:  # `docker service ps` asks for thousands
+        return swarm_objects.node(found, cluster=await lookup.cluster(call.managers))
     return (await lookup.nodes(call.managers, {"id": [found.id]}))[0]  # the list knows more of managers
 
 

@@ -52,6 +52,7 @@ async def services(call: Call) -> list[Json]:
 async def service(call: Call) -> Json:
     networks = await lookup.networks_by_id(call.managers)
     found = swarm_objects.service(await lookup.service(call.managers, call.name), networks)
+    del found["ServiceStatus"]
     revisions = await call.managers.control.ListRevisions(control.GetRequest(reference=found["ID"]))
     found["PreviousSpec"] = swarm_objects.previous_spec(found["Spec"], revisions)
     return {**found, "Spec": with_defaults(found["Spec"])} if call.flag("insertDefaults") else found
@@ -162,8 +163,9 @@ async def task(call: Call) -> Json:
 def _task(call: Call, each: types.Task, spec: types.ServiceSpec, networks: swarm_objects.Networks) -> Json:
     """With the id that its container has in this API's list of containers."""
     found = swarm_objects.task(each, spec, networks)
-    if call.host is not None and each.status.container.container_id:
-        found["Status"]["ContainerStatus"]["ContainerID"] = container_id(each.id)
+    container = found["Status"].get("ContainerStatus", {})
+    if call.host is not None and container.get("ContainerID"):
+        container["ContainerID"] = container_id(each.id)
     return found
 
 

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from itertools import chain
 
 from swarm.basics.names import NO_NETWORK, task_labels, task_name
-from swarm.specs.networking.networks import target_of
+from swarm.specs.networking.networks import endpoint_id, target_of
 from swarm.specs.syntax.wording import enum_word
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
@@ -57,7 +57,7 @@ def as_container(
     container.pid = status.container.pid
     container.ports.extend(map(_port, task.host_ports))
     container.endpoints.extend(
-        _endpoint(one, networks.get(one.network_id, types.Network())) for one in task.attachments
+        _endpoint(task.id, one, networks.get(one.network_id, types.Network())) for one in task.attachments
     )
     modes = chain((one.network_id for one in task.attachments), map(target_of, spec.task.networks))
     container.spec.network_mode = next(modes, NO_NETWORK)
@@ -91,12 +91,14 @@ def _port(port: types.PortConfig) -> containers.LocalPort:
     )
 
 
-def _endpoint(attachment: types.NetworkAttachment, network: types.Network) -> containers.LocalEndpoint:
+def _endpoint(task_id: str, attachment: types.NetworkAttachment, network: types.Network) -> containers.LocalEndpoint:
     address, _, prefix = attachment.address.partition("/")
     return containers.LocalEndpoint(
         network_id=attachment.network_id,
         network=network.spec.name or attachment.network_id,
+        endpoint_id=endpoint_id(task_id, attachment.network_id),
         address=address,
+        asked_address=address,
         prefix_length=int(prefix or 32),
         gateway=network.gateway,
         mac=attachment.mac,

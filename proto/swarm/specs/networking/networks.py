@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Collection, Iterable, Mapping
 
@@ -106,3 +107,7 @@ def check_bridge_name(name: str, overlays: Collection[str]) -> None:
     callers also check those that the managers know."""
     if name in overlays and name not in BUILTIN:
         raise AlreadyExists(f"network with name {name} already exists in the swarm; choose another name")
+
+
+def endpoint_id(container_id: str, network_id: str) -> str:
+    return hashlib.sha256(f"{container_id}/{network_id}".encode()).hexdigest()

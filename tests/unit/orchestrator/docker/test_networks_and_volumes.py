@@ -47,15 +47,16 @@ def test_a_network_is_shown_as_it_was_asked_for() -> None:
     member = containers.LocalContainer(
         id="c" * 64,
         name="web",
+        state=containers.LOCAL_CONTAINER_STATE_RUNNING,
         endpoints=[containers.LocalEndpoint(network_id="n" * 64, address="10.1.1.2", prefix_length=16)],
     )
     each = containers.LocalNetwork(id="n" * 64, spec=spec, containers=[member.id])
-    shown = networks.shown_network(each, {member.id: member})
+    shown = networks.shown_network(each)
     assert {key: shown[key] for key in ("Name", "Driver", "Options", "Labels")} == {
         key: NETWORK[key] for key in ("Name", "Driver", "Options", "Labels")
     }
     assert shown["IPAM"]["Config"] == NETWORK["IPAM"]["Config"]  # type: ignore[index]
-    assert shown["Containers"][member.id]["IPv4Address"] == "10.1.1.2/16"
+    assert networks.members(each.id, [member])[member.id]["IPv4Address"] == "10.1.1.2/16"
     assert networks.is_wanted(each, {"name": ["^back"], "type": ["custom"], "label": ["a=b"]})
     assert not networks.is_wanted(each, {"dangling": ["true"]})
 

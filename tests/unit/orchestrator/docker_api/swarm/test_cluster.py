@@ -330,7 +330,7 @@ async def test_platforms_are_found_and_kept_as_dockers_command_line_does_it(
         "POST", "/services/create", {**WEB, "TaskTemplate": {"ContainerSpec": {"Image": "team/web:2"}}, "Name": "other"}
     )
     _, read = await client.ask("GET", f"/services/{made['ID']}")
-    assert "Placement" not in read["Spec"]["TaskTemplate"]
+    assert read["Spec"]["TaskTemplate"]["Placement"] == {}
     before = served.api.snapshot.services[made["ID"]]
     await client.ask("POST", "/services/other/update", read["Spec"], version=str(before.meta.version))
     after = served.api.snapshot.services[made["ID"]]
@@ -376,7 +376,8 @@ async def test_settings_without_effect_come_back(client: SwarmClient) -> None:
     _, made = await client.ask("POST", "/services/create", {**WEB, "TaskTemplate": {**sent, "ContainerSpec": box}})
     assert ["has no effect" in each for each in made["Warnings"]] == [True, True]
     task = (await client.ask("GET", "/services/web"))[1]["Spec"]["TaskTemplate"]
-    assert task == {**task, **sent, "ContainerSpec": box}
+    assert task == {**task, **sent}
+    assert task["ContainerSpec"]["Privileges"]["SELinuxContext"] == {"Disable": True}
 
 
 async def test_one_request_changes_the_swarm_and_rotates(client: SwarmClient) -> None:
