@@ -18,7 +18,10 @@ from tests.support.waiting import eventually
 
 IMAGE = "box:1"
 IDLE = f"{IMAGE} sleep 100000"
-HEALTHY = "--health-cmd true --health-interval 1s --health-timeout 20s --health-retries 5 --health-start-period 1s"
+# Docker keeps only 256 events, and each health check causes three.
+HEALTHY = (
+    "--health-cmd true --health-interval 1h --health-retries 5 --health-start-period 1m --health-start-interval 1s"
+)
 ON_MANAGER = "--constraint node.role==manager"
 STACK = f"""
 version: "3.8"
@@ -109,6 +112,7 @@ class Scene:
 
 def play(manager: Client, worker: Client, directory: Path) -> Scene:
     """Neither host needs a registry. `directory` gets the files of the stack."""
+    manager("swarm", "ca", "--rotate", timeout=TIMEOUT)
     since = f"{time.time():.9f}"
     for host in (manager, worker):
         host("import", "--change", "LABEL made=here", "--change", "CMD sh", "-", IMAGE, stdin=busybox())
