@@ -23,6 +23,7 @@ from swarm.specs.scheduling import modes
 from swarm.specs.scheduling.constraints import MAX_CONSTRAINTS
 from swarm.specs.storage import volumes
 from swarm.specs.syntax import checks, setting, values
+from swarm.text.escaping import MAX_QUOTED
 
 from agent.images import archives as image_archives
 from agent.images import contexts
@@ -104,6 +105,7 @@ LIMITS = {
         ("ports in a file; each port of a range counts", shapes.MAX_SPLIT),
         ("variables of Services, for all Kubernetes workloads together", service_variables.MAX_VARIABLES),
         ("levels of nesting", nodes.MAX_DEPTH),
+        ("a duration, size or number", f"{MAX_QUOTED} characters"),
         ("one value with its variables filled in", f"{interpolation.MAX_VALUE:,} characters"),
         ("all values of a file with their variables filled in", f"{interpolation.MAX_VALUES:,} characters"),
         ("defaults in one another: `${A:-${B:-…}}`", interpolation.MAX_DEPTH),

@@ -23,14 +23,17 @@ _TO_REPLACE_MEMBER = "`swarmctl status` says how to replace that member"
 
 
 def removal_warnings(snapshot: Snapshot, node: Node) -> Iterator[str]:
-    """A sentence for each volume or directory that services need, one for all others, and one for each image."""
+    """A sentence for each volume or directory that services need, one for each kind of the others, and one for each image."""
     name, found = node_name(node), data_of_node(snapshot, node)
     for image, digest in kept_only_on(snapshot, {node.id}):
         yield f'image {image}@{digest[7:19]} was kept only on node "{name}"; build or push it again if it is still needed'
     yield from (_outlook(snapshot, each) for each in found if each.services)
-    if idle := [each for each in found if not each.services and not each.is_elsewhere]:
+    if replaced := [each for each in found if each.is_superseded]:
+        yield f'only node "{name}" had the replaced contents of {listed(replaced)}'
+    unused = [each for each in found if not each.services and not each.is_superseded]
+    if idle := [each for each in unused if not each.is_elsewhere]:
         yield f'only node "{name}" had {listed(idle)}, which no service uses now'
-    if idle := [each for each in found if not each.services and each.is_elsewhere]:
+    if idle := [each for each in unused if each.is_elsewhere]:
         yield f"only copies or backups are left of {listed(idle)}, which no service uses now"
 
 

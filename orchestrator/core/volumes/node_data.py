@@ -48,6 +48,11 @@ class NodeData:
         return self.cause == control.STAY_CAUSE_DIRECTORY
 
     @property
+    def is_superseded(self) -> bool:
+        """The volume has continued from other contents, which may lack writes of these."""
+        return self.cause == control.STAY_CAUSE_SUPERSEDED
+
+    @property
     def is_anonymous(self) -> bool:
         """The slot of an anonymous volume does not wait for a removed node."""
         return owner_of_anonymous(self.name) is not None

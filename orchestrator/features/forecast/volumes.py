@@ -57,6 +57,8 @@ def _data_effect(play: Play, data: NodeData) -> Effect:
         effect.reason, effect.advice = "only its host has these files", "keep the files in a volume with copies"
     elif data.is_remnant:
         effect.reason = "this is all that is left of it"
+    elif data.is_superseded:
+        effect.reason = "no other node has its replaced contents, and a drain does not move them"
     elif not data.must_leave and not data.services:
         effect.reason = "no other node has it, and a drain does not move it"
     elif data.is_anonymous and not data.services:

@@ -10,12 +10,14 @@ from swarm.basics.errors import FailedPrecondition
 from swarm.basics.names import FRESH_LABEL, superseded_volume
 from swarm.identity.peers import Peer, Role
 from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import PromoteVolumeRequest
 from swarm.v1.overview_pb2 import ForecastRequest, ForecastResponse
 from swarm.v1.teams_pb2 import Team
 
 from orchestrator.api.forecasts import Forecasts
 from orchestrator.api.nodes.changes import remove_node
 from orchestrator.api.nodes.losses import only_here, removal_warnings
+from orchestrator.api.volumes.promotion import promote
 from orchestrator.cli.formatting.forecasts import forecast_lines
 from orchestrator.core.dispatcher.leader.nodes import Down, NodeIntents
 from orchestrator.core.store import Create, Update, copy_of
@@ -92,6 +94,21 @@ def test_a_dead_node_with_the_only_contents_goes_only_by_force() -> None:
         'only node "n3" had the volume data, which no service uses now'
     ]
     remove(world, force=True)
+
+
+def test_a_volume_that_continues_from_its_copy_is_not_said_to_be_lost_with_its_former_node() -> None:
+    world = VolumeWorld(1, {"data": {"copies"}}, first="n3")
+    world.run(130)
+    world.crash("n3")
+    world.run(30)
+    world.commit(
+        "operator", promote(world.snapshot, PromoteVolumeRequest(reference="data"), world.now, ids=world.new_id)
+    )
+    world.run(30)
+    assert list(removal_warnings(world.snapshot, world.snapshot.nodes["n3"])) == [
+        'only node "n3" had the replaced contents of the volume data'
+    ]
+    assert not refusal(world)
 
 
 def test_an_idle_volume_with_a_copy_is_in_the_forecast_and_its_last_copy_keeps_its_node() -> None:
