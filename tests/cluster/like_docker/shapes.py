@@ -30,7 +30,7 @@ _FORMS = {
     "/BITS": r"(?<=ADDRESS)/\d+",
 }
 _NUMBERS_AS_TEXT = ("vxlanid_list", "execDuration", "Processes.[].[]", "PIDs")
-_UNORDERED = ("Labels", "Networks")  # in the rows of lists
+_UNORDERED = ("Labels", "Mounts", "Networks")  # in the rows of lists
 # Whether a failed update leaves a failed task, a stopped one or both depends on the timing.
 _RACY = re.compile(r"rolled-back\S* (?![Rr]unning)")
 Shapes = dict[tuple[str, str], set[str]]  # by the title of an answer or of an item in it, and the path of a field
