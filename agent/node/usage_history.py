@@ -1,6 +1,7 @@
 """Remembers for some hours what this host and each service on it used, and what the proxy counted for it.
 
-The history stays in this process until a manager asks for it, so it causes no traffic. It is written only when `swarmd` stops.
+The history stays on this host until a manager asks for it, so it causes no traffic. Each minute is appended to a file, so that
+it outlives a crash. The file is written anew once an hour.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ from google.protobuf.message import DecodeError
 from swarm.basics.clock import Clock
 from swarm.basics.errors import SwarmError
 from swarm.concurrency.cancellation import run_shielded
-from swarm.host.durable import write_atomically
-from swarm.monitoring.usage import KEPT, PERIOD, WHOLE_HOST
+from swarm.host.durable import append, write_atomically
+from swarm.monitoring.usage import KEPT, PERIOD, WHOLE_HOST, kept_minutes
 from swarm.v1.inside_pb2 import HostUsage
 from swarm.v1.monitoring_pb2 import SavedUsage, UsageHistory, UsagePoint
 from swarm.v1.traffic_pb2 import Responses
@@ -49,25 +50,33 @@ class UsageRecorder:
         self._cpu_seconds: dict[str, float] = {}  # by task id or WHOLE_HOST, at the last sample
         # By hour and service id. A serialized point takes about 20 bytes, and a message many times as much.
         self._hours: dict[int, dict[str, bytes]] = _load(file)
+        self._saved_hour: int | None = None  # in which the file was last written whole
 
     async def run(self) -> None:
-        """Samples at each full minute, so that the points of all nodes can be added. Saves the history when it ends."""
+        """Samples at each full minute, so that the points of all nodes can be added."""
         await self._next_period()
         await self._sample()  # adopted tasks have used their CPU time at unknown times
-        try:
-            while True:
-                await self._next_period()
-                began = (round(self._clock.wall() / PERIOD) - 1) * PERIOD
-                self._keep(began, await self._sample())
-        finally:
-            await run_shielded(asyncio.to_thread(_save, self._file, self._hours))
+        while True:
+            await self._next_period()
+            began = (round(self._clock.wall() / PERIOD) - 1) * PERIOD
+            minute = _serialized(began, await self._sample())
+            _add(self._hours, began, minute)
+            recent = range((began - KEPT * PERIOD) // HOUR, began // HOUR + 1)
+            self._hours = {number: self._hours[number] for number in recent if number in self._hours}
+            await run_shielded(asyncio.to_thread(self._save, began, minute))
 
     def history(self, service_id: str, seconds: float) -> UsageHistory:
         """The points of the last `seconds`; 0 means all."""
         since = self._clock.wall() - (seconds if 0 < seconds < KEPT * PERIOD else KEPT * PERIOD)
+        points, recorded = self._points(service_id), self._points(WHOLE_HOST)
+        return UsageHistory(
+            points=[points[at] for at in sorted(points) if at + PERIOD > since],
+            unrecorded=[at for at in kept_minutes(self._clock.wall()) if at not in recorded],
+        )
+
+    def _points(self, service_id: str) -> dict[int, UsagePoint]:
         kept = UsageHistory.FromString(b"".join(hour.get(service_id, b"") for hour in self._hours.values()))
-        latest = {point.at: point for point in kept.points}  # a clock that was set back repeats minutes
-        return UsageHistory(points=[latest[at] for at in sorted(latest) if at + PERIOD > since])
+        return {point.at: point for point in kept.points}  # a clock that was set back repeats minutes
 
     async def _next_period(self) -> None:
         """Waits at least half a period: a timer may fire early, and a new daemon first adopts its tasks."""
@@ -96,29 +105,38 @@ class UsageRecorder:
             await asyncio.sleep(0)
         return points
 
-    def _keep(self, began: int, points: Mapping[str, UsagePoint]) -> None:
-        hour = self._hours.setdefault(began // HOUR, {})
-        for service_id, point in points.items():
-            point.at = began
-            hour[service_id] = hour.get(service_id, b"") + UsageHistory(points=[point]).SerializeToString()
-        recent = range((began - KEPT * PERIOD) // HOUR, began // HOUR + 1)
-        self._hours = {number: self._hours[number] for number in recent if number in self._hours}
+    def _save(self, began: int, minute: Mapping[str, bytes]) -> None:
+        try:
+            if self._saved_hour == began // HOUR:
+                append(self._file, SavedUsage(minutes={began: SavedUsage.Hour(histories=minute)}).SerializeToString())
+            else:
+                hours = {number: SavedUsage.Hour(histories=hour) for number, hour in self._hours.items()}
+                write_atomically(self._file, SavedUsage(hours=hours).SerializeToString())
+            self._saved_hour = began // HOUR
+        except OSError as error:
+            self._saved_hour = None
+            log.warning("the usage history cannot be saved: %s", error)
 
 
-def _save(file: Path, hours: Mapping[int, Mapping[str, bytes]]) -> None:
-    saved = SavedUsage(hours={number: SavedUsage.Hour(histories=hour) for number, hour in hours.items()})
-    try:
-        write_atomically(file, saved.SerializeToString())
-    except OSError as error:
-        log.warning("the usage history cannot be saved: %s", error)
+def _serialized(began: int, points: Mapping[str, UsagePoint]) -> dict[str, bytes]:
+    for point in points.values():
+        point.at = began
+    return {service_id: UsageHistory(points=[point]).SerializeToString() for service_id, point in points.items()}
+
+
+def _add(hours: dict[int, dict[str, bytes]], began: int, minute: Mapping[str, bytes]) -> None:
+    hour = hours.setdefault(began // HOUR, {})
+    for service_id, history in minute.items():
+        hour[service_id] = hour.get(service_id, b"") + history
 
 
 def _load(file: Path) -> dict[int, dict[str, bytes]]:
     """Empty if the file is missing or damaged."""
     try:
-        hours = {
-            number: dict(hour.histories) for number, hour in SavedUsage.FromString(file.read_bytes()).hours.items()
-        }
+        saved = SavedUsage.FromString(file.read_bytes())
+        hours = {number: dict(hour.histories) for number, hour in saved.hours.items()}
+        for began, minute in saved.minutes.items():
+            _add(hours, began, minute.histories)
         for hour in hours.values():
             UsageHistory.FromString(b"".join(hour.values()))
     except (OSError, DecodeError):

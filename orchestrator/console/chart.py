@@ -1,4 +1,4 @@
-"""Draws a line chart with axes and units. Pure.
+"""Draws a line chart with axes and units, from the nodes' history or from Prometheus's. Pure.
 
 The lines are SVG that stretches to any width. The labels are HTML beside it, so they keep their size on a phone.
 """
@@ -6,9 +6,11 @@ The lines are SVG that stretches to any width. The labels are HTML beside it, so
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby
 from typing import NamedTuple
+
+from swarm.v1.dashboards_pb2 import Dashboard
 
 from orchestrator.console.markup import Markup, moment, tag
 
@@ -17,7 +19,14 @@ MAX_STEPS = 4  # of the vertical axis
 TIME_STEPS = 3
 DAY = 86400
 
-Values = Sequence[float | None]  # one for each of the chart's times; None: unknown
+Values = Sequence[float]  # one for each of the chart's times; NaN: unknown
+
+
+class Timeline(NamedTuple):
+    """What all charts of a page share, in Unix seconds."""
+
+    times: range
+    marks: Sequence[float] = ()  # of releases; each is a dashed vertical line
 
 
 class Unit(NamedTuple):
@@ -26,6 +35,8 @@ class Unit(NamedTuple):
 
     def text(self, value: float, like: float = 0.0) -> str:
         """The value with about three digits, in the unit that suits `like` or itself."""
+        if math.isnan(value):
+            return "–"
         size = max((size for size in self.names if size <= (like or value)), default=min(self.names))
         scaled = value / size
         return (f"{scaled:,.0f}" if scaled >= 100 else f"{round(scaled, 2):.3g}") + self.names[size]
@@ -33,8 +44,22 @@ class Unit(NamedTuple):
 
 RATE = Unit(1, {1: "/s"})
 PERCENT = Unit(0.01, {0.01: " %"})
-SECONDS = Unit(0.01, {0.001: " ms", 1: " s"})
-BYTES = Unit(1e6, {1e3: " kB", 1e6: " MB", 1e9: " GB"})
+SECONDS = Unit(0.01, {0.001: " ms", 1: " s", 3600: " h", DAY: " days"})
+UNITS = {  # by their names in dashboards.proto
+    "count": Unit(4, {1: ""}),
+    "per-second": RATE,
+    "per-minute": Unit(1, {1: "/min"}),
+    "share": PERCENT,
+    "cores": PERCENT,
+    "seconds": SECONDS,
+    "bytes": Unit(1e6, {1e3: " kB", 1e6: " MB", 1e9: " GB", 1e12: " TB"}),
+    "bytes-per-second": Unit(1e3, {1: " B/s", 1e3: " kB/s", 1e6: " MB/s", 1e9: " GB/s"}),
+}
+
+
+def unit_of(name: str) -> Unit:
+    """A newer manager may know more units."""
+    return UNITS.get(name, UNITS["count"])
 
 
 def ticks(highest: float) -> list[float]:
@@ -44,46 +69,32 @@ def ticks(highest: float) -> list[float]:
     return [step * number for number in range(math.ceil(round(highest / step, 9)) + 1)]
 
 
-def chart(
-    id_: str,
-    title: str,
-    unit: Unit,
-    lines: Mapping[str, Values],
-    *,
-    times: range,
-    marks: Sequence[float],
-    keys_below: bool = False,
-) -> Markup:
-    """`times` and `marks` are Unix seconds; a mark is a dashed vertical line.
-
-    The caption has room for the names and values of two `lines`. With `keys_below`, they get a list of their own."""
-    highest = max((value for values in lines.values() for value in values if value is not None), default=None)
-    levels = ticks(max(highest or 0.0, unit.least))
+def chart(id_: str, found: Dashboard.Chart, timeline: Timeline) -> Markup:
+    unit, times = unit_of(found.unit), timeline.times
+    title = f"{found.title}, the highest {len(found.lines)}" if found.has_more else found.title
+    highest = max((value for line in found.lines for value in line.values if not math.isnan(value)), default=None)
+    levels = ticks(max(highest or 0.0, unit.least, found.reaches))
     top, width = levels[-1], len(times) - 1
-    readings = _readings(lines.values(), unit)
     seconds = times[-1] - times[0]
-    marked = [(at - times[0]) / times.step for at in marks if times[0] <= at <= times[-1]]
+    marked = [min(width, (at - times[0]) / times.step) for at in timeline.marks if times[0] <= at]
     plot = tag(
         "svg",
         tag("path", d="".join(f"M0 {_y(level, top)}H{width}" for level in levels), class_="grid"),
-        (tag("g", _paths(values, top), class_=f"series-{number}") for number, values in enumerate(lines.values())),
+        (tag("g", _paths(line.values, top), class_=f"series-{number}") for number, line in enumerate(found.lines)),
         tag("path", d="".join(f"M{x:.1f} 0V{HEIGHT}" for x in marked), class_="mark"),
         tag("path", class_="cursor"),
         viewBox=f"0 0 {width} {HEIGHT}",
         preserveAspectRatio="none",
         role="img",
         aria_label=f"{title}: {'no data' if highest is None else f'at most {unit.text(highest)}'}",
-        data_readings=None if keys_below else "|".join(readings),
         data_style="day" if seconds >= DAY else "minute",
         data_start=times.start,
         data_step=times.step,
     )
-    legend = (tag("span", name, class_=f"key series-{number}") for number, name in enumerate(lines) if name)
-    caption = tag("span", title, None if keys_below else legend, class_="note")
     axis = (moment(at, "calendar" if seconds >= TIME_STEPS * DAY else "minute") for at in times[:: width // TIME_STEPS])
     return tag(
         "figure",
-        tag("figcaption", caption, None if keys_below else _latest(readings), tag("b", class_="pointed")),
+        tag("figcaption", tag("strong", title), tag("span", class_="pointed")),
         tag(
             "div",
             (tag("span", unit.text(level, top)) for level in reversed(levels)),
@@ -92,26 +103,18 @@ def chart(
         ),
         plot,
         tag("div", axis, class_="axis", aria_hidden="true"),
-        tag("ul", _keys(lines, unit), class_="keys") if keys_below else None,
+        tag("ul", _keys(found.lines, unit), class_="keys"),
         id=id_,
         class_="chart",
     )
 
 
-def _readings(lines: Iterable[Values], unit: Unit) -> list[str]:
-    """The values of all lines, for each time."""
-    return [" · ".join(unit.text(value) for value in found if value is not None) for found in zip(*lines, strict=True)]
-
-
-def _latest(readings: Sequence[str]) -> Markup:
-    return tag("b", readings[-1] or readings[-2] or "–")  # the last value may not have arrived yet
-
-
-def _keys(lines: Mapping[str, Values], unit: Unit) -> Iterator[Markup]:
-    for number, (name, values) in enumerate(lines.items()):
-        readings = _readings([values], unit)
-        pointed = tag("b", class_="pointed", data_readings="|".join(readings))
-        yield tag("li", name, _latest(readings), pointed, class_=f"key series-{number}")
+def _keys(lines: Sequence[Dashboard.Line], unit: Unit) -> Iterator[Markup]:
+    """The name of each line with its latest value. `page.js` shows the value at the pointer instead."""
+    for number, line in enumerate(lines):
+        latest = line.values[-2 if math.isnan(line.values[-1]) else -1]  # the last one may not have arrived yet
+        pointed = tag("b", class_="pointed", data_readings="|".join(map(unit.text, line.values)))
+        yield tag("li", line.name, tag("b", unit.text(latest)), pointed, class_=f"key series-{number}")
 
 
 def _y(value: float, top: float) -> str:
@@ -121,8 +124,8 @@ def _y(value: float, top: float) -> str:
 def _paths(values: Values, top: float) -> Iterator[Markup]:
     """A line and the area below it, with gaps where values are unknown."""
     line = area = ends = ""
-    for _, run in groupby(enumerate(values), key=lambda pair: pair[1] is None):
-        if known := [(x, _y(value, top)) for x, value in run if value is not None]:
+    for _, run in groupby(enumerate(values), key=lambda pair: math.isnan(pair[1])):
+        if known := [(x, _y(value, top)) for x, value in run if not math.isnan(value)]:
             path = "M" + "L".join(f"{x} {y}" for x, y in known)
             line += path
             ends += "M{} {}h0".format(*known[-1])  # a dot, which also shows a single value

@@ -4,6 +4,7 @@ Prometheus knows no users. So callers only name a dashboard, and never send a qu
 
 * `scope`: what a request is about, within what its caller sees
 * `prometheus`: asks Prometheus, through the agent of its node
+* `gaps`: finds the times at which a chart would lack the part of a lost host
 * `results`: turns Prometheus's results into panels
 * `reading`: connects them
 """

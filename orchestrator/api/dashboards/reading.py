@@ -13,7 +13,7 @@ from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.identity.peers import Peer
 from swarm.v1.dashboards_pb2 import Dashboard, DashboardRequest
 
-from orchestrator.api.dashboards import results
+from orchestrator.api.dashboards import gaps, results
 from orchestrator.api.dashboards.prometheus import Ask, Prometheus
 from orchestrator.api.dashboards.scope import Scope, scope_of
 from orchestrator.core.store import Snapshot
@@ -23,6 +23,7 @@ from orchestrator.monitoring.panels import definitions, model
 DEFAULT_SECONDS, MIN_SECONDS, MAX_SECONDS = 3600, 60, 10 * 365 * 86400
 STEPS = 120  # of a chart, at most
 GRAIN = 5  # seconds; a step is a multiple of it
+MAX_LAG = 300  # seconds by which a chart may end before now
 TIMEOUT = 30.0  # seconds for all queries
 
 
@@ -34,7 +35,8 @@ async def read_dashboard(
     if not MIN_SECONDS <= seconds <= MAX_SECONDS:
         raise InvalidArgument(f"a dashboard cannot show {seconds} seconds; choose between a minute and ten years")
     step = GRAIN * math.ceil(seconds / STEPS / GRAIN)
-    times = range(int(now) - step * math.ceil(seconds / step), int(now) + 1, step)
+    end = int(now) - int(now) % min(step, MAX_LAG)  # the next reading has the same times, and so the same values
+    times = range(end - step * math.ceil(seconds / step), end + 1, step)
     scope = await in_thread(snapshot, partial(scope_of, caller=caller, request=request, since=times.start))
     response = Dashboard(
         name=scope.name,
@@ -50,13 +52,13 @@ async def read_dashboard(
     except FailedPrecondition as error:
         response.notices.append(str(error))
     else:
-        await _Reading(ask, scope, times).fill(response)
+        await _Reading(ask, scope, times, int(now)).fill(response)
     return response
 
 
 class _Reading:
-    def __init__(self, ask: Ask, scope: Scope, times: range) -> None:
-        self._ask, self._scope, self._times = ask, scope, times
+    def __init__(self, ask: Ask, scope: Scope, times: range, now: int) -> None:
+        self._ask, self._scope, self._times, self._now = ask, scope, times, now
         self._deadline = asyncio.get_running_loop().time() + TIMEOUT
         self._failures: set[str] = set()
 
@@ -64,12 +66,14 @@ class _Reading:
         scope, times, panels = self._scope, self._times, self._scope.panels
         if (about := await self._data("status/runtimeinfo")) is not None:  # else all queries would fail too
             figures = (*panels.figures, *(column for table in panels.tables for column in table.columns))
-            lines = [query for charts in panels.sections.values() for chart in charts for query in chart.lines.values()]
+            charts = [chart for charts in panels.sections.values() for chart in charts]
+            lines = [query for chart in charts for query in (*chart.lines.values(), *gaps.queries(chart))]
             marks = [] if scope.type == "node" else [definitions.UPDATES]
-            alerts, current, history = await asyncio.gather(
+            alerts, current, history, updates = await asyncio.gather(
                 self._data("alerts"),
-                self._query("query", (each.query for each in figures), time=times[-1]),
-                self._query("query_range", lines + marks, start=times.start, end=times[-1], step=times.step),
+                self._query("query", (each.query for each in figures), time=self._now),
+                self._history(lines, times[-1]),
+                self._history(marks, self._now),
             )
             firing = results.firing(alerts["alerts"] if alerts else ())
             response.kept_seconds = min(MAX_SECONDS, results.retention(about.get("storageRetention", "")))
@@ -79,10 +83,14 @@ class _Reading:
             response.figures.extend(results.figures(panels.figures, current))
             response.tables.extend(results.tables(panels.tables, current, scope.has_dashboard))
             response.charts.extend(results.charts(panels.sections, history, times))
-            response.updates.extend(results.updates(history.get(definitions.UPDATES, ()), times))
+            response.updates.extend(results.updates(updates.get(definitions.UPDATES, ()), times))
         response.notices.extend(f"Data from Prometheus is missing: {each}" for each in sorted(self._failures))
 
-    async def _query(self, path: str, queries: Iterable[str], **parameters: int) -> results.Results:
+    async def _history(self, queries: Iterable[str], end: int) -> gaps.Results:
+        times = self._times
+        return await self._query("query_range", queries, start=end - times[-1] + times.start, end=end, step=times.step)
+
+    async def _query(self, path: str, queries: Iterable[str], **parameters: int) -> gaps.Results:
         scope, times, distinct = self._scope, self._times, list(dict.fromkeys(queries))
         fill = partial(
             model.filled,

@@ -11,15 +11,13 @@ from typing import Any
 from swarm.basics.clock import timestamp
 from swarm.v1.dashboards_pb2 import Dashboard
 
+from orchestrator.api.dashboards.gaps import Results, Series, partial_times
 from orchestrator.monitoring.panels import model
 
 MAX_LINES = 6  # of a chart
 MAX_ROWS = 100  # of a table
 MAX_UPDATES = 100
 _SECONDS = {"y": 365 * 86400, "w": 7 * 86400, "d": 86400, "h": 3600, "m": 60, "s": 1}
-
-Series = Mapping[str, Any]  # has `metric`, and `value` or `values`
-Results = Mapping[str, Sequence[Series]]  # by query; lacks the queries that failed
 
 
 def figures(panels: Sequence[model.Figure], results: Results) -> Iterator[Dashboard.Figure]:
@@ -121,10 +119,12 @@ def _figure(panel: model.Figure, value: float) -> Dashboard.Figure:
 def _lines(panel: model.Chart, results: Results, times: range) -> Iterator[Dashboard.Line]:
     for name, query in panel.lines.items():
         for series in results.get(query, ()):
-            known = {int(at): _number(value) for at, value in series["values"]}
+            label = model.label_of(name)
+            value = series["metric"].get(label, name)
+            partial = partial_times(panel, label, value, results)
+            known = {int(at): _number(text) for at, text in series["values"] if int(at) not in partial}
             if not all(map(math.isnan, known.values())):
-                values = [known.get(at, math.nan) for at in times]
-                yield Dashboard.Line(name=series["metric"].get(model.label_of(name), name), values=values)
+                yield Dashboard.Line(name=value, values=[known.get(at, math.nan) for at in times])
 
 
 def _largest(lines: Sequence[Dashboard.Line]) -> list[Dashboard.Line]:

@@ -10,7 +10,7 @@ from swarm.basics.names import and_more
 from swarm.v1.dashboards_pb2 import Dashboard
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.console.chart import BYTES, DAY, PERCENT, RATE, SECONDS, Unit, chart
+from orchestrator.console.chart import DAY, Timeline, chart, unit_of
 from orchestrator.console.dashboards.reading import Choice, seconds_in
 from orchestrator.console.health import BAD, WAIT
 from orchestrator.console.markup import Content, Markup, Page, Region, breakable, moment, prose, tag
@@ -23,16 +23,6 @@ FILES = ("dashboards.css",)
 SPANS = ("15m", "1h", "6h", "24h", "7d", "30d")
 USUAL_RETENTION = 15 * DAY
 NAMED_UPDATES = 4
-_COUNT = Unit(4, {1: ""})
-_UNITS = {
-    "per-second": RATE,
-    "per-minute": Unit(1, {1: "/min"}),
-    "share": PERCENT,
-    "cores": PERCENT,
-    "seconds": Unit(SECONDS.least, {**SECONDS.names, 3600: " h", DAY: " days"}),
-    "bytes": Unit(BYTES.least, {**BYTES.names, 1e12: " TB"}),
-    "bytes-per-second": Unit(1e3, {1: " B/s", 1e3: " kB/s", 1e6: " MB/s", 1e9: " GB/s"}),
-}
 _TONES = {"critical": BAD, "warning": WAIT}
 _PAGES = {"service": service_path, "stack": stack_path, "node": node_path}
 
@@ -92,7 +82,7 @@ def _problems(choice: Choice, found: Dashboard, findings: Sequence[Finding] | No
 
 
 def _text(figure: Dashboard.Figure) -> str:
-    return "–" if math.isnan(figure.value) else _UNITS.get(figure.unit, _COUNT).text(figure.value)
+    return unit_of(figure.unit).text(figure.value)
 
 
 def _tile(figure: Dashboard.Figure) -> Markup:
@@ -144,17 +134,13 @@ def _charts(found: Dashboard) -> Iterator[tuple[str, Markup]]:
                 tag("p", "No data yet. Prometheus adds a point every 15 seconds.", id="no-data", class_="note"),
             )
         return
-    times, marks = range(found.start, found.end + 1, found.step), [each.at for each in found.updates]
+    timeline = Timeline(range(found.start, found.end + 1, found.step), [each.at for each in found.updates])
     for number, (section, charts) in enumerate(groupby(found.charts, key=lambda each: each.section)):
         id_ = f"section-{number}"
         yield id_, tag("div", tag("h2", section), None if number else _updates(found), id=id_, class_="section")
         for place, each in enumerate(charts):
-            unit = _UNITS.get(each.unit, _COUNT)
-            unit = unit._replace(least=max(unit.least, each.reaches))
-            lines = {line.name: [None if math.isnan(value) else value for value in line.values] for line in each.lines}
-            title = f"{each.title}, the highest {len(lines)}" if each.has_more else each.title
             id_ = f"chart-{number}-{place}"
-            yield id_, chart(id_, title, unit, lines, times=times, marks=marks, keys_below=True)
+            yield id_, chart(id_, each, timeline)
 
 
 def _updates(found: Dashboard) -> Markup | None:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import math
+from collections.abc import Callable, Collection, Sequence
 
 from swarm.basics.clock import seconds_of
 from swarm.monitoring.usage import PERIOD
 from swarm.rules.traffic import count, errors, percentile
+from swarm.v1.dashboards_pb2 import Dashboard
 from swarm.v1.monitoring_pb2 import UsageHistory, UsagePoint
 
-from orchestrator.console.chart import BYTES, PERCENT, RATE, SECONDS, Values, chart
+from orchestrator.console.chart import Timeline, chart
 from orchestrator.console.markup import Markup, Region, tag
 from orchestrator.console.pages.parts import block, heading, link_button
 from orchestrator.console.paths import dashboard_path, service_path
@@ -45,6 +47,13 @@ def charts(
         notes = ["No data yet. The nodes add a point each minute."]
     end = int(now) // PERIOD * PERIOD
     times = range(end - SPANS[span], end + 1, PERIOD)
+    history = history or UsageHistory()
+    if {point.at for point in history.points if point.at + PERIOD in times} & {
+        *history.partial_usage,
+        *history.partial_responses,
+    }:
+        notes.append("A chart has a gap while the figures of one of its nodes are unknown.")
+    drawn = {id_: chart(id_, each, Timeline(times, marks)) for id_, each in _charts(history, times, has_routes).items()}
     return (
         heading(
             tag("h2", "Usage", id="usage"),
@@ -52,30 +61,40 @@ def charts(
             tag("nav", links, class_="choice", aria_label="Time range"),
         ),
         block("chart-notes", (tag("p", note, class_="note") for note in notes)),
-        Region("charts", _drawn(history or UsageHistory(), times, has_routes, marks)),
+        Region("charts", drawn),
     )
 
 
-def _drawn(history: UsageHistory, times: range, has_routes: bool, marks: Sequence[float]) -> dict[str, Markup]:
-    points = {point.at + PERIOD: point for point in history.points}  # by the end of their minute
+def _charts(history: UsageHistory, times: range, has_routes: bool) -> dict[str, Dashboard.Chart]:
+    """By the ids of their elements."""
 
-    def line(value: Callable[[UsagePoint], float | None]) -> Values:
-        return [value(points[at]) if at in points else None for at in times]
+    def made(
+        title: str, unit: str, partial: Collection[int], **lines: Callable[[UsagePoint], float | None]
+    ) -> Dashboard.Chart:
+        whole = {point.at + PERIOD: point for point in history.points if point.at not in partial}  # by their ends
+        found = Dashboard.Chart(title=title, unit=unit)
+        for name, value_of in lines.items():
+            values = (value_of(whole[at]) if at in whole else None for at in times)
+            found.lines.add(name=name, values=[math.nan if value is None else value for value in values])
+        return found
 
-    def latency(share: float) -> Values:
-        return line(lambda point: percentile(point.responses, share))
-
-    of_routes = (
-        ("requests", "Requests", RATE, {"": line(lambda point: count(point.responses) / PERIOD)}),
-        ("errors", "Errors (5xx)", PERCENT, {"": line(_error_share)}),
-        ("latency", "Latency", SECONDS, {"p95": latency(0.95), "p50": latency(0.5)}),
-    )
-    of_tasks = (
-        ("cpu", "CPU (100 % is one core)", PERCENT, {"": line(lambda point: point.cpu_seconds / PERIOD)}),
-        ("memory", "Memory", BYTES, {"": line(lambda point: point.memory_bytes)}),
-    )
-    shown = (*of_routes, *of_tasks) if has_routes else of_tasks
-    return {id_: chart(id_, title, unit, lines, times=times, marks=marks) for id_, title, unit, lines in shown}
+    responses, usage = set(history.partial_responses), set(history.partial_usage)
+    of_routes = {
+        "requests": made("Requests", "per-second", responses, all=lambda point: count(point.responses) / PERIOD),
+        "errors": made("Errors (5xx)", "share", responses, all=_error_share),
+        "latency": made(
+            "Latency",
+            "seconds",
+            responses,
+            p95=lambda point: percentile(point.responses, 0.95),
+            p50=lambda point: percentile(point.responses, 0.5),
+        ),
+    }
+    of_tasks = {
+        "cpu": made("CPU (100 % is one core)", "cores", usage, all=lambda point: point.cpu_seconds / PERIOD),
+        "memory": made("Memory", "bytes", usage, all=lambda point: point.memory_bytes),
+    }
+    return of_routes | of_tasks if has_routes else of_tasks
 
 
 def _error_share(point: UsagePoint) -> float | None:

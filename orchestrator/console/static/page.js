@@ -35,22 +35,31 @@ for (const field of document.querySelectorAll('[type="datetime-local"]')) {
   field.form.addEventListener("formdata", (event) => field.value && event.formData.set(field.name, toMinute(new Date(field.value))));
 }
 
-// All charts show their values for the time at which the user points in one of them.
+// All charts show their values for the time at which the user points in one of them. That time stays when they are redrawn.
+const charts = document.getElementById("charts");
+let pointedTime = null; // seconds since 1970
+
 function point(event) {
-  const box = event.type === "pointerleave" ? null : event.target.closest("svg")?.getBoundingClientRect();
-  event.currentTarget.classList.toggle("pointing", Boolean(box));
-  if (!box) return;
-  for (const plot of event.currentTarget.querySelectorAll("svg")) {
+  const plot = event.type === "pointerleave" ? null : event.target.closest("svg");
+  const box = plot?.getBoundingClientRect();
+  const place = plot && Math.round((plot.viewBox.baseVal.width * (event.clientX - box.left)) / box.width);
+  pointedTime = plot && Number(plot.dataset.start) + place * plot.dataset.step;
+  showPointed();
+}
+
+function showPointed() {
+  charts?.classList.toggle("pointing", pointedTime !== null);
+  if (pointedTime === null) return;
+  for (const plot of charts.querySelectorAll("svg")) {
     const { width, height } = plot.viewBox.baseVal;
-    const place = Math.round(width * Math.min(1, Math.max(0, (event.clientX - box.left) / box.width)));
-    const time = TIME_STYLES[plot.dataset.style].format(1000 * (Number(plot.dataset.start) + place * plot.dataset.step));
+    const { start, step, style } = plot.dataset;
+    const place = Math.min(width, Math.max(0, Math.round((pointedTime - start) / step)));
     plot.querySelector(".cursor").setAttribute("d", `M${place} 0V${height}`);
-    const reading = (of) => of.dataset.readings.split("|")[place] || "–";
-    plot.parentNode.querySelector(".pointed").textContent = "readings" in plot.dataset ? `${reading(plot)} at ${time}` : time;
-    for (const key of plot.parentNode.querySelectorAll(".keys .pointed")) key.textContent = reading(key);
+    plot.parentNode.querySelector("figcaption .pointed").textContent = TIME_STYLES[style].format(1000 * (Number(start) + place * step));
+    for (const key of plot.parentNode.querySelectorAll(".keys .pointed")) key.textContent = key.dataset.readings.split("|")[place];
   }
 }
-for (const type of ["pointerdown", "pointermove", "pointerleave"]) document.getElementById("charts")?.addEventListener(type, point);
+for (const type of ["pointerdown", "pointermove", "pointerleave"]) charts?.addEventListener(type, point);
 
 // On a phone, the links of the header scroll.
 document.querySelector("header [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
@@ -121,6 +130,7 @@ async function apply(message) {
     if (!region) return location.reload(); // the server was upgraded, or the user got more rights
     await applyRegion(region, change);
   }
+  showPointed();
   if (message.lines) addLines(message.lines);
   if (message.ended) {
     ended = true;

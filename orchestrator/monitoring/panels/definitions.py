@@ -35,6 +35,10 @@ _UNMARKED = f"{_CLONE} and on () ({_STARTED} unless on (service) {_CLONE})"
 UPDATES = f"max by (service) ({_BEGAN} unless on (service) ({_UNMARKED})) * 1000"
 
 
+def _from(source: str, *charts: Chart) -> tuple[Chart, ...]:
+    return tuple(chart._replace(source=source) for chart in charts)
+
+
 def _top(query: str) -> str:
     return f"topk({MOST_SERIES}, {query})"
 
@@ -77,7 +81,8 @@ def _request_figures(by: str = "") -> tuple[Figure, ...]:
 
 def _request_charts(by: str) -> tuple[Chart, ...]:
     line = f"{{{{{by}}}}}"
-    return (
+    return _from(
+        f"swarm_route_responses_total{{{_SERVICE}}}",
         Chart("Requests", Unit.PER_SECOND, {line: _top(_requests(by))}),
         Chart("Errors (5xx)", Unit.SHARE, {line: _top(_errors(by))}, _ERROR_LIMITS),
         Chart("Latency", Unit.SECONDS, {"p95": _latency(0.95), "p50": _latency(0.5)}, _LATENCY_LIMITS),
@@ -119,14 +124,16 @@ def _transfers(title: str, labels: str, **metrics: str) -> Chart:
 
 def _usage_charts(labels: str, by: str) -> tuple[Chart, ...]:
     line = f"{{{{{by}}}}}"
-    return (
+    return _from(
+        f"swarm_container_memory_bytes{{{labels}}}",
         Chart("CPU (100 % is one core)", Unit.CORES, {line: _top(_cpu(labels, by))}),
         Chart("Memory", Unit.BYTES, {line: _top(_memory(labels, by))}),
         _transfers("Network", labels, received="network_receive", sent="network_transmit"),
     )
 
 
-_MORE_USAGE = (
+_MORE_USAGE = _from(
+    f"swarm_container_memory_bytes{{{_SERVICE}}}",
     Chart(
         "Memory, of the limit",
         Unit.SHARE,
@@ -168,7 +175,9 @@ def _host_shares(window: str) -> dict[str, str]:
 
 
 _HOST_CHARTS = tuple(
-    Chart(title, Unit.SHARE, {"{{instance}}": _top(query)}, _HOST_LIMITS, reaches=1)
+    Chart(
+        title, Unit.SHARE, {"{{instance}}": _top(query)}, _HOST_LIMITS, reaches=1, source=f"swarm_host_cpus{{{_NODE}}}"
+    )
     for title, query in _host_shares("$__rate_interval").items()
 )
 _HOST_FIGURES = (
@@ -227,7 +236,8 @@ NODE = Dashboard(
     {
         "Host": _HOST_CHARTS,
         "Usage of services": _usage_charts(_NODE, "service"),
-        "Daemons": (
+        "Daemons": _from(
+            f"swarm_host_cpus{{{_NODE}}}",
             Chart(
                 "CPU (100 % is one core)",
                 Unit.CORES,

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import enum
 import json
+import math
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -16,6 +17,7 @@ from typing import NamedTuple
 
 WARNING, CRITICAL = "warning", "critical"
 ANY = ".+"
+SCRAPE = 15  # seconds between two scrapes
 LEAST_WINDOW = 60  # seconds; four scrapes
 WINDOW_OVERLAP = 30  # seconds; two scrapes, so that no change falls between two windows
 
@@ -61,6 +63,7 @@ class Chart(NamedTuple):
     lines: Mapping[str, str]
     limits: Limits = NO_LIMITS
     reaches: float = 0.0  # the least top of its axis
+    source: str = ""  # selects series of the agents that it adds up; the chart has a gap while one of those is lost
 
 
 class Table(NamedTuple):
@@ -104,6 +107,11 @@ def one_of(names: Iterable[str]) -> str:
     return "|".join(re.sub(r"[\\.+*?()|\[\]{}^$]", r"\\\g<0>", name) for name in sorted(names)) or r"[^\s\S]"
 
 
+def window_of(step: int) -> int:
+    """The seconds over which a chart takes rates. Each such window holds the same number of scrapes."""
+    return SCRAPE * math.ceil(max(LEAST_WINDOW, step + WINDOW_OVERLAP) / SCRAPE)
+
+
 def filled(query: str, *, service: str, node: str, seconds: int, step: int) -> str:
     """The query for Prometheus. No character of `service` or `node` can end its string."""
     return Template(
@@ -112,5 +120,5 @@ def filled(query: str, *, service: str, node: str, seconds: int, step: int) -> s
         service=json.dumps(service, ensure_ascii=False)[1:-1],  # PromQL knows all escapes that this writes
         node=json.dumps(node, ensure_ascii=False)[1:-1],
         __range=f"{seconds}s",
-        __rate_interval=f"{max(LEAST_WINDOW, step + WINDOW_OVERLAP)}s",
+        __rate_interval=f"{window_of(step)}s",
     )

@@ -12,6 +12,12 @@ KEPT = 6 * 60  # periods
 WHOLE_HOST = "host"  # stands for the id of a service, in the history of a node
 
 
+def kept_minutes(now: float) -> range:
+    """The start of each minute that a history may have."""
+    current = int(now) // PERIOD * PERIOD
+    return range(current - KEPT * PERIOD, current, PERIOD)
+
+
 def summed(points: Iterable[UsagePoint]) -> list[UsagePoint]:
     """One point for each period, the oldest first."""
     sums: dict[int, UsagePoint] = {}

@@ -66,17 +66,22 @@ async def test_each_minute_has_its_own_usage_and_old_minutes_are_dropped(tmp_pat
 
 
 @pytest.mark.virtual_time
-async def test_the_history_survives_a_restart_but_a_damaged_one_is_dropped(tmp_path: Path) -> None:
+async def test_the_history_survives_a_crash_but_a_damaged_one_is_dropped(tmp_path: Path) -> None:
     host, file = Host(), tmp_path / "usage"
+    unrecorded: list[int] = []
 
     async def run_for(seconds: float) -> list[int]:
         recorder = UsageRecorder(host.running, host.stats, host.take_responses, host.usage, host, file=file)
         running = asyncio.create_task(recorder.run())
         await asyncio.sleep(seconds)
+        before = file.read_bytes()
         await cancel_and_wait(running)
+        file.write_bytes(before)  # as if it had been killed
+        unrecorded[:] = [at for at in recorder.history("other", 0).unrecorded if at >= 0]
         return [each.at for each in recorder.history("web", 0).points]
 
     assert await run_for(180) == [60, 120]
     assert await run_for(180) == [60, 120, 240, 300]
+    assert unrecorded == [0, 180]
     file.write_bytes(file.read_bytes()[:-1])
     assert await run_for(120) == [420]

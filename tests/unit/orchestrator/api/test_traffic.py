@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
@@ -26,13 +26,17 @@ from tests.unit.orchestrator.api.support import CONTEXT, Api, web
 
 
 class Agent(NodeAgentServicer, NodeProxyServicer):
+    unrecorded: Sequence[int] = ()
+
     async def GetTraffic(self, request: TrafficRequest, context: Any) -> Traffic:
         counted = ServiceTraffic(revisions={"r": Responses(classes={2: 3}, latency={5: 3})})
         return Traffic(services={"s1": counted}, seconds=request.seconds)
 
     async def GetUsageHistory(self, request: UsageHistoryRequest, context: Any) -> UsageHistory:
         used = {"cpu_seconds": 1, "memory_bytes": 10, "responses": Responses(classes={2: 3})}
-        return UsageHistory(points=[UsagePoint(at=at, **used) for at in (60, 1_700_000_000 - 61)])
+        return UsageHistory(
+            points=[UsagePoint(at=at, **used) for at in (60, 1_700_000_000 - 61)], unrecorded=self.unrecorded
+        )
 
     async def GetFromPrometheus(self, request: Any, context: Any) -> None:
         raise NotImplementedError
@@ -80,6 +84,33 @@ async def test_the_usage_history_sums_the_minutes_that_all_nodes_have_finished(a
     assert history.missing == ['node "m3" does not answer: it is down']
     with pytest.raises(NotFound):
         await api.overview.GetUsageHistory(UsageHistoryRequest(service_id="other"), CONTEXT)
+
+
+async def test_minutes_that_lack_the_part_of_a_lost_node_are_named(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    api.clock.advance(600)
+    minute = int(api.clock.wall()) // 60 * 60
+
+    async def partial(*changed: types.Node | types.Cluster) -> list[list[int]]:
+        """How many minutes ago, for the responses and for the tasks."""
+        await api.transactions.commit([Update(each) for each in changed])
+        history = await api.overview.GetUsageHistory(UsageHistoryRequest(service_id="s1"), CONTEXT)
+        return [[(minute - at) // 60 for at in each] for each in (history.partial_responses, history.partial_usage)]
+
+    task = types.Task(id="t1", service_id="s1", slot=1, node_id="w1")
+    task.status.state = types.TASK_STATE_RUNNING
+    task.status.running_since.FromSeconds(minute - 330)
+    await api.transactions.commit([Create(task)])
+    lost = copy_of(api.snapshot.nodes["m3"])
+    lost.status.since.FromSeconds(minute - 500)
+    assert await partial(lost) == [[10, 9], []]  # the others have served all requests since
+
+    monkeypatch.setattr(Agent, "unrecorded", [minute - 60 * ago for ago in (20, 7, 2)])
+    assert await partial() == [[10, 9, 7, 2], [2]]
+
+    assert api.snapshot.cluster is not None
+    cluster = copy_of(api.snapshot.cluster)
+    cluster.revoked_nodes.add(node_id="gone", at=timestamp(minute - 200))
+    assert await partial(cluster) == [[10, 9, 8, 7, 6, 5, 4, 2], [10, 9, 8, 7, 6, 2]]
 
 
 async def test_access_logs_by_domain_or_service(api: Api) -> None:

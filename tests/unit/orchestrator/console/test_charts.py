@@ -9,13 +9,13 @@ from hypothesis import strategies as st
 from swarm.v1.monitoring_pb2 import UsageHistory
 from swarm.v1.traffic_pb2 import Responses
 
-from orchestrator.console.chart import BYTES, MAX_STEPS, PERCENT, RATE, SECONDS, Unit, ticks
+from orchestrator.console.chart import MAX_STEPS, UNITS, Unit, ticks
 from orchestrator.console.pages.service import service_page
 from orchestrator.console.reading import ServiceDetails
 from tests.unit.orchestrator.console.test_pages import NOW, summary, words_in
 
 
-@given(st.sampled_from((RATE, PERCENT, SECONDS, BYTES)), st.floats(1, 1e7))
+@given(st.sampled_from(list(UNITS.values())), st.floats(1, 1e7))
 def test_an_axis_fits_its_values_and_has_distinct_labels(unit: Unit, factor: float) -> None:
     highest = unit.least * factor
     levels = ticks(highest)
@@ -31,14 +31,20 @@ def test_charts_have_axes_units_and_gaps() -> None:
         at = 60 * (int(NOW) // 60 - minutes_ago)
         history.points.add(at=at, responses=responses, cpu_seconds=90, memory_bytes=1_200_000_000)
     charts = service_page(ServiceDetails(NOW, shop), None, history, "15m").regions()["charts"].children
-    assert [words_in(html).removesuffix(" 21:58 22:03 22:08 22:13") for html in charts.values()] == [
-        "Requests 10/s 10/s 7.5/s 5/s 2.5/s 0/s",
-        "Errors (5xx) 10 % 10 % 7.5 % 5 % 2.5 % 0 %",
-        "Latency p95 p50 24.2 ms · 17.5 ms 30 ms 20 ms 10 ms 0 ms",
-        "CPU (100 % is one core) 150 % 150 % 100 % 50 % 0 %",
-        "Memory 1.2 GB 1.5 GB 1 GB 0.5 GB 0 GB",
+    assert [words_in(html).replace(" 21:58 22:03 22:08 22:13", ":") for html in charts.values()] == [
+        "Requests 10/s 7.5/s 5/s 2.5/s 0/s: all 10/s",
+        "Errors (5xx) 10 % 7.5 % 5 % 2.5 % 0 %: all 10 %",
+        "Latency 30 ms 20 ms 10 ms 0 ms: p95 24.2 ms p50 17.5 ms",
+        "CPU (100 % is one core) 150 % 100 % 50 % 0 %: all 150 %",
+        "Memory 1.5 GB 1 GB 0.5 GB 0 GB: all 1.2 GB",
     ]
     assert re.findall(r'd="([^"]*)" class="line"', charts["memory"]) == ["M11 20.0M14 20.0L15 20.0"]
+
+    history.partial_responses.append(history.points[1].at)
+    page = service_page(ServiceDetails(NOW, shop), None, history, "15m")
+    after = page.regions()["charts"].children
+    assert re.findall(r'd="([^"]*)" class="line"', after["requests"]) == ["M14 0.0L15 0.0"]
+    assert after["memory"] == charts["memory"] and "has a gap" in page.html()
 
 
 def test_empty_charts_say_why() -> None:
