@@ -11,12 +11,16 @@ import socket
 from collections.abc import AsyncIterator, Iterable
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from swarm.basics.errors import FailedPrecondition
 from swarm.specs.containers.health import CheckUrl, parse_check_url
 
 from agent.network.kernel.namespaces import NamespaceThreads
 from agent.runtime.interface import ExecResult
+
+if TYPE_CHECKING:
+    import h11
 
 MAX_RESPONSE = 64 << 10  # bytes that are read
 USER_AGENT = "swarm-check"
@@ -32,38 +36,62 @@ async def check_url(pid: int, text: str) -> ExecResult:
             await asyncio.get_running_loop().sock_connect(connection, ("127.0.0.1", url.port))
             passed, text = await _get(connection, url) if url.target else (True, "accepts connections")
         except OSError as error:
-            passed, text = False, os.strerror(error.errno or 0).lower()
+            passed, text = False, reason_of(error)
     return ExecResult(0 if passed else 1, f"port {url.port}: {text}".encode())
 
 
 async def get_body(pid: int, port: int, target: str, limit: int) -> bytes:
     """The body of a response of any status, up to `limit` bytes. The caller sets the timeout. Raises FailedPrecondition."""
-    import h11
-
-    loop, http, body = asyncio.get_running_loop(), h11.Connection(h11.CLIENT), bytearray()
+    body = bytearray()
     try:
-        request = h11.Request(method="GET", target=target, headers=[("Host", "localhost"), ("Connection", "close")])
         with await socket_beside(pid) as connection:
-            await loop.sock_connect(connection, ("127.0.0.1", port))
-            await loop.sock_sendall(connection, http.send(request) or b"")
-            while not isinstance(event := http.next_event(), h11.EndOfMessage):
-                if event is h11.NEED_DATA:
-                    http.receive_data(await loop.sock_recv(connection, MAX_RESPONSE))
-                elif isinstance(event, h11.Data):
-                    body += event.data
+            await asyncio.get_running_loop().sock_connect(connection, ("127.0.0.1", port))
+            _, parts = await get_response(connection, target, [("Host", "localhost")])
+            async for part in parts:
+                body += part
                 if len(body) > limit:
                     raise FailedPrecondition(f"port {port}: the response has more than {limit} bytes")
     except OSError as error:
-        raise FailedPrecondition(f"port {port}: {os.strerror(error.errno or 0).lower()}") from None
-    except h11.ProtocolError:
-        raise FailedPrecondition(f"port {port}: no complete HTTP response") from None
+        raise FailedPrecondition(f"port {port}: {reason_of(error)}") from None
     return bytes(body)
 
 
-async def socket_beside(pid: int) -> socket.socket:
+async def get_response(
+    connection: socket.socket, target: str, headers: Iterable[tuple[str, str]]
+) -> tuple[h11.Response, AsyncIterator[bytes]]:
+    """The head of the response, and the parts of its body. Both raise OSError, also if the response is no HTTP."""
+    import h11
+
+    loop, http = asyncio.get_running_loop(), h11.Connection(h11.CLIENT)
+
+    async def next_event() -> object:
+        try:
+            while (event := http.next_event()) is h11.NEED_DATA:
+                await asyncio.sleep(0)  # `sock_recv` lets nothing else run while a fast server has more to send
+                http.receive_data(await loop.sock_recv(connection, MAX_RESPONSE))
+        except h11.RemoteProtocolError:
+            raise OSError("no complete HTTP response") from None
+        return event
+
+    async def parts() -> AsyncIterator[bytes]:
+        while isinstance(event := await next_event(), h11.Data):
+            yield event.data
+
+    request = h11.Request(method="GET", target=target, headers=[*headers, ("Connection", "close")])
+    await loop.sock_sendall(connection, http.send(request) or b"")
+    while not isinstance(head := await next_event(), h11.Response):
+        pass  # an interim response, such as 103
+    return head, parts()
+
+
+def reason_of(error: OSError) -> str:
+    return os.strerror(error.errno).lower() if error.errno else str(error)
+
+
+async def socket_beside(pid: int, family: socket.AddressFamily = socket.AF_INET) -> socket.socket:
     def create() -> socket.socket:
         with threads.inside(Path(f"/proc/{pid}/ns/net")):
-            return socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            return socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
 
     with closing(NamespaceThreads(1)) as threads:
         return await threads.run(create)

@@ -1,15 +1,17 @@
-"""The gRPC service `NodeUsage`: this node's part of a service's usage history, and the way to a Prometheus that runs here."""
+"""The gRPC service `NodeUsage`: this node's part of a service's usage history, and the way to its exporters and Prometheus."""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from swarm.basics.errors import FailedPrecondition
 from swarm.basics.names import PROMETHEUS_PORT
 from swarm.v1.dashboards_pb2 import PrometheusRequest, PrometheusResponse
-from swarm.v1.monitoring_pb2 import UsageHistory, UsageHistoryRequest
+from swarm.v1.monitoring_pb2 import ScrapeTaskRequest, ScrapeTaskResponse, UsageHistory, UsageHistoryRequest
 from swarm.v1.monitoring_pb2_grpc import NodeUsageServicer
 
+from agent.containers.exporters import scrape
 from agent.containers.url_checks import get_body
 from agent.node.usage_history import UsageRecorder
 from agent.runtime.interface import ContainerPhase, Runtime
@@ -18,7 +20,9 @@ MAX_BODY = 3 << 20  # bytes; fits into one message of gRPC
 
 
 class NodeUsageService(NodeUsageServicer):
-    def __init__(self, recorder: UsageRecorder, runtime: Runtime) -> None:
+    def __init__(self, recorder: UsageRecorder, runtime: Runtime, pids: Callable[[], Mapping[str, int]]) -> None:
+        """`pids` returns the processes of the running tasks, by task id."""
+        self._pids = pids
         self._recorder = recorder
         self._runtime = runtime
 
@@ -31,3 +35,9 @@ class NodeUsageService(NodeUsageServicer):
         if state is None or state.phase is not ContainerPhase.RUNNING or not state.pid:
             raise FailedPrecondition(f"task {request.task_id} does not run on this node")
         return PrometheusResponse(body=await get_body(state.pid, PROMETHEUS_PORT, request.target, MAX_BODY))
+
+    async def ScrapeTask(self, request: ScrapeTaskRequest, context: Any) -> ScrapeTaskResponse:
+        pid = self._pids().get(request.task_id)
+        if not pid:
+            return ScrapeTaskResponse(problem="the task does not run")
+        return await scrape(pid, request.port, request.path)

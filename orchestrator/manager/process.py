@@ -119,6 +119,7 @@ from orchestrator.manager.roles import RoleKeeper
 from orchestrator.manager.serving import until_served
 from orchestrator.manager.upgrades import FeatureKeeper
 from orchestrator.prometheus.monitoring_port import MonitoringPort
+from orchestrator.prometheus.scrape_watch import watch_scrapes
 from orchestrator.prometheus.server import ManagerMetrics
 
 log = logging.getLogger(__name__)
@@ -552,6 +553,7 @@ class Manager:
             "failure reports": partial(publish_problems, self._supervisor, self._options.paths.run / MANAGER_PROBLEMS),
             "task counters": self._metrics.count,
             "monitoring port": self._make_monitoring_port().run,
+            "scrapes": partial(watch_scrapes, self.store, self._channels.to_agent, self._observer, self._clock),
         }
         if (options := self._options).metrics:
             loops["metrics"] = partial(

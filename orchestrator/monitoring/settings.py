@@ -12,10 +12,16 @@ from urllib.parse import urlsplit
 import yaml
 from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import MONITORING_SERVER_NAME
+from swarm.monitoring.scrapes import MAX_PAGE_MIB, MAX_SAMPLES, TASK_TARGETS, TASKS_JOB
 
 RULES = Path(__file__).with_name("rules.yaml")
 DASHBOARDS = sorted(Path(__file__).with_name("dashboards").glob("*.json"))
 INTERVAL = "15s"  # the rules take rates over a minute
+# The names of the swarm's series, of its recorded ones, and of those that Prometheus makes.
+_RESERVED = (
+    "(.*:)?swarm_.*|ALERTS(_FOR_STATE)?|up"
+    "|scrape_(duration_seconds|samples_scraped|samples_post_metric_relabeling|series_added)"
+)
 
 Yaml = dict[str, Any]
 
@@ -39,30 +45,41 @@ def _access(token: Yaml, certificate: Yaml) -> Yaml:
 
 def nodes_job(address: str, access: Yaml) -> Yaml:
     """Scrapes every manager and agent at `address` (HOST:PORT)."""
-    return {**_job("swarm", f"https://{address}/sd/nodes", access), "scheme": "https", **access}
+    return _job("swarm", f"https://{address}/sd/nodes", access)
 
 
-def tasks_job(address: str, access: Yaml, network: str) -> Yaml:
-    """Scrapes the tasks on `network` that have the label `prometheus.port`. They do not get the token."""
-    return _job("tasks", f"https://{address}/sd/tasks?network={network}", access)
+def tasks_job(address: str, access: Yaml) -> Yaml:
+    """Scrapes the tasks that have the label `prometheus.port` at `address`. Their pages are not trusted."""
+    return {
+        **_job(TASKS_JOB, f"https://{address}{TASK_TARGETS}", access),
+        "honor_labels": False,
+        "honor_timestamps": False,
+        "sample_limit": MAX_SAMPLES,
+        "body_size_limit": f"{MAX_PAGE_MIB}MB",
+        "metric_relabel_configs": [{"source_labels": ["__name__"], "regex": _RESERVED, "action": "drop"}],
+    }
 
 
 def _job(name: str, url: str, access: Yaml) -> Yaml:
     discovery = {"url": url, "refresh_interval": INTERVAL, **access}
-    return {"job_name": name, "scrape_interval": INTERVAL, "http_sd_configs": [discovery]}
+    return {"job_name": name, "scrape_interval": INTERVAL, "http_sd_configs": [discovery], "scheme": "https", **access}
 
 
 def prometheus_file(*jobs: Yaml, alertmanagers: Sequence[str] = ()) -> str:
     """A whole configuration. The rules must be in its directory. Raises InvalidArgument for a wrong URL."""
-    alerting = {"alerting": {"alertmanagers": list(map(_alertmanager, alertmanagers))}} if alertmanagers else {}
     return as_yaml(
         {
             "global": {"evaluation_interval": INTERVAL},
             "rule_files": [RULES.name],
-            **alerting,
+            **alerting(alertmanagers),
             "scrape_configs": list(jobs),
         }
     )
+
+
+def alerting(urls: Sequence[str]) -> Yaml:
+    """The part of a configuration that names the Alertmanagers. Raises InvalidArgument."""
+    return {"alerting": {"alertmanagers": list(map(_alertmanager, urls))}} if urls else {}
 
 
 def _alertmanager(url: str) -> Yaml:

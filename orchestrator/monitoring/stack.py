@@ -23,7 +23,10 @@ TOKEN, CERTIFICATE = f"{MONITORING_STACK}-token", f"{MONITORING_STACK}-certifica
 ALERTMANAGERS_LABEL = "swarm.alertmanagers"  # of the service: their URLs, for `monitoring config`
 FILES_LABEL = "swarm.monitoring-files"  # of each service: the digest of its configs before any user changed them
 _RETENTION = "--storage.tsdb.retention"
-RETENTION = (f"{_RETENTION}.time=15d", f"{_RETENTION}.size=2GB")  # Prometheus shares its disk with a manager
+# Prometheus shares its disk with a manager. Version 3.13 prefers keys in its file, but 2.42 and 3.5 refuse those.
+RETENTION = (f"{_RETENTION}.time=15d", f"{_RETENTION}.size=2GB")
+# The digests of Prometheus's and Grafana's files in the release of feature level 10, which set no `FILES_LABEL`.
+_UNLABELLED_DEFAULTS = ("sha256:b812ba50fc970c7d", "sha256:b0e302ad03cf149c")
 
 
 class Program(NamedTuple):
@@ -87,15 +90,22 @@ def compose_file(
     return f"# `swarmctl monitoring enable` creates the external secrets.\n{as_yaml(model)}".replace("$", "$$")
 
 
-def digest_of(files: Mapping[str, bytes]) -> str:
-    """`files` has the contents by path."""
+def are_defaults(files: Mapping[str, bytes], labels: Mapping[str, str]) -> bool:
+    """Whether no user has changed the files of the service with these labels. `files` has the contents by path."""
+    if FILES_LABEL in labels:
+        return _digest_of(files) == labels[FILES_LABEL]
+    alerting = as_yaml(settings.alerting(labels.get(ALERTMANAGERS_LABEL, "").split())).encode()
+    return _digest_of({path: text.replace(alerting, b"") for path, text in files.items()}) in _UNLABELLED_DEFAULTS
+
+
+def _digest_of(files: Mapping[str, bytes]) -> str:
     return f"sha256:{sha256(repr(sorted(files.items())).encode()).hexdigest()[:16]}"
 
 
 def _add(model: Yaml, program: Program, data: str, keys: Yaml, files: Mapping[str, str]) -> None:
     """Adds a service with a volume at `data`, and a config for each of `files`, which has the contents by path."""
     names = {path: PurePosixPath(path).stem for path in files}
-    deploy, digest = keys.get("deploy", {}), digest_of({path: text.encode() for path, text in files.items()})
+    deploy, digest = keys.get("deploy", {}), _digest_of({path: text.encode() for path, text in files.items()})
     model["services"][program.name] = {
         "image": program.image,
         **keys,
@@ -127,7 +137,7 @@ def _prometheus(program: Program, alertmanagers: Sequence[str], retention: Seque
 def _prometheus_files(alertmanagers: Sequence[str]) -> dict[str, str]:
     address = f"manager:{MONITORING_PORT}"
     access = settings.access_by_files(f"/run/secrets/{TOKEN}", f"/run/secrets/{CERTIFICATE}")
-    jobs = settings.nodes_job(address, access), settings.tasks_job(address, access, NETWORK)
+    jobs = settings.nodes_job(address, access), settings.tasks_job(address, access)
     return {
         "/etc/prometheus/prometheus.yml": settings.prometheus_file(*jobs, alertmanagers=alertmanagers),
         f"/etc/prometheus/{settings.RULES.name}": settings.RULES.read_text("utf-8"),
@@ -142,6 +152,7 @@ def _grafana(program: Program) -> Yaml:
             "GF_AUTH_BASIC_ENABLED": "false",  # this and the next line disable the account admin/admin
             "GF_AUTH_DISABLE_LOGIN_FORM": "true",
             "GF_ANALYTICS_REPORTING_ENABLED": "false",
+            "GF_PLUGINS_PREINSTALL_DISABLED": "true",  # it would download plugins that no version pins
             "GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH": "/etc/grafana/dashboards/cluster.json",
             **({"GF_SERVER_ROOT_URL": _url(program)} if program.route else {}),
         }

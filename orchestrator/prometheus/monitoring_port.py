@@ -2,6 +2,7 @@
 
 It is open on every manager while the cluster has `MonitoringKeys`, and needs no leader. The manager fetches each page
 over the ports that the swarm uses anyway. So nodes need no option and no firewall rule, and may be behind NAT.
+The swarm's own Prometheus has a token of its own, with which it also reads the metrics of tasks.
 """
 
 from __future__ import annotations
@@ -14,17 +15,20 @@ from functools import partial
 
 import grpc
 from swarm.basics.errors import SwarmError
-from swarm.http.listener import Page, listen, respond
+from swarm.http.listener import Page, has_token, listen, respond
 from swarm.http.messages import Document, Limits, Request, plain
 from swarm.http.server import HttpServer
+from swarm.monitoring.scrapes import TASK_METRICS, TASK_TARGETS
 from swarm.v1.monitoring_pb2 import ScrapeRequest
 from swarm.v1.monitoring_pb2_grpc import MetricsStub
 from swarm.v1.types_pb2 import MonitoringKeys, Node
 
 from orchestrator.api.nodes.agents import call_agent
+from orchestrator.core.identity.monitoring import task_token
 from orchestrator.core.store import Store, kinds
 from orchestrator.prometheus import discovery
 from orchestrator.prometheus.server import discovery_page
+from orchestrator.prometheus.task_relay import TaskRelay
 
 SCRAPE_TIMEOUT = 9.0  # seconds; Prometheus waits for 10
 LIMITS = Limits(connections=256, response=SCRAPE_TIMEOUT + 1, idle=60.0)
@@ -38,6 +42,7 @@ class MonitoringPort:
         self._host = "::" if (host == "0.0.0.0" or ":" in host) and socket.has_dualstack_ipv6() else host
         self._port = port
         self._store = store
+        self._tasks = TaskRelay(store, to_agent)
         self._pages: dict[str, Page] = {
             **{path: discovery_page(store, targets) for path, targets in discovery.PAGES.items()},
             discovery.RELAYED[discovery.AGENT_JOB]: partial(self._relay, to_agent, lambda _: True),
@@ -63,11 +68,15 @@ class MonitoringPort:
         return MonitoringKeys() if cluster is None else cluster.monitoring
 
     async def _handle(self, request: Request) -> Document:
-        token = self._keys().token  # a connection may outlive its keys
-        if not token:
+        keys = self._keys()  # a connection may outlive its keys
+        if not keys.token:
             return plain("503 Service Unavailable", "monitoring is disabled")
-        nodes = partial(discovery.nodes, relay=request.headers.get("host", ""))
-        return await respond(request, {**self._pages, "/sd/nodes": discovery_page(self._store, nodes)}, token.encode())
+        relay, own_token = request.headers.get("host", ""), task_token(keys).encode()
+        pages = {**self._pages, "/sd/nodes": discovery_page(self._store, partial(discovery.nodes, relay=relay))}
+        if not has_token(request, own_token):
+            return await respond(request, pages, keys.token.encode())
+        tasks = discovery_page(self._store, partial(discovery.relayed_tasks, relay=relay))
+        return await respond(request, {**pages, TASK_TARGETS: tasks, TASK_METRICS: self._tasks.page}, own_token)
 
     async def _relay(self, channel: Channel, has_daemon: Callable[[Node], bool], query: Mapping[str, str]) -> Document:
         node = self._store.snapshot().nodes.get(query.get("node", ""))

@@ -46,12 +46,11 @@ from orchestrator.monitoring import settings
 from orchestrator.monitoring.stack import (
     ALERTMANAGERS_LABEL,
     CERTIFICATE,
-    FILES_LABEL,
     GRAFANA,
     PROMETHEUS,
     TOKEN,
+    are_defaults,
     compose_file,
-    digest_of,
     retention_of,
 )
 
@@ -111,7 +110,7 @@ def enable(context: typer.Context, *, options: EnableFlags) -> None:
         raise FailedPrecondition(
             "a domain needs the console for its login; run `swarmctl console enable --domain NAME` first"
         )
-    access = _set_monitoring(context, enabled=True)
+    access = _set_monitoring(context, enabled=True, scrapes_tasks=True)
     try:
         _write_secret(context, TOKEN, access.token.encode())
         _write_secret(context, CERTIFICATE, access.certificate_pem)
@@ -140,18 +139,12 @@ def _check_no_own_files(managers: Managers, deployed: _Specs, replaced: Collecti
         files = {
             each.target: get_object(managers, "config", each.name).spec.data for each in spec.task.container.configs
         }
-        if digest_of(files) != (spec.labels.get(FILES_LABEL) or _default_digest(deployed, spec.name)):
+        if not are_defaults(files, spec.labels):
             raise FailedPrecondition(
                 f"{spec.name} has rules or settings that differ from the defaults, and this command would replace them; "
                 "change your Compose file and deploy it, or first return to the defaults: "
                 "swarmctl monitoring config | swarmctl stack deploy -c -"
             )
-
-
-def _default_digest(deployed: _Specs, service: str) -> str:
-    """For a service that an earlier release deployed without the label."""
-    stack = stack_of_text(_enabled_flags(deployed).compose_file(deployed))
-    return next(spec.labels[FILES_LABEL] for spec in stack.services if spec.name == service)
 
 
 def _way_to(title: str, route: str, command: str) -> str:
@@ -286,8 +279,9 @@ def _cluster(managers: Managers) -> types.Cluster:
     return managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster
 
 
-def _set_monitoring(context: typer.Context, *, enabled: bool) -> SetMonitoringResponse:
-    return session(context).overview().call(lambda stub: stub.SetMonitoring, SetMonitoringRequest(enabled=enabled))
+def _set_monitoring(context: typer.Context, *, enabled: bool, scrapes_tasks: bool = False) -> SetMonitoringResponse:
+    request = SetMonitoringRequest(enabled=enabled, scrapes_tasks=scrapes_tasks)
+    return session(context).overview().call(lambda stub: stub.SetMonitoring, request)
 
 
 def _write_secret(context: typer.Context, name: str, content: bytes) -> None:

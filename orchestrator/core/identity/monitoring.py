@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hmac
 import secrets
 
 from cryptography import x509
@@ -26,6 +27,11 @@ def set_monitoring(snapshot: Snapshot, *, enabled: bool, now: float) -> list[Cha
     else:
         cluster.ClearField("monitoring")
     return [Update(cluster)]
+
+
+def task_token(keys: MonitoringKeys) -> str:
+    """The token of the swarm's own Prometheus. Unlike `keys.token`, it also reads the metrics of tasks."""
+    return hmac.digest(keys.key_pem, b"tasks", "sha256").hex() if keys.token else ""
 
 
 def _new_keys(now: float) -> MonitoringKeys:

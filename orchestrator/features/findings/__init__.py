@@ -51,6 +51,7 @@ from orchestrator.features.findings.workloads.images import image_findings
 from orchestrator.features.findings.workloads.listeners import listener_findings
 from orchestrator.features.findings.workloads.memory import memory_findings
 from orchestrator.features.findings.workloads.quorums import quorum_findings
+from orchestrator.features.findings.workloads.scrapes import scrape_findings
 from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.features.findings.workloads.team_limits import team_limit_findings
 from orchestrator.features.findings.workloads.trust import trust_findings
@@ -95,6 +96,7 @@ def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Cal
         "sources": lambda: source_findings(snapshot),
         "clones": lambda: clone_findings(snapshot, now),
         "listeners": lambda: listener_findings(snapshot),
+        "metrics of services": lambda: scrape_findings(snapshot, observed.unscraped, now),
         "traffic": lambda: traffic_findings(snapshot, observed.failing),
         "proxies": lambda: proxy_findings(snapshot),
         "floating addresses": lambda: floating_findings(snapshot),

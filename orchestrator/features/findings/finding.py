@@ -45,7 +45,7 @@ Kind = Literal[
     "superseded", "team-constraint", "unconnected", "unfit", "unreachable", "unstable", "untrusted-image", "update-paused",
     "out-of-memory", "upgrade-running", "upgrade-unfinished", "waits-for-data", "wireguard-go", "without-vote",
     "backups-ahead", "runs-ahead", "just-started", "not-checked", "not-compared", "set-aside", "state-differs", "too-old",
-    "replicas-differ", "renamed-host", "shared-name",
+    "replicas-differ", "renamed-host", "shared-name", "invalid-label", "not-scraped",
 ]  # fmt: skip
 OpenKind = NewType("OpenKind", str)  # one that has a port or a role in it, or that an agent or an issuer reports
 
@@ -80,6 +80,21 @@ class Failing(NamedTuple):
     is_lasting: bool = False
 
 
+class FailedScrape(NamedTuple):
+    task_id: str
+    port: int
+    reason: str
+
+
+class Unscraped(NamedTuple):
+    """A labelled service that Prometheus does not read through the agents. Times are wall-clock times."""
+
+    since: float
+    seen_at: float
+    failures: Sequence[FailedScrape] = ()  # none if Prometheus does not try
+    is_direct: bool = False  # Prometheus reads it over a network, as it did in earlier releases
+
+
 class Compared(NamedTuple):
     """How the state of a follower compares with the leader's."""
 
@@ -100,6 +115,7 @@ class Observed:
     undelivered: Mapping[str, str] = field(default_factory=dict)  # why notifications fail, by team; "" is the swarm
     stale_records: Mapping[str, SiteProblem] = field(default_factory=dict)  # by a name of `--proxy-dns`
     failing: Mapping[str, Failing] = field(default_factory=dict)  # by service id
+    unscraped: Mapping[str, Unscraped] = field(default_factory=dict, kw_only=True)  # by service id
     reached_at: Mapping[str, float] = field(default_factory=dict)  # node id → when that manager was last reachable
     silences: Mapping[str, Silence] = field(default_factory=dict, kw_only=True)  # by the id of a silent node
     answers: Answers = field(default_factory=dict)  # only without a leader

@@ -26,7 +26,7 @@ from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.findings.cluster.managers import lost_managers
 from orchestrator.features.findings.cluster.nodes import losses
 from orchestrator.features.findings.cluster.silence import address_to_examine, is_unheard
-from orchestrator.features.findings.finding import Compared, Failing
+from orchestrator.features.findings.finding import Compared, Failing, Unscraped
 from orchestrator.features.findings.routes.traffic import (
     RECENT_WINDOW,
     SHORT_WINDOW,
@@ -46,7 +46,7 @@ MAX_EXAMINED = 10  # silent nodes in one round
 
 class Observer:
     """`undelivered` says why notifications do not arrive. The notifier sets it. `stale_records` says the same for
-    the DNS records of proxies."""
+    the DNS records of proxies, and `unscraped` for the metrics of services."""
 
     def __init__(
         self,
@@ -65,6 +65,7 @@ class Observer:
         self._consensus = consensus
         self._clock = clock
         self.undelivered: Mapping[str, str] = {}
+        self.unscraped: Mapping[str, Unscraped] = {}
         self.stale_records: dict[str, SiteProblem] = {}
         self.control_faults, self.assignment_faults = Faults(), Faults()
         self.compared: dict[Member, Compared] = {}
@@ -83,6 +84,7 @@ class Observer:
             undelivered=self.undelivered,
             stale_records=dict(self.stale_records),
             failing=self._failing,
+            unscraped=self.unscraped,
             reached_at=self._reached_at,
             silences=dict(self._silences),
             problems=self._problems(),

@@ -12,6 +12,7 @@ MOST_SERIES = 20  # that a query returns for one point in time
 DAY = 86400
 
 _SERVICE, _NODE = 'service=~"$service"', 'instance=~"$node"'
+_DAEMONS = f'{_NODE}, service=""'  # tasks export `process_*` too
 _FAILED = f'swarm_service_tasks_ended_total{{{_SERVICE}, state!="complete"}}'
 # The history that Prometheus has stored may have only the desired number.
 _EXPECTED = (
@@ -241,9 +242,9 @@ NODE = Dashboard(
             Chart(
                 "CPU (100 % is one core)",
                 Unit.CORES,
-                {"{{job}}": _rate(f"process_cpu_seconds_total{{{_NODE}}}", "job")},
+                {"{{job}}": _rate(f"process_cpu_seconds_total{{{_DAEMONS}}}", "job")},
             ),
-            Chart("Memory", Unit.BYTES, {"{{job}}": f"sum by (job) (process_resident_memory_bytes{{{_NODE}}})"}),
+            Chart("Memory", Unit.BYTES, {"{{job}}": f"sum by (job) (process_resident_memory_bytes{{{_DAEMONS}}})"}),
             Chart(
                 "Time until a task runs",
                 Unit.SECONDS,

@@ -95,8 +95,7 @@ def listen(host: str, port: int) -> socket.socket:
 
 async def respond(request: Request, pages: Mapping[str, Page], token: bytes | None) -> Document:
     """The requested page, or a refusal. With None as the `token`, everybody may read."""
-    sent = request.headers.get("authorization", "").encode()
-    if token is not None and not hmac.compare_digest(sent, b"Bearer " + token):
+    if token is not None and not has_token(request, token):
         return plain("401 Unauthorized", "a bearer token is needed", **{"WWW-Authenticate": "Bearer"})
     if request.method not in ("GET", "HEAD"):
         return plain("405 Method Not Allowed", "only GET")
@@ -104,6 +103,10 @@ async def respond(request: Request, pages: Mapping[str, Page], token: bytes | No
     if page is None:
         return plain("404 Not Found", f"there is {', '.join(pages)}")
     return await page(request.query)
+
+
+def has_token(request: Request, token: bytes) -> bool:
+    return hmac.compare_digest(request.headers.get("authorization", "").encode(), b"Bearer " + token)
 
 
 def is_loopback(host: str) -> bool:

@@ -144,6 +144,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     "/swarm.v1.Overview/ListTeamUsage": _READ,
     "/swarm.v1.NodeUsage/GetUsageHistory": _MANAGER_OR_LOCAL,
     "/swarm.v1.NodeUsage/GetFromPrometheus": _MANAGER_OR_LOCAL,
+    "/swarm.v1.NodeUsage/ScrapeTask": _MANAGER_OR_LOCAL,
     "/swarm.v1.Metrics/Scrape": _MANAGER_OR_LOCAL,
     "/swarm.v1.ManagerLock/Unlock": _LOCAL,
     "/swarm.v1.Dispatcher/Session": _NODE,

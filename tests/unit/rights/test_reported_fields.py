@@ -93,6 +93,7 @@ BY_ROLE = {
         TaskProcess: pid parent uid cpu_seconds memory_bytes age command
         AskRouteResponse: status
         PrometheusResponse: body
+        ScrapeTaskResponse: page is_open_metrics problem
     """,
     "a volume or a copy": """
         Heartbeat: lease_request

@@ -1,0 +1,57 @@
+"""Where the labels of a service say that its tasks export metrics."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from swarm.basics.errors import InvalidArgument
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_live
+
+PORT_LABEL, PATH_LABEL = "prometheus.port", "prometheus.path"  # of services or their containers
+DEFAULT_PATH = "/metrics"
+MAX_PORTS = 16
+# Of each series that the swarm's Prometheus reads from a task. The swarm's own series never have `port`.
+TARGET_LABELS = ("job", "instance", "service", "stack", "task", "task_id", "node", "port")
+
+
+class Scraping(NamedTuple):
+    ports: tuple[int, ...]
+    path: str  # with its query
+
+
+def scraping_of(service: types.Service) -> Scraping | None:
+    """None without the label. Raises InvalidArgument, whose message completes "the service …"."""
+    spec = service.spec
+    text = spec.labels.get(PORT_LABEL, spec.task.container.labels.get(PORT_LABEL))
+    if text is None:
+        return None
+    words = [word.strip() for word in text.split(",")]
+    if len(words) > MAX_PORTS or not all(re.fullmatch("[0-9]{1,5}", word) and 0 < int(word) < 1 << 16 for word in words):
+        raise InvalidArgument(
+            f"has the label {PORT_LABEL}={text[:100]!r}, which must be a port, or up to {MAX_PORTS} with commas between them"
+        )
+    path = spec.labels.get(PATH_LABEL, spec.task.container.labels.get(PATH_LABEL)) or DEFAULT_PATH
+    return Scraping(tuple(dict.fromkeys(map(int, words))), "/" + path.removeprefix("/"))
+
+
+def labelled_services(snapshot: Snapshot) -> Iterator[tuple[types.Service, Scraping]]:
+    """Those with a valid label. An invalid one is a finding."""
+    for service in snapshot.services:
+        with suppress(InvalidArgument):
+            if not service.removing and (scraping := scraping_of(service)):
+                yield service, scraping
+
+
+def scraped_tasks(snapshot: Snapshot, service: types.Service) -> list[types.Task]:
+    """Those that the swarm's Prometheus reads."""
+    return [
+        task
+        for task in snapshot.heard_tasks(service.id)
+        if is_live(task) and task.status.state == types.TASK_STATE_RUNNING and task.node_id in snapshot.nodes
+    ]

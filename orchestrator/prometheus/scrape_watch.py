@@ -1,0 +1,80 @@
+"""Asks the swarm's Prometheus which labelled services it cannot read, for the findings.
+
+Only Prometheus knows every cause: it also refuses pages that an agent has fetched, and its settings may lack the tasks.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+
+from swarm.basics.clock import Clock
+from swarm.basics.errors import SwarmError
+from swarm.concurrency.timers import sleep_about
+from swarm.monitoring.scrapes import MAX_SAMPLES, TASKS_JOB
+
+from orchestrator.api.dashboards.prometheus import Ask, Prometheus
+from orchestrator.api.nodes.agents import AgentChannel
+from orchestrator.core.queries.scraping import labelled_services, scraped_tasks
+from orchestrator.core.store import Snapshot, Store
+from orchestrator.features.findings.finding import FailedScrape, Unscraped
+from orchestrator.features.findings.observer import Observer
+from orchestrator.prometheus.task_relay import FAILED, MAX_REASON
+
+INTERVAL = 15.0  # seconds between two rounds
+_TARGETS = 'count by (service, port) (up{service!=""}) or up{port!=""} == 0'  # a row for each port, and each failure
+_UNKNOWN = "Prometheus's page of targets has the reason"
+
+Labels = Mapping[str, str]
+Errors = Mapping[tuple[str, str], str]  # by task id and port
+
+
+async def watch_scrapes(store: Store, to_agent: AgentChannel, observer: Observer, clock: Clock) -> None:
+    """Runs on every manager, so that a new leader has the same findings as the old one. It asks nothing without labels."""
+    prometheus = Prometheus(to_agent)
+    while True:
+        await sleep_about(INTERVAL)
+        with suppress(SwarmError):  # the last answer stays; a Prometheus that does not run has a finding of its own
+            has_labels = any(labelled_services(store.snapshot()))
+            rows, errors = await read_targets(prometheus.find(store.snapshot())) if has_labels else ([], {})
+            observer.unscraped = unscraped_services(store.snapshot(), rows, errors, observer.unscraped, clock.wall())
+
+
+async def read_targets(ask: Ask) -> tuple[list[Labels], Errors]:
+    """Raises SwarmError."""
+    rows = [each["metric"] for each in (await ask("query", {"query": _TARGETS}))["result"]]
+    targets = []
+    if any("task_id" in row for row in rows):
+        with suppress(SwarmError):  # the list of thousands of targets is too long
+            targets = (await ask("targets", {"state": "active", "scrapePool": TASKS_JOB}))["activeTargets"]
+    return rows, {(each["labels"].get("task_id"), each["labels"].get("port")): each["lastError"] for each in targets}
+
+
+def unscraped_services(
+    snapshot: Snapshot, rows: Sequence[Labels], errors: Errors, before: Mapping[str, Unscraped], now: float
+) -> dict[str, Unscraped]:
+    """By service id. Pure."""
+    by_name: dict[str, list[Labels]] = defaultdict(list)
+    for row in rows:
+        by_name[row.get("service", "")].append(row)
+    found = {}
+    for service, scraping in labelled_services(snapshot):
+        own, tasks = by_name[service.spec.name], {task.id for task in scraped_tasks(snapshot, service)}
+        failures = tuple(
+            FailedScrape(row["task_id"], int(row["port"]), _reason(errors.get((row["task_id"], row["port"]), "")))
+            for row in own
+            if row.get("task_id") in tasks and row.get("port") in map(str, scraping.ports)
+        )
+        if failures or (tasks and not any("port" in row for row in own)):
+            since = before[service.id].since if service.id in before else now
+            found[service.id] = Unscraped(since, now, failures, is_direct=bool(own) and not failures)
+    return found
+
+
+def _reason(error: str) -> str:
+    """Prometheus's error, for users."""
+    if error == "sample limit exceeded":
+        return f"the page has more than {MAX_SAMPLES:,} samples"
+    _, is_relayed, reason = error.partition(f"server returned HTTP status {FAILED}")
+    return reason if is_relayed else f"Prometheus reports {error[:MAX_REASON]!r}" if error else _UNKNOWN
