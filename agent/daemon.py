@@ -229,7 +229,9 @@ class Daemon:
         self._volumes = NodeVolumesService(volumes, freezer, clock, self._volume_users)
         self._inside = InsideService(self._engine, Sessions(options.run, runtime.move_out_of_agent), freezer)
         self._system = SystemService(self._engine, self._member, options)
-        self._usage_service = NodeUsageService(self._usage, runtime, lambda: self._member().tasks.pids())
+        self._usage_service = NodeUsageService(
+            self._usage, runtime, lambda task_id: self._member().tasks.pids().get(task_id)
+        )
         self._local = LocalNodeService(self.membership)
         self._audit = AuditQueue(self._report_audit, clock)
         self._stopped = asyncio.Event()

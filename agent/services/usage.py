@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any
 
 from swarm.basics.errors import FailedPrecondition
@@ -20,9 +20,9 @@ MAX_BODY = 3 << 20  # bytes; fits into one message of gRPC
 
 
 class NodeUsageService(NodeUsageServicer):
-    def __init__(self, recorder: UsageRecorder, runtime: Runtime, pids: Callable[[], Mapping[str, int]]) -> None:
-        """`pids` returns the processes of the running tasks, by task id."""
-        self._pids = pids
+    def __init__(self, recorder: UsageRecorder, runtime: Runtime, pid_of: Callable[[str], int | None]) -> None:
+        """`pid_of` returns the process of a task that runs here."""
+        self._pid_of = pid_of
         self._recorder = recorder
         self._runtime = runtime
 
@@ -37,7 +37,7 @@ class NodeUsageService(NodeUsageServicer):
         return PrometheusResponse(body=await get_body(state.pid, PROMETHEUS_PORT, request.target, MAX_BODY))
 
     async def ScrapeTask(self, request: ScrapeTaskRequest, context: Any) -> ScrapeTaskResponse:
-        pid = self._pids().get(request.task_id)
+        pid = self._pid_of(request.task_id)
         if not pid:
             return ScrapeTaskResponse(problem="the task does not run")
         return await scrape(pid, request.port, request.path)

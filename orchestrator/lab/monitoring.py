@@ -23,10 +23,10 @@ NOBODY = 65534
 IMPORT_FLAGS = ("--quiet", "--change", f'ENTRYPOINT ["{PROGRAM}"]', "--change", f"USER {NOBODY}")
 
 
-def image_archive(directory: Path) -> Path:
+def image_archive(directory: Path, name: str = "prometheus") -> Path:
     """The files of an image with Debian's Prometheus, without its web pages. Raises FailedPrecondition."""
-    if (program := shutil.which("prometheus")) is None:
-        raise FailedPrecondition("prometheus is not in PATH; install the package prometheus")
+    if (program := shutil.which(name)) is None:
+        raise FailedPrecondition(f"{name} is not in PATH; install the package prometheus")
     data = tarfile.TarInfo("prometheus")
     data.type, data.mode, data.uid = tarfile.DIRTYPE, 0o755, NOBODY
     with tarfile.open(directory / "prometheus.tar", "w", dereference=True) as archive:

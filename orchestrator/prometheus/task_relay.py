@@ -50,7 +50,8 @@ class TaskRelay:
         try:
             with self._slots.hold(task.service_id):
                 response = await call_agent(
-                    node, lambda _: NodeUsageStub(self._to_agent(node)).ScrapeTask(request, timeout=EXPORTER_TIMEOUT + 1)
+                    node,
+                    lambda _: NodeUsageStub(self._to_agent(node)).ScrapeTask(request, timeout=EXPORTER_TIMEOUT + 1),
                 )
         except Busy:
             return _failure("too many scrapes are waiting for slow exporters")

@@ -2,24 +2,46 @@
 
 from __future__ import annotations
 
+import lzma
 import re
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
 import pytest
+import yaml
 from playwright.sync_api import expect
+from swarm.basics.names import PROMETHEUS_SERVICE
 
 from orchestrator.lab.monitoring import IMPORT_FLAGS, image_archive
+from orchestrator.monitoring.stack import CERTIFICATE, TOKEN
 from tests.cluster.test_backups import PASSWORD
 from tests.cluster.test_dashboard import opened
 from tests.support.lab import TestLab, temporary_lab
+from tests.support.programs import program
 from tests.support.prometheus import Prometheus, grafana_queries, hurried
 from tests.support.waiting import eventually
+from tests.unit.orchestrator.cli.commands.test_monitoring import OF_LEVEL_10
 
 NODE = "m1"
 PUBLISHED = "services: {prometheus: {ports: ['9090:9090']}}"
 EXPORTER = "echo umbrellas 3 >/www/metrics; exec httpd -f -p 9100 -h /www"
+EXPORTERS = """
+x-exporter: &exporter
+  image: web
+  entrypoint: [sh, -c, "echo umbrellas 3 >/www/metrics; for port; do httpd -p $$port -h /www; done; sleep 100000", sh]
+  stop_signal: KILL
+x-worker: &worker {constraints: [node.hostname==w1]}
+services:
+  host: {<<: *exporter, command: ["9101"], network_mode: host, deploy: {mode: global, labels: [prometheus.port=9101]}}
+  db: {<<: *exporter, command: [], deploy: {placement: *worker, labels: [prometheus.port=9105]}}
+  sidecar: {<<: *exporter, command: ["127.0.0.1:9102"], network_mode: "service:db", labels: [prometheus.port=9102]}
+  two:
+    <<: *exporter
+    command: ["9103", "9104"]
+    network_mode: none
+    deploy: {placement: *worker, labels: ["prometheus.port=9103,9104"]}
+"""
 SHOP = """
 services:
   db:
@@ -75,7 +97,7 @@ def test_a_changed_stack_finds_everything_and_alerts_fire_and_clear(lab: TestLab
         # The dashboard of a node shows its containers, so the chosen one needs one.
         lab.swarmctl(
             "service", "create", "--name=web", "--detach", f"--constraint=node.hostname=={NODE}",
-            "--network=swarm-monitoring", "--label=prometheus.port=9100", "web", "sh", "-c", EXPORTER,
+            "--label=prometheus.port=9100", "web", "sh", "-c", EXPORTER,
         )  # fmt: skip
         targets = {"web web.1", *(f"swarm-agent {host.name}" for host in lab.layout.hosts)}
         targets |= {f"swarm-manager {host.name}" for host in lab.layout.managers}
@@ -99,6 +121,46 @@ def test_a_changed_stack_finds_everything_and_alerts_fire_and_clear(lab: TestLab
         lab.remove_services()
         lab.swarmctl("monitoring", "disable")
         lab.swarmctl("volume", "rm", "--force", "swarm-monitoring_prometheus")
+
+
+def test_one_label_is_all_that_a_service_needs(provide_web_image: Callable[[TestLab], None], tmp_path: Path) -> None:
+    """It runs Prometheus 3, at first with the settings of the previous release."""
+
+    def status() -> str:
+        return " ".join(lab.run("status").stdout.split())
+
+    def scraped() -> set[str]:
+        found = Prometheus(partial(lab.get, "m1", 9090, timeout=10)).ask("umbrellas == 3")
+        return {f"{each['service']} {each['node']}:{each['port']}" for each in found}
+
+    file, old = tmp_path / "compose.yaml", tmp_path / "old.yaml"
+    file.write_text(EXPORTERS)
+    stack = yaml.safe_load(lzma.decompress(OF_LEVEL_10.read_bytes()))
+    del stack["services"]["grafana"]
+    stack["services"]["prometheus"]["image"] = "prometheus"
+    old.write_text(yaml.safe_dump(stack))
+    with temporary_lab(1, 1) as lab:
+        provide_web_image(lab)
+        archive = image_archive(tmp_path, str(program("prometheus", "prometheus3")))
+        lab.swarmctl("image", "import", *IMPORT_FLAGS, str(archive), "prometheus", timeout=300)
+        access = yaml.safe_load(lab.swarmctl("monitoring", "scrape-config"))["scrape_configs"][0]
+        for name, text in ((TOKEN, access["authorization"]["credentials"]), (CERTIFICATE, access["tls_config"]["ca"])):
+            (tmp_path / name).write_text(text)
+            lab.swarmctl("secret", "create", name, str(tmp_path / name))
+        lab.swarmctl("stack", "deploy", "-c", str(old), timeout=300)
+        lab.swarmctl("stack", "deploy", "-c", str(file), "s", timeout=240)
+        eventually(
+            lambda: "s_host is not scraped" in status() and "swarmctl monitoring enable" in status(), timeout=150
+        )
+
+        lab.swarmctl("monitoring", "enable", "--quiet", "--image=prometheus", timeout=300)
+        lab.swarmctl("service", "update", "--quiet", "--publish-add=9090:9090", PROMETHEUS_SERVICE, timeout=120)
+        expected = {"s_host m1:9101", "s_host w1:9101", "s_sidecar w1:9102", "s_two w1:9103", "s_two w1:9104"}
+        eventually(lambda: scraped() == expected, timeout=120)
+        reason = "port 9105 of s_db.1: the port is closed, and the task listens only on 127.0.0.1:9102"
+        eventually(lambda: reason in status() and status().count("scraped") == 1, timeout=150)
+        lab.swarmctl("service", "update", "--quiet", "--label-add=prometheus.port=9102", "s_db")
+        eventually(lambda: "s_db w1:9102" in scraped() and "scraped" not in status(), timeout=120)
 
 
 def test_outages_that_no_visitor_reports_fire_alerts_and_show_on_the_dashboard(

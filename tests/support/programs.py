@@ -41,7 +41,7 @@ PINNED = {
         "trixie",
         "containerd=1.7.24 docker-buildx=0.13.1 docker-cli=26.1.5 docker-compose=2.26.1 docker.io=26.1.5 restic=0.18.0",
     ),
-    "prometheus3": ("sid", "prometheus=3. promtool=3."),
+    "prometheus3": ("sid", "prometheus=3. promtool=3."),  # sid keeps only its newest version
     "monitoring": ("trixie", "prometheus=2.53.3"),
     # These list all dependencies that our environment lacks. Compose 1 asks for a PyYAML that no longer builds.
     "compose1": (

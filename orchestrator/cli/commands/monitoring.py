@@ -281,6 +281,7 @@ def _cluster(managers: Managers) -> types.Cluster:
 
 def _set_monitoring(context: typer.Context, *, enabled: bool, scrapes_tasks: bool = False) -> SetMonitoringResponse:
     request = SetMonitoringRequest(enabled=enabled, scrapes_tasks=scrapes_tasks)
+    session(context).control().check_level(request)
     return session(context).overview().call(lambda stub: stub.SetMonitoring, request)
 
 

@@ -32,7 +32,9 @@ def scraping_of(service: types.Service) -> Scraping | None:
     if text is None:
         return None
     words = [word.strip() for word in text.split(",")]
-    if len(words) > MAX_PORTS or not all(re.fullmatch("[0-9]{1,5}", word) and 0 < int(word) < 1 << 16 for word in words):
+    if len(words) > MAX_PORTS or not all(
+        re.fullmatch("[0-9]{1,5}", word) and 0 < int(word) < 1 << 16 for word in words
+    ):
         raise InvalidArgument(
             f"has the label {PORT_LABEL}={text[:100]!r}, which must be a port, or up to {MAX_PORTS} with commas between them"
         )

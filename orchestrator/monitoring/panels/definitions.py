@@ -53,7 +53,8 @@ def _increase(series: str, by: str = "") -> str:
 
 
 def _quantile(share: float, histogram: str, labels: str, by: str = "le", window: str = "$__rate_interval") -> str:
-    return f"histogram_quantile({share}, {_rate(f'{histogram}_bucket{{{labels}}}', by, window)})"
+    """The comparison drops the NaN that is the quantile of no observations."""
+    return f"histogram_quantile({share}, {_rate(f'{histogram}_bucket{{{labels}}}', by, window)}) >= 0"
 
 
 # ------------------------------------------------------------------------------------------------------------- requests

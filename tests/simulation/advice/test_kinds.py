@@ -33,6 +33,7 @@ IN_A_LAB = {  # these cluster tests run the printed advice, and see the finding 
     "service:files-set-aside": "test_volumes_of_images.py::test_the_volume_of_an_image_follows_its_slot",
     "service:files-left-behind": "test_volumes_of_images.py::test_the_volume_of_an_image_follows_its_slot",
     "manager:state-differs": "test_own_faults.py::test_a_swarm_contains_its_own_faults",
+    "service:not-scraped": "test_monitoring.py::test_one_label_is_all_that_a_service_needs",
     "service:egress-refused": "test_team_limits.py::test_a_task_reaches_only_what_its_team_may",
 }
 IN_THE_SWARM_SIMULATION = {"volume:backup-partial", "stack:restore-unfinished"}  # `tests/simulation/swarm/forge.py`

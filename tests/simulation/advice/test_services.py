@@ -45,6 +45,14 @@ def one_on_each_node(world: World, replicas: int = 3) -> str:
     return start(world, spec)
 
 
+@case("service:invalid-label", "--label-add", PORT="9100")
+def the_port_for_prometheus_is_no_number() -> World:
+    world, spec = swarm(), service_spec(1)
+    spec.labels["prometheus.port"] = "metrics"
+    start(world, spec)
+    return world
+
+
 @case("service:renamed-host", "--constraint-add")
 def the_host_in_a_constraint_is_renamed() -> World:
     world, spec = swarm(), service_spec(1)

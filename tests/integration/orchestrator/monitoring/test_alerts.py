@@ -14,7 +14,6 @@ from typing import Any
 
 import pytest
 
-from orchestrator.lab.monitoring import PROGRAM
 from orchestrator.monitoring.settings import RULES, as_yaml, prometheus_file
 from tests.integration.agent.proxy.support import reserved_port
 from tests.integration.orchestrator.monitoring.test_rules import promtool
@@ -33,7 +32,9 @@ def scrapes(seed: int) -> list[bytes]:
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_the_alert_of_a_crash_loop_keeps_firing_and_no_other_one_fires(seed: int, tmp_path: Path) -> None:
+def test_the_alert_of_a_crash_loop_keeps_firing_and_no_other_one_fires(
+    seed: int, tmp_path: Path, programs: Path
+) -> None:
     pages = [samples(page) for page in scrapes(seed)]
     assert f'swarm_service_team_info{{service="shop-8",stack="",team="{TEAM}"}}' in pages[0]
     names = sorted({name for page in pages for name in page if name.startswith("swarm_finding")})
@@ -60,7 +61,7 @@ def test_the_alert_of_a_crash_loop_keeps_firing_and_no_other_one_fires(seed: int
     }
     file = tmp_path / "test.json"
     file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": f"{INTERVAL}s", "tests": [test]}))
-    promtool("test", "rules", str(file))
+    promtool("test", "rules", str(file), programs=programs)
 
 
 @contextmanager
@@ -91,7 +92,7 @@ def swarm_and_receiver(pages: list[bytes], alerts: dict[str, list[Any]]) -> Iter
             server.shutdown()
 
 
-def test_an_alertmanager_delivers_each_crash_loop_once_and_resolves_it_once(tmp_path: Path) -> None:
+def test_an_alertmanager_delivers_each_crash_loop_once_and_resolves_it_once(tmp_path: Path, programs: Path) -> None:
     """A second here stands for one interval of the history."""
     pages, alerts = scrapes(3), defaultdict[str, list[Any]](list)
     with ExitStack() as stack:
@@ -115,7 +116,12 @@ def test_an_alertmanager_delivers_each_crash_loop_once_and_resolves_it_once(tmp_
         (tmp_path / RULES.name).write_text(
             RULES.read_text().replace("for: 1m", "for: 4s").replace("for: 30s", "for: 2s")
         )
-        start(PROGRAM, "--config.file=prometheus.yml", "--storage.tsdb.path=data", f"--web.listen-address={web}")
+        start(
+            f"{programs}/prometheus",
+            "--config.file=prometheus.yml",
+            "--storage.tsdb.path=data",
+            f"--web.listen-address={web}",
+        )
         eventually(lambda: len(pages) == 1, timeout=400)
         eventually(lambda: all(alerts[name][-1]["status"] == "resolved" for name in LOOPS), timeout=90)
     delivered = {name: [alert["status"] for alert in found] for name, found in alerts.items()}

@@ -34,7 +34,6 @@ from orchestrator.api.dashboards import prometheus as through_agents
 from orchestrator.api.dashboards.reading import read_dashboard
 from orchestrator.core.store import Snapshot
 from orchestrator.features.findings.teams import member_of
-from orchestrator.lab.monitoring import PROGRAM
 from orchestrator.monitoring.panels import definitions, model
 from orchestrator.monitoring.settings import DASHBOARDS, as_yaml
 from tests.integration.agent.proxy.support import reserved_port
@@ -100,7 +99,7 @@ def history(now: int) -> Iterator[str]:
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+def server(tmp_path_factory: pytest.TempPathFactory, programs: Path) -> Iterator[Server]:
     directory, now = tmp_path_factory.mktemp("prometheus"), int(time.time())
     (directory / "history").write_text("".join(history(now)))
     promtool(
@@ -110,6 +109,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
         "openmetrics",
         f"{directory}/history",
         f"{directory}/data",
+        programs=programs,
     )
     rules = [{"alert": name, "expr": "vector(1)", "labels": labels} for name, labels in ALERTS.items()]
     rules.append({"alert": "Pending", "expr": "vector(1)", "for": "1h"})
@@ -119,7 +119,8 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
         made = Server(f"127.0.0.1:{port}", now)
         storage = (f"--storage.tsdb.{each}" for each in ("path=data", "retention.time=3w", "retention.size=2GB"))
         with subprocess.Popen(
-            [PROGRAM, "--config.file=prometheus.yml", *storage, f"--web.listen-address={made.address}"], cwd=directory
+            [programs / "prometheus", "--config.file=prometheus.yml", *storage, f"--web.listen-address={made.address}"],
+            cwd=directory,
         ) as process:
             try:
                 eventually(lambda: len(Prometheus(made.get).ask("ALERTS")) == len(rules), timeout=120)

@@ -13,11 +13,13 @@ from pathlib import Path
 
 import pytest
 from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.monitoring.scrapes import TASK_TARGETS
 from swarm.monitoring.service import MetricsService
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1.monitoring_pb2_grpc import add_MetricsServicer_to_server
 
+from orchestrator.core.identity.monitoring import task_token
 from orchestrator.lab.monitoring import PROGRAM
 from orchestrator.prometheus.monitoring_port import MonitoringPort
 from tests.integration.agent.proxy.support import reserved_port
@@ -72,7 +74,7 @@ def status(port: int, token: str, path: str = "/metrics/agent?node=m1") -> int:
 
 
 def test_only_the_current_token_opens_the_port(swarm: Swarm, port: int) -> None:
-    former = ""
+    former = former_own = ""
     for _ in range(2):
         eventually(lambda: status(port, "") == 0)
         swarm.run("monitoring scrape-config")
@@ -81,19 +83,26 @@ def test_only_the_current_token_opens_the_port(swarm: Swarm, port: int) -> None:
         assert status(port, former) == status(port, former, "/sd/nodes") == 401
         assert status(port, token, "/metrics/agent?node=other") == 404
         assert status(port, token, "/metrics/manager?node=m1") == 502
+        own = task_token(swarm.api.snapshot.cluster.monitoring)
+        assert status(port, own) == status(port, own, TASK_TARGETS) == 200
+        assert status(port, token, TASK_TARGETS) == 404 and status(port, former_own, TASK_TARGETS) == 401
         swarm.run("monitoring disable")
-        former = token
+        former, former_own = token, own
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("form", ["printed", "files"])
-def test_an_outside_prometheus_reads_the_nodes(swarm: Swarm, port: int, tmp_path: Path, form: str) -> None:
+def test_an_outside_prometheus_reads_the_nodes(
+    swarm: Swarm, port: int, tmp_path: Path, form: str, programs: Path
+) -> None:
     command = f"monitoring scrape-config --address 127.0.0.1:{port}"
     if form == "printed":
-        binary, file = program("prometheus", "monitoring"), tmp_path / "prometheus.yml"
+        is_too_old = programs == Path(PROGRAM).parent
+        binary = program("prometheus", "monitoring") if is_too_old else programs / "prometheus"
+        file = tmp_path / "prometheus.yml"
         file.write_text(swarm.run(command).partition("The token")[0])
     else:
-        binary, file = PROGRAM, tmp_path / "files/prometheus.yml"
+        binary, file = programs / "prometheus", tmp_path / "files/prometheus.yml"
         swarm.run(f"{command} --output {file.parent}")
     file.write_text(hurried(file.read_text()))
     with reserved_port() as web:

@@ -20,24 +20,30 @@ from orchestrator.monitoring.settings import DASHBOARDS, RULES
 from orchestrator.prometheus.counters import TaskCounters
 from orchestrator.prometheus.metrics import manager_page
 from tests.support.metrics import PROMTOOL, samples
+from tests.support.prometheus import grafana_queries
 from tests.unit.orchestrator.core.dispatcher.worlds import BACK, service, task
 from tests.unit.orchestrator.prometheus.test_metrics import cluster
 
 
-def promtool(*words: str) -> None:
+def promtool(*words: str, programs: Path | None = None) -> None:
     done = subprocess.run(
-        [PROMTOOL, *words], cwd=Path(__file__).parent, capture_output=True, text=True, timeout=60, check=False
+        [programs / PROMTOOL if programs else PROMTOOL, *words],
+        cwd=Path(__file__).parent,
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
 
 
 @pytest.mark.essential
 @pytest.mark.slow
-def test_the_alerts_fire_and_clear() -> None:
-    promtool("test", "rules", "rules_test.yaml")
+def test_the_alerts_fire_and_clear(programs: Path) -> None:
+    promtool("test", "rules", "rules_test.yaml", programs=programs)
 
 
-async def test_a_task_that_waits_for_its_data_raises_an_alert(tmp_path: Path) -> None:
+async def test_a_task_that_waits_for_its_data_raises_an_alert(tmp_path: Path, programs: Path) -> None:
     """From the task's status over the manager's metrics to the rules."""
     world, db = await cluster(1), service("db", BACK)
     db.spec.mode.replicated.replicas = 1
@@ -64,7 +70,7 @@ async def test_a_task_that_waits_for_its_data_raises_an_alert(tmp_path: Path) ->
     }
     file = tmp_path / "test.json"
     file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": [test]}))
-    promtool("test", "rules", str(file))
+    promtool("test", "rules", str(file), programs=programs)
 
 
 @pytest.mark.parametrize("path", [RULES, *DASHBOARDS], ids=lambda path: path.name)
@@ -78,7 +84,7 @@ def test_every_metric_exists(path: Path) -> None:
 
 
 @pytest.mark.parametrize(("shown", "marked"), [(".*", "shop"), ("preview", "preview")])
-def test_a_clone_marks_only_its_own_dashboards(tmp_path: Path, shown: str, marked: str) -> None:
+def test_a_clone_marks_only_its_own_dashboards(tmp_path: Path, shown: str, marked: str, programs: Path) -> None:
     series = {
         f'swarm_service_update_start_timestamp_seconds{{service="{each}"}}': "0 7" for each in ("shop", "preview")
     }
@@ -91,4 +97,18 @@ def test_a_clone_marks_only_its_own_dashboards(tmp_path: Path, shown: str, marke
         "promql_expr_test": [{"expr": query, "eval_time": "1m", "exp_samples": expected}],
     }
     (tmp_path / "test.yaml").write_text(json.dumps({"tests": [test]}))
-    promtool("test", "rules", str(tmp_path / "test.yaml"))
+    promtool("test", "rules", str(tmp_path / "test.yaml"), programs=programs)
+
+
+def test_an_idle_service_has_no_latency(tmp_path: Path, programs: Path) -> None:
+    """Grafana would show NaN."""
+    buckets = (f'swarm_route_latency_seconds_bucket{{service="web", le="{bound}"}}' for bound in ("1", "+Inf"))
+    queries = [query for query in grafana_queries("web", "m1") if "latency" in query]
+    test = {
+        "interval": "15s",
+        "input_series": [{"series": name, "values": "3x20"} for name in buckets],
+        "promql_expr_test": [{"expr": query, "eval_time": "5m", "exp_samples": []} for query in queries],
+    }
+    assert queries
+    (tmp_path / "test.yaml").write_text(json.dumps({"tests": [test]}))
+    promtool("test", "rules", str(tmp_path / "test.yaml"), programs=programs)

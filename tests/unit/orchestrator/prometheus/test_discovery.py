@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from swarm.basics.names import STACK_LABEL
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Create
 from orchestrator.prometheus import discovery
-from tests.unit.orchestrator.core.dispatcher.worlds import BACK, FRONT, World, node, service, task
+from tests.unit.orchestrator.core.dispatcher.worlds import BACK, FRONT, World, node, revision, service, task
 
 
 def page(world: World, path: str, **query: str) -> dict[str, dict[str, str]]:
@@ -57,3 +58,36 @@ async def test_tasks_with_a_port_for_prometheus_are_found() -> None:
     assert list(page(world, "/sd/tasks", network="front")) == ["10.0.1.5:9090"]
     assert page(world, "/sd/tasks", network="other") == {}
     assert list(page(world, "/sd/services")) == ["web:9090"]
+
+
+async def test_no_task_of_a_labelled_service_is_dropped_in_silence() -> None:
+    world, web, on_host = World(), service("web"), revision("host", "web")
+    web.spec.labels.update({"prometheus.port": "80,81", "prometheus.path": "stats?format=text"})
+    on_host.spec.task.networks.add(network="host")
+    partner, in_pod, loose = task("db", "n1", BACK, address=9), task("t2", "n1", address=2), task("t3", "n2", address=3)
+    partner.service_id = "db"
+    in_pod.partner_id = loose.status.partner_id = "db"  # the second is the false report of another node
+    await world.initialize(2)
+    made = web, service("db"), on_host, task("t1", "n2", address=1, revision_id="host"), partner, in_pod, loose
+    snapshot = await world.commit(*map(Create, made))
+    found = page(world, "/sd/tasks", network="back")
+    assert {address: (labels["instance"], labels["port"]) for address, labels in found.items()} == {
+        f"{host}:{port}": (name, port)
+        for host, name in (("192.0.2.2", "web.1"), ("10.0.0.9", "web.2"))
+        for port in ("80", "81")
+    }
+    assert found["10.0.0.9:80"].items() >= {"__metrics_path__": "/stats", "__param_format": "text"}.items()
+    (lacking,) = (each["labels"] for each in discovery.tasks(snapshot, {"network": "back"}) if not each["targets"])
+    assert (lacking["instance"], lacking["__meta_swarm_problem"]) == (
+        "web.3",
+        "the task has no address on the network back",
+    )
+
+
+async def test_a_service_cannot_pose_as_a_daemon_or_as_part_of_a_stack() -> None:
+    world, poser, running = World(), service("swarm-agent"), task("t1", "n1")
+    poser.spec.task.container.labels.update({"prometheus.port": "80", STACK_LABEL: "shop"})
+    running.service_id = poser.id
+    await world.initialize(1)
+    (target,) = discovery.relayed_tasks(await world.commit(Create(poser), Create(running)), {}, "manager:9325")
+    assert (target["labels"]["job"], target["labels"]["stack"]) == ("service/swarm-agent", "-")

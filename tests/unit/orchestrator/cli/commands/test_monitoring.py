@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
+import lzma
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 import yaml
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.rules.feature_levels import OLDEST
 
-from orchestrator.core.store import kinds
-from orchestrator.monitoring.stack import FILES_LABEL
+from orchestrator.core.identity.monitoring import task_token
+from orchestrator.core.store import Update, copy_of, kinds
+from tests import ROOT
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.cli.commands.stack.test_releases import SilentAgent, Swarm
+
+OF_LEVEL_10 = (
+    ROOT / "tests/frozen/monitoring-10.yaml.xz"
+)  # what that release deployed, with Grafana and an Alertmanager
 
 
 @pytest.fixture
@@ -34,7 +41,9 @@ def test_the_printed_stack_is_the_deployed_one_and_shows_no_token(swarm: Swarm) 
 
     swarm.run("monitoring enable --detach --grafana")
     assert list(swarm.api.snapshot.table(kinds.SECRET)) == list(first.table(kinds.SECRET))
-    assert token in swarm.run("monitoring scrape-config")
+    own, outside = task_token(first.cluster.monitoring), swarm.run("monitoring scrape-config")
+    assert token in outside and own not in outside + swarm.file.read_text()
+    assert first.table(kinds.SECRET).by_name("swarm-monitoring-token").spec.data == own.encode()
 
 
 def test_a_domain_always_has_a_login_or_a_password(swarm: Swarm) -> None:
@@ -99,15 +108,29 @@ def test_enable_keeps_a_longer_retention(swarm: Swarm, separator: str) -> None:
 @pytest.mark.parametrize("is_older", [False, True])
 def test_enable_replaces_no_rules_of_the_user(swarm: Swarm, is_older: bool) -> None:
     def deploy(text: str) -> None:
-        swarm.file.write_text(text.replace(FILES_LABEL, "other") if is_older else text)
+        swarm.file.write_text(text)
         swarm.run(f"stack deploy --detach -c {swarm.file}")
 
     swarm.run("monitoring enable --detach --grafana")
-    deploy(swarm.run("monitoring config").replace("alert: ", "alert: Own", 1))
+    defaults = lzma.decompress(OF_LEVEL_10.read_bytes()).decode() if is_older else swarm.run("monitoring config")
+    deploy(defaults.replace("alert: ", "alert: Own", 1))
     assert "would replace them" in swarm.run("monitoring enable --detach", FailedPrecondition.exit_code)
     assert b"alert: Own" in swarm.api.snapshot.table(kinds.CONFIG).by_name("swarm-monitoring_rules").spec.data
-    deploy(swarm.run("monitoring config"))
+    deploy(defaults)
     swarm.run("monitoring enable --detach --grafana")
+    settings = swarm.api.snapshot.table(kinds.CONFIG).by_name("swarm-monitoring_prometheus").spec.data
+    assert b"sample_limit" in settings
+
+
+@pytest.mark.slow
+def test_enable_waits_for_the_end_of_an_upgrade(swarm: Swarm) -> None:
+    """A manager of the previous release serves no metrics of tasks."""
+    cluster = copy_of(swarm.api.snapshot.cluster)
+    cluster.feature_level = OLDEST
+    swarm.served.run(swarm.api.transactions.commit([Update(cluster)]))
+    assert "upgrade --finish" in swarm.run("monitoring enable --detach", FailedPrecondition.exit_code)
+    assert not swarm.api.snapshot.cluster.HasField("monitoring")
+    assert "credentials" in swarm.run("monitoring scrape-config")
 
 
 @pytest.mark.slow
