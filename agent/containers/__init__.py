@@ -9,7 +9,7 @@ Begin with `container`, which has the lifecycle of one container. Then read `lau
 * `backends`: the parts of the node that containers use.
 * `health`: health and readiness checks. `url_checks`: those by HTTP or TCP.
 * `listeners`: the ports on which a container listens. `events`: the node's event feed.
-* `traffic` counts the data that leaves a container's network namespace.
+* `traffic` counts the data that leaves a container's network namespace. `exporters` reads its metrics for Prometheus.
 
 It imports the runtime, images, volumes, networks and logs. It does not import its two callers, `agent.tasks` and
 `agent.standalone`. They decide when a container starts and stops, and they keep its record.

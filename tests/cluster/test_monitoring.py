@@ -34,7 +34,7 @@ x-exporter: &exporter
 x-worker: &worker {constraints: [node.hostname==w1]}
 services:
   host: {<<: *exporter, command: ["9101"], network_mode: host, deploy: {mode: global, labels: [prometheus.port=9101]}}
-  db: {<<: *exporter, command: [], deploy: {placement: *worker, labels: [prometheus.port=9105]}}
+  db: {<<: *exporter, deploy: {placement: *worker, labels: [prometheus.port=9105]}}
   sidecar: {<<: *exporter, command: ["127.0.0.1:9102"], network_mode: "service:db", labels: [prometheus.port=9102]}
   two:
     <<: *exporter

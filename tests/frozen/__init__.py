@@ -8,6 +8,8 @@
     objects.json  every object, by kind and id, as the release's own code read it from the snapshot
     listed.json   what the release's own client listed
 
+`monitoring-10.yaml.xz` is the stack that `monitoring enable` deployed at level 10.
+
 `story` says what is in the swarm. All keys and passwords belong to a lab that existed for a minute, and protect nothing.
 Never make an archive again after its release: it stands for data that users have.
 """
