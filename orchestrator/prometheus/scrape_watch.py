@@ -20,6 +20,7 @@ from orchestrator.core.queries.scraping import labelled_services, scraped_tasks
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.features.findings.finding import FailedScrape, Unscraped
 from orchestrator.features.findings.observer import Observer
+from orchestrator.features.findings.workloads.scrapes import MAX_AGE
 from orchestrator.prometheus.task_relay import FAILED, MAX_REASON
 
 INTERVAL = 15.0  # seconds between two rounds
@@ -64,10 +65,11 @@ def unscraped_services(
         failures = tuple(
             FailedScrape(row["task_id"], int(row["port"]), _reason(errors.get((row["task_id"], row["port"]), "")))
             for row in own
-            if row.get("task_id") in tasks and row.get("port") in map(str, scraping.ports)
+            if row.get("task_id") in tasks and row["port"] in map(str, scraping.ports)
         )
         if failures or (tasks and not any("port" in row for row in own)):
-            since = before[service.id].since if service.id in before else now
+            last = before.get(service.id)
+            since = last.since if last is not None and now - last.seen_at < MAX_AGE else now
             found[service.id] = Unscraped(since, now, failures, is_direct=bool(own) and not failures)
     return found
 

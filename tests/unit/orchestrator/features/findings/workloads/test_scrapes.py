@@ -62,6 +62,12 @@ async def test_a_prometheus_with_earlier_settings_is_named() -> None:
     assert not findings((await labelled(state=types.TASK_STATE_STARTING)).store.snapshot())
 
 
+async def test_a_prometheus_that_returns_gets_time_to_find_its_targets() -> None:
+    snapshot = (await labelled()).store.snapshot()
+    seen = unscraped_services(snapshot, (), {}, unscraped_services(snapshot, (), {}, {}, 0), MAX_AGE)
+    assert seen and not list(scrape_findings(snapshot, seen, MAX_AGE))
+
+
 async def test_failures_are_known_without_the_list_of_targets() -> None:
     async def ask(path: str, _: object) -> Any:
         if path == "targets":
