@@ -94,7 +94,7 @@ def test_the_copy_follows_a_restore_and_a_lost_host_restores_nothing(lab: TestLa
 
     def convert() -> None:
         script = "touch /data/busy; echo 2 >/data/format; while [ -e /data/busy ]; do sleep 1; done; exit 1"
-        lab.swarmctl("service", "update", "--detach", "--start-timeout=0s", "--args", f"sh -c '{script}'", "db")
+        lab.swarmctl("service", "update", "--detach", "--args", f"sh -c '{script}'", "db")
         eventually(lambda: formats(copy) == ["2"], timeout=120)
 
     def fails_with(words: str) -> bool:
