@@ -61,6 +61,7 @@ ContainerOrTask = Annotated[
 DetachKeys = Annotated[str, typer.Option("--detach-keys", metavar="KEYS", help="Key sequence for detaching")]
 DETACH_KEYS = "ctrl-p,ctrl-q"
 JsonFormat = Annotated[str, typer.Option("--format", "-f", metavar="json|TEMPLATE", help="Output format")]
+InspectFormat = Annotated[str, typer.Option("--format", "-f", metavar="full|json|TEMPLATE", help="Output format")]
 NoConfirmation = Annotated[bool, typer.Option("--force", "-f", help="Do not ask for confirmation")]
 FilterFlag = Annotated[
     list[str] | None,
@@ -154,9 +155,11 @@ def inspect_each(
     *,
     document: Callable[[T], Any],
     pretty: Callable[[T], Iterable[str]] | None = None,
-    form: str = "json",
+    form: str = "full",
 ) -> None:
-    """Prints the objects as one JSON array, as text, or by a template. Errors are printed for those that are not found."""
+    """Prints our fields of the objects as a JSON array, as text, or by a template.
+
+    Prints an error for each one that is not found."""
     from orchestrator.cli.formatting import output
 
     found: list[T] = []

@@ -63,7 +63,7 @@ CONTAINER_COMMANDS: dict[str, Entry] = {
     "rm": Entry(".container.lifecycle:rm", "Remove containers"),
     "rename": Entry(".container.lifecycle:rename", "Rename a container"),
     "update": Entry(".container.lifecycle:update", "Change the limits of containers"),
-    "inspect": Entry(".container.listing:inspect", "Show details of containers"),
+    "inspect": Entry(".container.listing:inspect", "Show details of containers, tasks and other objects"),
     "port": Entry(".container.listing:port", "Show the published ports of a container"),
     "diff": Entry(".container.listing:diff", "Show which files of a container differ from its image"),
     "commit": Entry(".container.lifecycle:commit", "Create an image from a container"),

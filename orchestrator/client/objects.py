@@ -94,6 +94,10 @@ def network_names(managers: Caller[ControlStub]) -> dict[str, str]:
     return {network.id: network.spec.name for network in list_networks(managers)}
 
 
+def networks_by_id(managers: Caller[ControlStub]) -> dict[str, types.Network]:
+    return {network.id: network for network in list_networks(managers)}
+
+
 def self_id(managers: Caller[ControlStub]) -> str:
     """The node that serves our requests."""
     return managers.call(lambda stub: stub.GetInfo, control.GetInfoRequest()).node_id

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import base64
 from functools import lru_cache
+from typing import TYPE_CHECKING
 
-from swarm.identity.peers import authorities
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.docker.parts import Json
+if TYPE_CHECKING:
+    from orchestrator.docker.parts import Json
 
 
 def tls_info(cluster: types.Cluster, node: types.Node | None = None) -> Json:
@@ -24,6 +25,7 @@ def _issuers(trusted: bytes) -> dict[str, dict[str, str]]:
     """By the identifiers of their keys. The current CA is first."""
     from cryptography import x509  # slow to import, and most commands do not need it
     from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+    from swarm.identity.peers import authorities
 
     return {
         identifier: {

@@ -29,6 +29,13 @@ def joined_at(address: str) -> str:
     return f"{address.rpartition(':')[0]}:{ENROLMENT_PORT}"
 
 
+def drivers() -> dict[str, list[str]]:
+    """Those that each host has."""
+    from swarm.specs.containers import log_drivers
+
+    return {"Log": sorted(log_drivers.OPTIONS.keys() - {"none"}), "Network": ["bridge", "host", "null", "overlay"]}
+
+
 def membership(state: LocalState, failure: SwarmError | None = None) -> Json:
     """The part `Swarm`, as far as the host itself knows it. `failure` is the error of its own manager."""
     is_locked = isinstance(failure, ManagerLocked)

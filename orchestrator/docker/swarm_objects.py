@@ -8,14 +8,13 @@ from collections.abc import Iterable, Mapping
 
 from swarm.basics.names import PREDEFINED_NETWORKS, VXLAN_PORT
 from swarm.rules.task_causes import cause_of
-from swarm.specs.containers import log_drivers
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.syntax.wording import enum_word
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker.authority import tls_info
-from orchestrator.docker.info import MACHINES, joined_at
+from orchestrator.docker.info import MACHINES, drivers, joined_at
 from orchestrator.docker.parts import PORTS, Json, generic_resource, ignored
 from orchestrator.docker.service_spec import shown_spec, with_current_replicas
 from orchestrator.docker.times import when
@@ -28,7 +27,6 @@ RAFT = {  # Docker's names for the fields of RaftSettings
     "ElectionTick": "election_tick",
     "HeartbeatTick": "heartbeat_tick",
 }
-DRIVERS = {"Log": sorted(log_drivers.OPTIONS.keys() - {"none"}), "Network": ["bridge", "host", "null", "overlay"]}
 _ONLY_STORED = ("KeepOldSnapshots", "ElectionTick", "HeartbeatTick")
 _ENDED_UPDATES = (types.UPDATE_STATE_COMPLETED, types.UPDATE_STATE_ROLLBACK_COMPLETED)
 _UNPLACED = (types.TASK_CAUSE_NO_SUITABLE_NODE, types.TASK_CAUSE_AWAITS_DATA)
@@ -53,7 +51,7 @@ def node(
 ) -> Json:
     """`members`: the managers as the leader sees them. `TLSInfo` needs the `cluster`."""
     described, member = each.description, next((one for one in members if one.node_id == each.id), None)
-    drivers = {**DRIVERS, "Volume": _volume_drivers(described)}
+    plugins = {**drivers(), "Volume": _volume_drivers(described)}
     found = {
         **_head(each.id, each.meta),
         "Spec": node_spec(each),
@@ -68,7 +66,7 @@ def node(
             "Engine": {
                 "EngineVersion": described.engine_version,
                 "Labels": dict(described.engine_labels),
-                "Plugins": [{"Type": kind, "Name": name} for kind, names in drivers.items() for name in names],
+                "Plugins": [{"Type": kind, "Name": name} for kind, names in plugins.items() for name in names],
             },
             "TLSInfo": tls_info(cluster or types.Cluster(), each),
         },
@@ -319,7 +317,7 @@ def described(info: control.GetInfoResponse, cluster: types.Cluster, nodes: Iter
         "DriverStatus": [],
         "LoggingDriver": "json-file",
         "Labels": [f"{key}={value}" for key, value in here.engine_labels.items()],
-        "Plugins": {**DRIVERS, "Volume": _volume_drivers(here), "Authorization": None},
+        "Plugins": {**drivers(), "Volume": _volume_drivers(here), "Authorization": None},
         "RegistryConfig": {"IndexConfigs": {}, "InsecureRegistryCIDRs": [], "Mirrors": []},
         "Warnings": _warnings(cluster.spec),
         "Swarm": {

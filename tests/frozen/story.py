@@ -149,8 +149,8 @@ class Story:
             settings = f"--restart-condition none --update-failure-action {action} --rollback-monitor 1s"
             self.run(f"service create {QUICK} --name {name} {settings} --constraint node.hostname==m1 tiny")
             self.run(f"service update --detach --update-monitor 5s --args {shlex.quote(CRASH)} {name}")
-        self._wait_for('"paused"', "service inspect --format json paused")
-        self._wait_for("rollback-completed", "service inspect --format json rolled-back")
+        self._wait_for('"paused"', "service inspect paused")
+        self._wait_for("rollback-completed", "service inspect rolled-back")
 
     def _jobs(self) -> None:
         job = "service create --quiet --mode replicated-job --constraint node.hostname==w1"

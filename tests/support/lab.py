@@ -126,10 +126,10 @@ class TestLab:
         return done.stdout
 
     def json(self, *arguments: str, node: str = "") -> Any:
-        """The JSON output of a command with all fields. For lists this is the format `full`, because their `json`
-        has only Docker's fields."""
-        form = "full" if {"ls", "ps", "df"} & set(arguments) else "json"
-        return json.loads(self.swarmctl(*arguments, "--format", form, node=node))
+        """The JSON output of a command with all our fields. The format `json` of lists and `inspect` has Docker's."""
+        form = ["--format", "full" if {"ls", "ps", "df"} & set(arguments) else "json"]
+        is_default = "inspect" in arguments and "snapshot" not in arguments  # older releases have no name for it
+        return json.loads(self.swarmctl(*arguments, *([] if is_default else form), node=node))
 
     def refused(self, *arguments: str, node: str = "") -> tuple[int, str]:
         """Runs a command that must fail without a traceback. Returns its exit code and error message."""

@@ -13,7 +13,7 @@ from orchestrator.cli import completion
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.invocation import JsonFormat, for_each, inspect_each
+from orchestrator.cli.invocation import InspectFormat, for_each, inspect_each
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client import contexts
 from orchestrator.client.contexts import Context
@@ -144,10 +144,10 @@ def inspect(
         list[str] | None,
         typer.Argument(metavar="[CONTEXT]…", help="Default: the one in use", autocompletion=completion.contexts),
     ] = None,
-    form: JsonFormat = "json",
+    form: InspectFormat = "full",
 ) -> None:
     """Show details of contexts."""
-    output.check_format(form, ("json",), templates=True)
+    output.check_format(form, ("full", "json"), templates=True)
     inspect_each(names or [_in_use(context)], _document, document=dict, form=form)
 
 

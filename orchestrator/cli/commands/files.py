@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any
 
@@ -14,8 +14,10 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli import completion
 from orchestrator.cli.flags.text_files import read_content
 from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting.output import InspectOptions
 from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.objects.generic import ChangeFlags, Command, NewFlags, ObjectCommands, change_labels
+from orchestrator.cli.objects.like_docker import docker_objects, docker_rows, inspect_like_docker
 from orchestrator.cli.objects.task_table import TaskListOptions, print_tasks
 from orchestrator.cli.progress.finish import finish
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
@@ -132,6 +134,15 @@ class FileCommands(ObjectCommands):
                 output.line(name)
 
         for_each(behind, roll_one)
+
+    def _inspect(self, context: typer.Context, references: list[str], options: InspectOptions) -> None:
+        if options.is_dockers:
+            inspect_like_docker(context, self._kind, references, options.format, stale=options.stale)
+        else:
+            super()._inspect(context, references, options)
+
+    def _fields(self, obj: Any) -> Mapping[str, Any]:
+        return docker_rows.file(docker_objects.file(obj))
 
     def _lines(self, obj: Any) -> Iterator[str]:
         from orchestrator.cli.formatting.pretty import field_line

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import typer
 from swarm.basics.clock import seconds_of
-from swarm.basics.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, PermissionDenied, Unavailable
+from swarm.basics.errors import FailedPrecondition, InUse, InvalidArgument, NotFound
 from swarm.network.mesh import ENCRYPTED_OPTION
 from swarm.specs.networking.networks import set_options
 from swarm.specs.networking.options import bridge_warnings, overlay_warnings
@@ -41,13 +41,12 @@ from orchestrator.cli.invocation import (
     session,
 )
 from orchestrator.cli.objects import bridges
+from orchestrator.cli.objects.like_docker import docker_objects, docker_rows, inspect_like_docker
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import list_networks
-from orchestrator.client.session import Session
 from orchestrator.wording import words
 
-T = TypeVar("T")
 LEAVE_POLL = 0.25  # seconds between two looks at a network that tasks are leaving
 Network = Annotated[
     str, typer.Argument(metavar="NETWORK", help="Name or id", autocompletion=completion.names_of("network"))
@@ -144,7 +143,14 @@ def ls(context: typer.Context, filter_: FilterFlag = None, *, node: OnNode = "",
     wanted, client = filters(filter_), session(context)
     alone = bool(node) or not client.has_managers
     found = [] if alone else list_networks(reading(context, options.stale), wanted)
-    found += bridges.networks(ContainerHost(client, node), wanted, alone=alone)
+    local = {each.id: each for each in bridges.networks(ContainerHost(client, node), wanted, alone=alone)}
+    found += map(bridges.as_network, local.values())
+
+    def fields(network: types.Network) -> Mapping[str, Any]:
+        if network.id in local:
+            return docker_rows.network(docker_objects.local_network(local[network.id], network))
+        return docker_rows.network(docker_objects.network(control.GetNetworkResponse(network=network)))
+
     output.print_list(
         options,
         COLUMNS,
@@ -159,24 +165,8 @@ def ls(context: typer.Context, filter_: FilterFlag = None, *, node: OnNode = "",
         ],
         identity=lambda network: words.short_id(network.id, options.no_trunc),
         document=as_json,
+        fields=fields,
     )
-
-
-def _found(
-    client: Session, node: str, reference: str, in_swarm: Callable[[], T], on_host: Callable[[ContainerHost], T]
-) -> T:
-    """Tries the networks of the swarm, then those of this host; with `node`, only those of that node."""
-    host = ContainerHost(client, node)
-    if node or not client.has_managers:
-        return on_host(host)
-    try:
-        return in_swarm()
-    except NotFound as missing:
-        try:
-            bridges.find(host, reference)
-        except (NotFound, Unavailable, FailedPrecondition, PermissionDenied):  # the last one: for a member
-            raise missing from None
-    return on_host(host)
 
 
 def _scope(network: types.Network) -> str:
@@ -186,20 +176,22 @@ def _scope(network: types.Network) -> str:
 @takes(InspectOptions)
 def inspect(context: typer.Context, networks: Networks, *, node: OnNode = "", options: InspectOptions) -> None:
     """Show details of networks."""
-    client = session(context)
+    if options.is_dockers:
+        inspect_like_docker(context, "network", networks, options.format, node=node, stale=options.stale)
+        return
+    host = ContainerHost(session(context), node)
 
     def get(reference: str) -> control.GetNetworkResponse:
         request = control.GetRequest(reference=reference)
-        return _found(
-            client,
-            node,
+        return bridges.in_swarm_or_on_host(
+            host,
             reference,
             lambda: reading(context, options.stale).call(lambda stub: stub.GetNetwork, request),
-            lambda host: control.GetNetworkResponse(network=bridges.find(host, reference)),
+            lambda: control.GetNetworkResponse(network=bridges.as_network(bridges.find(host, reference))),
         )
 
     pretty = network_lines if options.pretty else None
-    inspect_each(networks, get, document=_document, pretty=pretty, form=options.format)
+    inspect_each(networks, get, document=_document, pretty=pretty)
 
 
 def _document(response: control.GetNetworkResponse) -> dict[str, Any]:
@@ -220,15 +212,15 @@ def rm(
     It waits for the tasks of removed services to leave them.
     """
     client = session(context)
+    host = ContainerHost(client, node)
 
     def remove(reference: str) -> None:
         try:
-            _found(
-                client,
-                node,
+            bridges.in_swarm_or_on_host(
+                host,
                 reference,
                 lambda: _remove_when_left(client.control(), reference),
-                lambda host: bridges.remove(host, reference),
+                lambda: bridges.remove(host, reference),
             )
         except NotFound:
             if not force:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any
@@ -35,6 +37,7 @@ from orchestrator.cli.invocation import (
     reading,
     session,
 )
+from orchestrator.cli.objects.like_docker import docker_objects, docker_rows, inspect_like_docker
 from orchestrator.cli.objects.task_table import TaskListOptions, print_tasks
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes
@@ -56,11 +59,14 @@ def ls(context: typer.Context, filter_: FilterFlag = None, *, options: SwarmList
     wanted = filters(filter_)
     managers = reading(context, options.stale)
     nodes: list[types.Node] = []
-    statuses: dict[str, str] = {}
+    page = control.ListNodesResponse()
     for page in listed(managers, lambda stub: stub.ListNodes, wanted):
         nodes.extend(page.nodes)
-        statuses = manager_statuses(page)
+    statuses = manager_statuses(page)
     here = "" if options.quiet or options.format == "full" else self_id(managers)
+    cluster = None
+    if output.shows(options.format, "TLSStatus", "Description.TLSInfo"):
+        cluster = managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster
     output.print_list(
         options,
         COLUMNS,
@@ -68,17 +74,19 @@ def ls(context: typer.Context, filter_: FilterFlag = None, *, options: SwarmList
         row=lambda node: node_row(node, statuses.get(node.id, ""), here),
         identity=lambda node: node.id,
         document=lambda node: {**as_json(node), "manager_status": statuses.get(node.id) or None},
-        fields=lambda node: {"Self": node.id == here},
+        fields=lambda node: docker_rows.node(docker_objects.node(node, page.members, cluster), here, cluster),
     )
     if options.is_table:
         for node in filter(why_unfit, nodes):
             output.note(f"Node {name_of(node)} is unfit: {why_unfit(node)}; see `swarmctl status`.")
-        for hint in left_behind(nodes):
+        for hint in left_behind(nodes, is_filtered=bool(wanted)):
             output.note(hint)
 
 
-def left_behind(nodes: Sequence[types.Node]) -> Iterable[str]:
-    """Advice about old entries in the list: nodes that left, or whose host joined again."""
+def left_behind(nodes: Sequence[types.Node], *, is_filtered: bool) -> Iterable[str]:
+    """Advice about old entries in the list: nodes that left, or whose host joined again. It has a node's id if another node
+    has its name, or may have it outside a filtered list."""
+    names = Counter(name for node in nodes for name in {node.spec.name, node.description.hostname})
     current = {node.description.address for node in nodes if node.status.state == types.NODE_STATE_READY}
     for node in nodes:
         if node.status.state != types.NODE_STATE_DOWN:
@@ -89,12 +97,18 @@ def left_behind(nodes: Sequence[types.Node]) -> Iterable[str]:
             why = "it left the swarm"
         else:
             continue
-        yield f"Node {name_of(node)} {node.id}: {why}; `swarmctl node rm {node.id}` takes it off the list."
+        name = name_of(node)
+        is_plain = not is_filtered and names[name] == 1 and name != SELF and re.fullmatch(r"\w[\w.-]*", name)
+        who, reference = (name, name) if is_plain else (f"{name} {node.id}", node.id)
+        yield f"Node {who}: {why}; `swarmctl node rm {reference}` takes it off the list."
 
 
 @takes(InspectOptions)
 def inspect(context: typer.Context, nodes: Nodes, *, options: InspectOptions) -> None:
     """Show details of nodes; `self` is the node that serves the request."""
+    if options.is_dockers:
+        inspect_like_docker(context, "node", nodes, options.format, stale=options.stale)
+        return
     managers = reading(context, options.stale)
 
     def get(reference: str) -> types.Node:
@@ -115,7 +129,7 @@ def inspect(context: typer.Context, nodes: Nodes, *, options: InspectOptions) ->
         pages = listed(managers, lambda stub: stub.ListNodes) if node.behind_nat else ()
         return node_lines(node, statuses.get(node.id, ""), [one for page in pages for one in page.nodes])
 
-    inspect_each(nodes, get, document=document, pretty=pretty if options.pretty else None, form=options.format)
+    inspect_each(nodes, get, document=document, pretty=pretty if options.pretty else None)
 
 
 @takes(TaskListOptions)

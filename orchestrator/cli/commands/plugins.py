@@ -17,7 +17,8 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.invocation import JsonFormat, Managers, for_each, inspect_each, session
+from orchestrator.cli.invocation import InspectFormat, Managers, for_each, inspect_each, session
+from orchestrator.cli.objects.like_docker import docker_objects, docker_rows, inspect_like_docker
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.wording import words
 
@@ -108,20 +109,30 @@ def ls(context: typer.Context, *, options: ListOptions) -> None:
 
     found = session(context).control().call(lambda stub: stub.ListPlugins, plugins.ListPluginsRequest()).plugins
     columns = ("ID", "NAME", "DESCRIPTION", "ENABLED", "NODES")
-    output.print_list(options, columns, found, row=row, identity=identity, document=_document)
+    output.print_list(
+        options,
+        columns,
+        found,
+        row=row,
+        identity=identity,
+        document=_document,
+        fields=lambda summary: docker_rows.plugin(docker_objects.plugin(summary)),
+    )
 
 
 def inspect(
     context: typer.Context,
     names: Names,
-    form: JsonFormat = "json",
+    form: InspectFormat = "full",
     pretty: Annotated[bool, typer.Option("--pretty", help="Print text instead of JSON")] = False,
 ) -> None:
     """Show details of plugins, and their state on each node. The values of settings are hidden."""
+    output.check_format(form, ("full", "json"), templates=True)
+    if form != "full" and not pretty:
+        inspect_like_docker(context, "plugin", names, form)
+        return
     managers = session(context).control()
-    inspect_each(
-        names, lambda name: _get(managers, name), document=_document, pretty=_lines if pretty else None, form=form
-    )
+    inspect_each(names, lambda name: _get(managers, name), document=_document, pretty=_lines if pretty else None)
 
 
 def _document(summary: plugins.PluginSummary) -> Any:

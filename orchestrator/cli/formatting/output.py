@@ -6,31 +6,39 @@ A terminal gets tables with colours, and a pipe gets plain aligned text. If a ta
 
 from __future__ import annotations
 
-import json
 import os
+import re
 import shutil
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, TextIO
 
 import typer
-from swarm.text.escaping import visible, visible_in_json
+from swarm.text.escaping import visible
 
+from orchestrator.cli.formatting.json_text import json_text
 from orchestrator.cli.formatting.tables import Cell, aligned, terminal_table
 from orchestrator.wording.words import wrapped
 
 if TYPE_CHECKING:
     from google.protobuf.timestamp_pb2 import Timestamp
 
-    from orchestrator.cli.formatting.templates import Record
+    from orchestrator.cli.formatting.records import Record
 
 
 _ERASE_LINE = "\r\x1b[K"
+# The headings of Docker's fields that are in none of our tables, unless the name in capitals is the heading.
+_HEADINGS = {
+    "CreatedAt": "CREATED AT", "CreatedSince": "CREATED", "RunningFor": "CREATED", "LocalVolumes": "LOCAL VOLUMES",
+    "SharedSize": "SHARED SIZE", "UniqueSize": "UNIQUE SIZE", "VirtualSize": "SIZE", "TotalCount": "TOTAL",
+    "TLSStatus": "TLS STATUS", "Self": "", "PluginReference": "TAG",
+}  # fmt: skip
 LIST_FORMATS = "table|json|full|TEMPLATE"
-INSPECT_FORMATS = "json|pretty|TEMPLATE"
+INSPECT_FORMATS = "full|json|pretty|TEMPLATE"
 Stale = Annotated[
     bool,
     typer.Option("--stale", help="Read from any manager's replica; works without a quorum, but may be outdated"),
@@ -70,13 +78,18 @@ class SwarmListOptions(ListOptions):
 class InspectOptions:
     """The flags of all `inspect` commands."""
 
-    format: Annotated[str, typer.Option("--format", "-f", metavar=INSPECT_FORMATS, help="Output format")] = "json"
+    format: Annotated[str, typer.Option("--format", "-f", metavar=INSPECT_FORMATS, help="Output format")] = "full"
     pretty: Annotated[bool, typer.Option("--pretty", help="Print human-readable text instead of JSON")] = False
     stale: Stale = False
 
     def __post_init__(self) -> None:
-        check_format(self.format, ("json", "pretty"), templates=True)
+        check_format(self.format, ("full", "json", "pretty"), templates=True)
         self.pretty = self.pretty or self.format == "pretty"
+
+    @property
+    def is_dockers(self) -> bool:
+        """Whether to print Docker's fields, if Docker has the kind of object."""
+        return "{{" in self.format or (self.format == "json" and not self.pretty)
 
 
 def check_format(name: str, known: tuple[str, ...] = ("table", "json"), *, templates: bool = False) -> None:
@@ -93,6 +106,17 @@ def check_format(name: str, known: tuple[str, ...] = ("table", "json"), *, templ
     elif name not in known:
         hint = " or a template, as in '{{.ID}}'" if templates else ""
         raise typer.BadParameter(f"{name!r} is not one of {', '.join(known)}{hint}", param_hint="'--format'")
+
+
+def shows(form: str, *paths: str) -> bool:
+    """Whether a format may show one of these fields of Docker's, such as `Swarm.Cluster`. Some need further calls.
+
+    A template may show a field if it names the field, or ends a path at an object around it."""
+    if "{{" not in form:
+        return form == "json"
+    steps = [path.split(".") for path in paths]
+    around = "|".join(["", *(name for *outer, _ in steps for name in outer)])
+    return bool(re.search(rf"\.({'|'.join(each[-1] for each in steps)})|\.({around})(?![.\w])|\$", form, re.IGNORECASE))
 
 
 def is_terminal(stream: TextIO | None = None) -> bool:
@@ -160,8 +184,8 @@ def waiting(text: str) -> None:
         note(text)
 
 
-def print_json(value: Any) -> None:
-    finished_line(visible_in_json(json.dumps(value, indent=2, ensure_ascii=False)))
+def print_json(value: Any, indent: int | None = 2) -> None:
+    finished_line(json_text(value, indent))
 
 
 def table(columns: Sequence[str], rows: Iterable[Sequence[str | Cell]], *, whole: bool = False) -> None:
@@ -220,9 +244,11 @@ def print_list(
     identity: Callable[[Any], str],
     document: Callable[[Any], Any],
     fields: Callable[[Any], Mapping[str, Any]] = lambda _: {},
+    headings: Mapping[str, str] | None = None,
 ) -> None:
     """Prints a list in the format that the flags name. Templates and JSON can use the columns, the `fields`, and the
-    whole object, which `document` returns."""
+    whole object. That is the `document`, unless the fields are a record with an object of its own. `headings` are for
+    the fields that are not named like their heading."""
     if options.format == "table" and options.quiet:
         for item in items:
             line(identity(item))
@@ -232,8 +258,8 @@ def print_list(
         table(columns, [row(item) for item in items], whole=options.no_trunc)
     else:
         names = [field_name(column) for column in columns]
-        records = [_record(names, row(item), fields(item), document(item)) for item in items]
-        print_records(options.format, records, dict(zip(names, columns, strict=True)))
+        records = [_record(names, row(item), fields(item), partial(document, item)) for item in items]
+        print_records(options.format, records, {**dict(zip(names, columns, strict=True)), **(headings or {})})
 
 
 def print_list_in_parts(
@@ -258,43 +284,49 @@ def field_name(column: str) -> str:
     return "".join(word if word == "ID" else word.capitalize() for word in column.split())
 
 
-def _record(names: Sequence[str], row: Sequence[str | Cell], fields: Mapping[str, Any], document: Any) -> Record:
-    from orchestrator.cli.formatting.templates import Record, labels_of
+def _record(
+    names: Sequence[str], row: Sequence[str | Cell], fields: Mapping[str, Any], document: Callable[[], Any]
+) -> Record:
+    from orchestrator.cli.formatting.records import Record, labels_of
 
     texts = [(cell.text if cell.value is None else cell.value) if isinstance(cell, Cell) else cell for cell in row]
-    return Record({**dict(zip(names, texts, strict=True)), **labels_of(document), **fields}, document)
+    record = Record(dict(zip(names, texts, strict=True)), fields.whole if isinstance(fields, Record) else document())
+    if (labels := labels_of(record.whole)) is not None:
+        record["Labels"] = ",".join(f"{key}={value}" for key, value in labels.items())
+    record.update(fields)
+    return record
 
 
-def print_records(form: str, records: Iterable[Record], headings: Mapping[str, str]) -> None:
-    """Prints one JSON object or one rendered template per record. `table TEMPLATE` adds headings."""
+def print_records(form: str, records: Iterable[Record], headings: Mapping[str, str] | None = None) -> None:
+    """Prints one JSON object or one rendered template per record. In a list, which has `headings`, `table TEMPLATE`
+    prints a table."""
     from orchestrator.cli.formatting.templates import Template, headings_of
 
     if form == "json":
         for record in records:
-            finished_line(visible_in_json(json.dumps(record, ensure_ascii=False)))
+            print_json(record, indent=None)
         return
-    is_table = form.startswith("table ")
+    is_table = headings is not None and form.startswith("table ")
     template = Template(form.removeprefix("table ").strip() if is_table else form)
     lines = [template.render(record, visible if is_table else _for_reader) for record in records]
     if not is_table:
         for text in lines:
             finished_line(text)
         return
-    columns = headings_of(form.removeprefix("table "), headings)
+    columns = headings_of(form.removeprefix("table "), {**_HEADINGS, **(headings or {})})
     rows = [(each.split("\t") + [""] * len(columns))[: len(columns)] for each in lines]
     for text in aligned([columns, *rows]):
         finished_line(text)
 
 
 def print_document(form: str, document: Mapping[str, Any]) -> None:
-    """Prints an object in the format `json` or by a template."""
-    from orchestrator.cli.formatting.docker_names import renamed
-    from orchestrator.cli.formatting.templates import Record, Template
+    """Prints an object that Docker does not have, as JSON or by a template."""
+    from orchestrator.cli.formatting.records import of_ours
 
-    if form == "json":
-        print_json(document)
+    if "{{" in form:
+        print_records(form, [of_ours(document)])
     else:
-        finished_line(Template(form).render(Record(renamed(document), document), _for_reader))
+        print_json(document)
 
 
 def since(moment: Timestamp, now: float | None = None) -> float:

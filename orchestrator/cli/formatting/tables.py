@@ -43,6 +43,10 @@ class Cell:
     value: str | None = None  # replaces the text in templates and JSON
 
 
+def text_of(cell: str | Cell) -> str:
+    return cell if isinstance(cell, str) else cell.text
+
+
 Rows = Sequence[Sequence[Cell]]
 
 

@@ -41,6 +41,13 @@ def cluster_of(managers: Managers) -> Cluster:
     return managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest(), timeout=CALL_TIMEOUT).cluster
 
 
+def default_registry(client: Session) -> str:
+    """The registry that short names mean on the host whose images the commands show. Empty for Docker Hub."""
+    if client.is_remote:
+        return cluster.spec.default_registry if (cluster := reachable_cluster(client)) else ""
+    return next((state.default_registry for state in client.states()), "")
+
+
 def takes_images(cluster: Cluster) -> bool:
     return not cluster.spec.default_registry
 

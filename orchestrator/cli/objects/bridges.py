@@ -5,9 +5,10 @@ The `network` commands handle them together with the swarm's networks.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from typing import TypeVar
 
-from swarm.basics.errors import SwarmError
+from swarm.basics.errors import FailedPrecondition, NotFound, PermissionDenied, SwarmError, Unavailable
 from swarm.specs.networking.networks import BUILTIN, check_bridge_name, mtu_of
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
@@ -17,6 +18,7 @@ from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
 from orchestrator.client.session import Session
 from orchestrator.docker.networks import is_wanted
 
+T = TypeVar("T")
 BRIDGE, OVERLAY = "bridge", "overlay"
 
 
@@ -49,7 +51,7 @@ def _names_in_swarm(client: Session, name: str) -> list[str]:
     return [found.network.spec.name]
 
 
-def networks(host: ContainerHost, wanted: Iterable[Filter], *, alone: bool) -> list[types.Network]:
+def networks(host: ContainerHost, wanted: Iterable[Filter], *, alone: bool) -> list[containers.LocalNetwork]:
     """The user-defined networks. If they are shown `alone`, includes the built-in ones and raises SwarmError on failure."""
     try:
         response = host.containers.call(lambda stub: stub.ListNetworks, containers.ListLocalNetworksRequest())
@@ -61,16 +63,30 @@ def networks(host: ContainerHost, wanted: Iterable[Filter], *, alone: bool) -> l
     for each in wanted:
         by_key.setdefault(each.key, []).append(each.value)
     return [
-        as_network(each)
+        each
         for each in response.networks
         if (alone or (each.spec.name not in BUILTIN and each.spec.driver != OVERLAY)) and is_wanted(each, by_key)
     ]
 
 
-def find(host: ContainerHost, reference: str) -> types.Network:
+def find(host: ContainerHost, reference: str) -> containers.LocalNetwork:
     """Raises NotFound."""
     request = containers.LocalNetworkRequest(reference=reference)
-    return as_network(host.containers.call(lambda stub: stub.GetNetwork, request))
+    return host.containers.call(lambda stub: stub.GetNetwork, request)
+
+
+def in_swarm_or_on_host(host: ContainerHost, reference: str, in_swarm: Callable[[], T], on_host: Callable[[], T]) -> T:
+    """Tries the networks of the swarm, then those of this host. If the host is another node, tries only its networks."""
+    if host.node or not host.session.has_managers:
+        return on_host()
+    try:
+        return in_swarm()
+    except NotFound as missing:
+        try:
+            find(host, reference)
+        except (NotFound, Unavailable, FailedPrecondition, PermissionDenied):  # the last one: for a member
+            raise missing from None
+    return on_host()
 
 
 def remove(host: ContainerHost, reference: str) -> None:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Annotated, Any, TypeVar
 
 import typer
@@ -90,14 +91,7 @@ class ObjectCommands:
         @takes(InspectOptions)
         @self._with_references
         def inspect(context: typer.Context, references: list[str], *, options: InspectOptions) -> None:
-            managers = reading(context, options.stale)
-            inspect_each(
-                references,
-                lambda reference: self.get(managers, reference),
-                document=as_json,
-                pretty=self._lines if options.pretty else None,
-                form=options.format,
-            )
+            self._inspect(context, references, options)
 
         return inspect
 
@@ -166,6 +160,11 @@ class ObjectCommands:
 
     # ----------------------------------------------------------------------------------------------------- printing
 
+    def _inspect(self, context: typer.Context, references: list[str], options: InspectOptions) -> None:
+        get = partial(self.get, reading(context, options.stale))
+        pretty = self._lines if options.pretty else None
+        inspect_each(references, get, document=as_json, pretty=pretty, form=options.format)
+
     def print_list(self, objects: Sequence[Any], options: SwarmListOptions) -> None:
         output.print_list(
             options,
@@ -174,7 +173,13 @@ class ObjectCommands:
             row=lambda obj: self._row(obj, options.no_trunc),
             identity=lambda obj: words.short_id(obj.id, options.no_trunc),
             document=as_json,
+            fields=self._fields,
+            headings={"CreatedAt": "CREATED", "UpdatedAt": "UPDATED"},
         )
+
+    def _fields(self, obj: Any) -> Mapping[str, Any]:
+        """Docker's fields of a row, if Docker has the kind."""
+        return {}
 
     def _row(self, obj: Any, whole: bool) -> list[str | Cell]:
         created, updated = (words.ago(output.since(at)) for at in (obj.meta.created_at, obj.meta.updated_at))

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from functools import cache
 from operator import itemgetter
 from typing import Annotated, Any
 
 import typer
 from swarm.basics.clock import seconds_of
+from swarm.basics.errors import NotFound
 from swarm.specs.networking import ports
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -19,6 +21,7 @@ from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import SwarmListOptions
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import Managers
+from orchestrator.cli.objects.like_docker import docker_objects, docker_rows
 from orchestrator.client.calls import read_ahead, task_pages
 from orchestrator.wording import words
 from orchestrator.wording.objects import problem_of
@@ -26,6 +29,7 @@ from orchestrator.wording.objects import problem_of
 COLUMNS = ("ID", "NAME", "IMAGE", "NODE", "DESIRED STATE", "CURRENT STATE", "ERROR", "PORTS")
 MAX_ERROR = 240  # characters of an error in a table; --no-trunc shows the whole error
 _BAD = (types.TASK_STATE_FAILED, types.TASK_STATE_REJECTED, types.TASK_STATE_ORPHANED)
+_ANY_MODE = types.ServiceMode(replicated=types.ReplicatedMode())  # no field of a task depends on it
 
 
 @dataclass
@@ -56,6 +60,7 @@ def print_tasks(managers: Managers, wanted: list[control.Filter], options: TaskL
             found.append((task, names))
             if not options.quiet and _rank(task) != _GONE:
                 rows[task.id] = task_row(Line(task, names, history=False), options.no_trunc, now)
+    spec_of = _specs(managers, options)
     output.print_list(
         options,
         COLUMNS,
@@ -63,7 +68,37 @@ def print_tasks(managers: Managers, wanted: list[control.Filter], options: TaskL
         row=lambda line: rows.get(line.task.id) or task_row(line, options.no_trunc, now),
         identity=lambda line: words.short_id(line.task.id, options.no_trunc),
         document=_document,
+        fields=lambda line: _fields(line, spec_of(line), options),
     )
+
+
+def _specs(managers: Managers, options: TaskListOptions) -> Callable[[Line], types.ServiceSpec]:
+    """A function that returns a task's spec. That takes a call for each service, so it does so only if the format needs
+    it. Otherwise, or if the revision is gone, the spec has only the name of the image."""
+    is_needed = output.shows(options.format, "Image", "Spec")
+
+    @cache
+    def revisions(service_id: str) -> dict[str, types.ServiceSpec]:
+        try:
+            found = managers.call(lambda stub: stub.ListRevisions, control.GetRequest(reference=service_id))
+        except NotFound:
+            return {}
+        return {each.id: each.spec for each in found.revisions}
+
+    def spec_of(line: Line) -> types.ServiceSpec:
+        known = revisions(line.task.service_id) if is_needed else {}
+        least = types.TaskSpec(container=types.ContainerSpec(image=line.names.image))
+        return known.get(line.task.revision_id) or types.ServiceSpec(task=least, mode=_ANY_MODE)
+
+    return spec_of
+
+
+def _fields(line: Line, spec: types.ServiceSpec, options: TaskListOptions) -> Mapping[str, Any]:
+    """As in Docker, only tables indent the tasks that were replaced."""
+    task = line.task
+    name = f"{task.service_id if options.no_resolve else task.service_name}.{task.slot or task.node_id}"
+    indent = " \\_ " if line.history and options.format.startswith("table ") else ""
+    return docker_rows.task(docker_objects.task(task, line.names, spec, {}), indent + name, whole=options.no_trunc)
 
 
 def _ids(task: types.Task, names: control.TaskNames) -> control.TaskNames:

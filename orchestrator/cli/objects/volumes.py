@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from swarm.basics.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.basics.names import is_superseded_volume
 from swarm.specs.storage.anonymous import owner_of_anonymous
 from swarm.specs.storage.patterns import KIND, is_pattern
@@ -30,6 +30,14 @@ OF_TASKS = "anonymous."  # begins the names of tasks' anonymous volumes; those o
 def declarations(name: str) -> ObjectCommands:
     """The commands for the object of this name: a volume or a pattern."""
     return ObjectCommands(KIND if is_pattern(name) else "volume")
+
+
+def named(volumes: Iterable[control.VolumeSummary], name: str) -> control.VolumeSummary:
+    """Raises NotFound."""
+    found = next((volume for volume in volumes if volume.spec.name == name), None)
+    if found is None:
+        raise NotFound(f'volume "{name}" was not found; `swarmctl volume ls` lists what is there')
+    return found
 
 
 def remove_pattern(managers: Managers, name: str, node: str) -> None:

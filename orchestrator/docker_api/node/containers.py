@@ -13,14 +13,13 @@ from swarm.v1 import inside_pb2 as inside
 
 from orchestrator.client.aio import resumed
 from orchestrator.docker.container_spec import changed_container, discarded, discarded_changes, read_container
-from orchestrator.docker.containers import FILTERS, chosen, inspected, is_up, listed, state_of
+from orchestrator.docker.containers import FILTERS, chosen, is_up, listed, state_of
 from orchestrator.docker.images import as_typed, line_of
 from orchestrator.docker.loose import Loose
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.exec import Command, exec_routes
-from orchestrator.docker_api.node import dropped_warnings, lookup
-from orchestrator.docker_api.node.host_info import cgroup_version
+from orchestrator.docker_api.node import dropped_warnings, host_info, lookup
 from orchestrator.docker_api.node.images import check_platform
 from orchestrator.docker_api.router import Routes, error_response, streamed
 
@@ -74,12 +73,10 @@ async def create(call: Call) -> Json:
 async def inspect(call: Call) -> Json:
     sizes = call.flag("size")
     container = await lookup.container(call, sizes=sizes)
-    found = inspected(container, sizes=sizes)
+    found = host_info.inspected_here(container, sizes=sizes)
     found["ExecIDs"] = [
         one.id for one in _commands.values() if one.container_id == found["Id"] and not one.is_over
     ] or None
-    if not container.spec.host.cgroup_mode and cgroup_version() == "1":
-        found["HostConfig"]["CgroupnsMode"] = "host"
     return found
 
 

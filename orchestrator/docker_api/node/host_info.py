@@ -1,18 +1,22 @@
-"""Reads the facts about this host that `docker info` shows."""
+"""Reads the facts about this host that `docker info` and `docker inspect` show."""
 
 from __future__ import annotations
 
 import os
 import platform
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from swarm.basics.clock import timestamp
 from swarm.basics.names import STATE_DIRECTORY
 
-from orchestrator.docker.info import ENGINE_VERSION
-from orchestrator.docker.parts import Json
-from orchestrator.docker.swarm_objects import DRIVERS
+from orchestrator.docker.info import ENGINE_VERSION, drivers
 from orchestrator.docker.times import when
+
+if TYPE_CHECKING:
+    from swarm.v1.containers_pb2 import LocalContainer
+
+    from orchestrator.docker.parts import Json
 
 
 def described(now: float) -> Json:
@@ -34,7 +38,7 @@ def described(now: float) -> Json:
         "LoggingDriver": "json-file",
         "CgroupDriver": "cgroupfs",
         "CgroupVersion": cgroup_version(),
-        "Plugins": {**DRIVERS, "Volume": ["local"], "Authorization": None},
+        "Plugins": {**drivers(), "Volume": ["local"], "Authorization": None},
         "RegistryConfig": {"IndexConfigs": {}, "InsecureRegistryCIDRs": [], "Mirrors": []},
         "IndexServerAddress": "https://index.docker.io/v1/",
         "Runtimes": {"runc": {"path": "runc"}},
@@ -48,6 +52,16 @@ def described(now: float) -> Json:
         "Labels": [],
         "Warnings": [],
     }
+
+
+def inspected_here(container: LocalContainer, *, sizes: bool) -> Json:
+    """A container of this host. Its default cgroup namespace depends on the kernel."""
+    from orchestrator.docker.containers import inspected
+
+    found = inspected(container, sizes=sizes)
+    if not container.spec.host.cgroup_mode and cgroup_version() == "1":
+        found["HostConfig"]["CgroupnsMode"] = "host"
+    return found
 
 
 def _release() -> dict[str, str]:

@@ -12,24 +12,24 @@ from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.network.addresses import join_address
 from swarm.v1 import containers_pb2 as containers
 
+from orchestrator.cli import completion
 from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import (
     Container,
-    Containers,
     FilterFlag,
-    JsonFormat,
+    InspectFormat,
     OnNode,
     filters,
-    inspect_each,
     session,
 )
+from orchestrator.cli.objects.like_docker import docker_rows, inspect_like_docker
 from orchestrator.cli.progress.all_nodes import with_waiting_line
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.session import Session
-from orchestrator.docker.containers import FILTERS, chosen, inspected, listed
+from orchestrator.docker.containers import FILTERS, chosen, listed
 from orchestrator.wording import words
 
 COLUMNS = ("CONTAINER ID", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS", "NAMES")
@@ -65,6 +65,7 @@ def ps(context: typer.Context, *, options: PsFlags) -> None:
             raise InvalidArgument(f"there is no filter {each.key!r}; there are {', '.join(FILTERS)}")
         wanted.setdefault(each.key, []).append(each.value)
     client = session(context)
+    options.size = options.size or ("{{" in options.format and output.shows(options.format, "Size"))
     limit = 1 if options.latest else options.last
     compares = bool(wanted.keys() & {"before", "since"})
     if options.all_nodes:
@@ -86,7 +87,7 @@ def ps(context: typer.Context, *, options: PsFlags) -> None:
         row=lambda each: _row(each, time.time(), options),
         identity=lambda each: words.short_id(each["Id"], options.no_trunc),
         document=dict,
-        fields=lambda each: _fields(each, options),
+        fields=lambda each: docker_rows.container(each, whole=options.no_trunc),
     )
 
 
@@ -142,16 +143,6 @@ def _name(each: dict[str, Any]) -> str:
     return str(each["Names"][0]).removeprefix("/")
 
 
-def _fields(each: dict[str, Any], options: PsFlags) -> dict[str, Any]:
-    """What templates may use beside the columns."""
-    return {
-        "State": each["State"],
-        "RunningFor": words.ago(time.time() - each["Created"]),
-        "Networks": ",".join(each["NetworkSettings"]["Networks"]),
-        "Mounts": ",".join(mount.get("Name") or mount["Source"] for mount in each["Mounts"]),
-    }
-
-
 def ports_text(ports: Iterable[dict[str, Any]]) -> str:
     """`0.0.0.0:8080->80/tcp, 443/tcp`. Consecutive ports become a range."""
     rows: list[list[tuple[str, str, int, int]]] = []  # of (address, protocol, port of the host, port of the container)
@@ -173,26 +164,20 @@ def _range(row: Sequence[tuple[str, str, int, int]]) -> str:
 
 def inspect(
     context: typer.Context,
-    references: Containers,
+    references: Annotated[
+        list[str], typer.Argument(metavar="OBJECT…", help="Names or ids", autocompletion=completion.containers)
+    ],
     *,
-    form: JsonFormat = "json",
+    form: InspectFormat = "full",
     size: Annotated[bool, typer.Option("--size", "-s", help="Show the size of the writable layer")] = False,
     kind: Annotated[
-        str, typer.Option("--type", metavar="container", help="Other objects: `service inspect` …")
-    ] = "container",
+        str, typer.Option("--type", metavar="KIND", help="Search only this kind, such as container or task")
+    ] = "",
     node: OnNode = "",
 ) -> None:
-    """Show details of containers."""
-    output.check_format(form, ("json",), templates=True)
-    if kind != "container":
-        raise InvalidArgument(f"this shows containers; write `swarmctl {kind} inspect`")
-    host = ContainerHost(session(context), node)
-
-    def get(reference: str) -> containers.LocalContainer:
-        request = containers.ContainerRequest(reference=reference, sizes=size)
-        return host.containers.call(lambda stub: stub.Get, request, timeout=CALL_TIMEOUT)
-
-    inspect_each(references, get, document=lambda each: inspected(each, sizes=size), form=form)
+    """Show details of containers, tasks and other objects, with Docker's fields."""
+    output.check_format(form, ("full", "json"), templates=True)
+    inspect_like_docker(context, kind, references, form, node=node, sizes=size)
 
 
 def port(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated
@@ -17,8 +17,9 @@ from orchestrator.cli import completion
 from orchestrator.cli.container_host import ContainerHost, check_running, container_named
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
-from orchestrator.cli.formatting.templates import Record
+from orchestrator.cli.formatting.records import Record
 from orchestrator.cli.invocation import ContainerOrTask, OnNode, session
+from orchestrator.cli.objects.like_docker import docker_rows
 from orchestrator.cli.progress.all_nodes import answers
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.calls import ALL_NODES_TIMEOUT
@@ -33,7 +34,7 @@ PERIOD = 1.0  # seconds between two measurements
 _CLEAR = "\033[H\033[J"
 COLUMNS = ("TASK", "NODE", "CPU %", "MEM USAGE / LIMIT", "MEM %", "NET I/O", "BLOCK I/O", "PIDS")
 FIELDS = ("Name", "Node", "CPUPerc", "MemUsage", "MemPerc", "NetIO", "BlockIO", "PIDs")  # Docker's names of the columns
-_HEADINGS = {"ID": "TASK ID", "Container": "TASK ID", **dict(zip(FIELDS, COLUMNS, strict=True))}
+_HEADINGS = {**dict(zip(FIELDS, COLUMNS, strict=True)), "ID": "CONTAINER ID", "Name": "NAME"}
 
 
 def top(context: typer.Context, target: ContainerOrTask, *, node: OnNode = "") -> None:
@@ -98,7 +99,7 @@ def stats(
             if options.format == "table":
                 output.table(COLUMNS, rows(before.tasks, now.tasks))
             else:
-                output.print_records(options.format, records(before.tasks, now.tasks), _HEADINGS)
+                output.print_records(options.format, records(before.tasks, now.tasks, usage.as_typed), _HEADINGS)
         for notice in now.notices:  # after the table, because each table clears the terminal
             output.note(notice)
         if options.no_stream:
@@ -142,6 +143,7 @@ class Usage:
         found = {target: container_named(client, node, target) for target in targets}
         self._tasks = [target for target, one in found.items() if one is None]
         self._names = {one[1].id: one[1].name for one in found.values() if one is not None}
+        self.as_typed = {one[1].id: target for target, one in found.items() if one is not None}  # by container id
         self._has_tasks = bool(self._tasks) or (self._every and not node and client.has_managers)
 
     def sample(self, *, processes: bool = False) -> inside.LookResponse:
@@ -214,13 +216,20 @@ def rows(before: Iterable[inside.TaskUsage], now: Iterable[inside.TaskUsage]) ->
     return found
 
 
-def records(before: Iterable[inside.TaskUsage], now: Iterable[inside.TaskUsage]) -> list[Record]:
+def records(
+    before: Iterable[inside.TaskUsage], now: Iterable[inside.TaskUsage], as_typed: Mapping[str, str]
+) -> list[Record]:
     """The rows with Docker's field names, for templates and JSON."""
     tasks = sorted(now, key=lambda task: task.task_name)
     found = []
     for task, row in zip(tasks, rows(before, tasks), strict=True):
         identity = words.short_id(task.task_id)
-        found.append(Record({"ID": identity, "Container": identity, **dict(zip(FIELDS, row, strict=True))}))
+        fields = {
+            "ID": identity,
+            "Container": as_typed.get(task.task_id, identity),
+            **dict(zip(FIELDS, row, strict=True)),
+        }
+        found.append(Record({**fields, "MemUsage": docker_rows.memory_usage(task.memory_bytes, task.memory_limit)}))
     return found
 
 

@@ -8,8 +8,9 @@ from __future__ import annotations
 import contextlib
 import json
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Annotated, Any, BinaryIO
 
@@ -24,8 +25,8 @@ from orchestrator.cli.container_host import ContainerHost
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import UserKeys, as_json
 from orchestrator.cli.formatting.output import ListOptions
-from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.images.publishing import lost_by_pruning, publish_new, reachable_cluster
+from orchestrator.cli.formatting.tables import Cell, text_of
+from orchestrator.cli.images.publishing import default_registry, lost_by_pruning, publish_new, reachable_cluster
 from orchestrator.cli.images.transfers import (
     TRANSFER_TIMEOUT,
     Push,
@@ -35,9 +36,11 @@ from orchestrator.cli.images.transfers import (
     show,
     write_archive,
 )
-from orchestrator.cli.invocation import JsonFormat, NoConfirmation, for_each, inspect_each, session
+from orchestrator.cli.invocation import InspectFormat, NoConfirmation, for_each, inspect_each, session
+from orchestrator.cli.objects.like_docker import docker_rows, inspect_like_docker
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.docker.images import EMPTY_CONFIG
+from orchestrator.docker.images import EMPTY_CONFIG, listed, short_name
+from orchestrator.docker.info import NEWEST
 from orchestrator.wording import words
 
 PRUNE_TIMEOUT = 600.0
@@ -121,7 +124,14 @@ def ls(context: typer.Context, *, options: ListFlags) -> None:
         lines: list[ImageLine] = [(image, ()) for image in response.images]
     else:
         lines = [(image, row) for image in response.images for row in image_rows(image, options.no_trunc)]
-        lines.sort(key=lambda line: [cell.text if isinstance(cell, Cell) else cell for cell in line[1]])
+        lines.sort(key=lambda line: list(map(text_of, line[1])))
+    registry = cache(lambda: default_registry(session(context)))
+
+    def fields(line: ImageLine) -> Mapping[str, Any]:
+        image, row = line
+        repository = short_name(text_of(row[0]), registry())
+        return docker_rows.image(listed(image, registry(), NEWEST), repository, as_json(image))
+
     output.print_list(
         options,
         COLUMNS,
@@ -129,6 +139,7 @@ def ls(context: typer.Context, *, options: ListFlags) -> None:
         row=lambda line: line[1],
         identity=lambda line: words.short_id(line[0].id, options.no_trunc),
         document=lambda line: as_json(line[0]),
+        fields=fields,
     )
 
 
@@ -290,15 +301,18 @@ def opened(path: str) -> Iterator[BinaryIO]:
         yield stream
 
 
-def inspect(context: typer.Context, images: Named, *, form: JsonFormat = "json") -> None:
+def inspect(context: typer.Context, images: Named, *, form: InspectFormat = "full") -> None:
     """Show details of a host's images: names, digest, size, platform, layers and configuration."""
-    output.check_format(form, ("json",), templates=True)
+    output.check_format(form, ("full", "json"), templates=True)
+    if form != "full":
+        inspect_like_docker(context, "image", images, form)
+        return
     caller = session(context).images()
 
     def get(reference: str) -> node.InspectImageResponse:
         return caller.call(lambda stub: stub.Inspect, node.InspectImageRequest(reference=reference), timeout=60.0)
 
-    inspect_each(images, get, document=document, form=form)
+    inspect_each(images, get, document=document)
 
 
 def document(response: node.InspectImageResponse) -> dict[str, Any]:

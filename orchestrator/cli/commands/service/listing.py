@@ -23,11 +23,12 @@ from orchestrator.cli.invocation import (
     reading,
     session,
 )
+from orchestrator.cli.objects.like_docker import docker_objects, docker_rows, inspect_like_docker
 from orchestrator.cli.objects.task_table import MAX_ERROR, TaskListOptions, print_tasks
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.calls import listed
-from orchestrator.client.objects import get_service, network_names, wait_until_gone
+from orchestrator.client.objects import get_service, network_names, networks_by_id, wait_until_gone
 from orchestrator.wording import words
 
 COLUMNS = ("ID", "NAME", "MODE", "REPLICAS", "IMAGE", "PORTS")
@@ -43,6 +44,7 @@ def print_services(managers: Managers, wanted: list[control.Filter], options: Sw
     """The table of `service ls`."""
     pages = listed(managers, lambda stub: stub.ListServices, wanted)
     found = [summary for page in pages for summary in page.services]
+    networks = networks_by_id(managers) if ".Endpoint" in options.format else {}  # for the prefixes of virtual IPs
     troubled = any(summary.problem for summary in found)
     output.print_list(
         options,
@@ -54,6 +56,7 @@ def print_services(managers: Managers, wanted: list[control.Filter], options: Sw
         ],
         identity=lambda summary: words.short_id(summary.service.id, options.no_trunc),
         document=as_json,
+        fields=lambda summary: docker_rows.service(docker_objects.service(summary, networks)),
     )
 
 
@@ -83,6 +86,9 @@ def ps(context: typer.Context, services: Services, filter_: FilterFlag = None, *
 @takes(InspectOptions)
 def inspect(context: typer.Context, services: Services, *, options: InspectOptions) -> None:
     """Show services in full."""
+    if options.is_dockers:
+        inspect_like_docker(context, "service", services, options.format, stale=options.stale)
+        return
     from orchestrator.cli.formatting.pretty import service_lines
 
     managers = reading(context, options.stale)
@@ -92,7 +98,7 @@ def inspect(context: typer.Context, services: Services, *, options: InspectOptio
 
     names = network_names(managers) if options.pretty else {}
     pretty = (lambda one: service_lines(one, names)) if options.pretty else None
-    inspect_each(services, get, document=as_json, pretty=pretty, form=options.format)
+    inspect_each(services, get, document=as_json, pretty=pretty)
 
 
 def rm(

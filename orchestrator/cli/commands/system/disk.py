@@ -19,6 +19,7 @@ from orchestrator.cli.formatting.output import LIST_FORMATS, ListOptions
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.images.publishing import lost_by_pruning
 from orchestrator.cli.invocation import NoConfirmation, NodesOrAll, filters, session
+from orchestrator.cli.objects.like_docker import docker_rows
 from orchestrator.cli.objects.volumes import remove_copy, remove_everywhere, unused, unused_copies
 from orchestrator.cli.progress.all_nodes import answers
 from orchestrator.cli.startup.lazy import takes
@@ -60,7 +61,7 @@ def df(
         output.print_list_in_parts(
             how, COLUMNS, parts(),
             row=_row, identity=lambda usage: usage.type, document=as_json,
-            fields=lambda usage: {"TotalCount": str(usage.total)},
+            fields=lambda usage: docker_rows.disk_usage(usage.total, usage.size_bytes, usage.reclaimable_bytes),
         )  # fmt: skip
     for each in missing:
         output.note(f"{each}. It is missing here.")

@@ -14,8 +14,8 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.flags.times import moment
 from orchestrator.cli.formatting import output
-from orchestrator.cli.formatting.messages import UserKeys
 from orchestrator.cli.invocation import filters, session
+from orchestrator.cli.objects.like_docker import docker_objects
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.wording.objects import short_line
 
@@ -62,7 +62,7 @@ def events(context: typer.Context, *, options: EventFlags) -> None:
             if options.format == "text":
                 output.line(line_of(event))
             else:
-                output.print_records(options.format, [record(event)], {})
+                output.print_records(options.format, [docker_objects.event(event)], {})
         sys.stdout.flush()
 
 
@@ -73,20 +73,4 @@ def docker_line(event: types.Event) -> str:
     attributes = ", ".join(f"{key}={value}" for key, value in sorted(event.attributes.items()))
     return (
         f"{local:%Y-%m-%dT%H:%M:%S}.{event.at.nanos:09d}{offset} {event.type} {event.action} {event.id} ({attributes})"
-    )
-
-
-def record(event: types.Event) -> Any:
-    """The fields that Docker's templates and JSON have."""
-    from orchestrator.cli.formatting.templates import Record
-
-    return Record(
-        {
-            "Type": event.type,
-            "Action": event.action,
-            "Actor": {"ID": event.id, "Attributes": UserKeys(event.attributes)},
-            "scope": "swarm",
-            "time": event.at.seconds,
-            "timeNano": event.at.ToNanoseconds(),
-        }
     )

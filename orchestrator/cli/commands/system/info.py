@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import platform
-from typing import Annotated, Any
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
-from swarm.basics.errors import SwarmError
+from swarm.basics.errors import ManagerLocked, SwarmError
 from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -17,11 +18,15 @@ from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.invocation import session
 from orchestrator.client.calls import listed
 from orchestrator.client.session import Session
-from orchestrator.wording import words
+from orchestrator.docker.info import membership
 from orchestrator.wording.encryption import coverage
 from orchestrator.wording.objects import name_of
 
-Format = Annotated[str, typer.Option("--format", "-f", metavar="table|json|TEMPLATE", help="Output format")]
+if TYPE_CHECKING:
+    from swarm.v1.node_pb2 import LocalState
+
+FORMATS = ("table", "json", "full")
+Format = Annotated[str, typer.Option("--format", "-f", metavar="table|json|full|TEMPLATE", help="Output format")]
 
 
 def info(
@@ -32,36 +37,56 @@ def info(
     ] = False,
 ) -> None:
     """Show this host, its swarm and the managers' consensus."""
-    output.check_format(output_format, templates=True)
+    output.check_format(output_format, FORMATS, templates=True)
     connection = session(context)
     states = connection.states()
-    failure: SwarmError | None = None
-    swarm = None
+    swarm: control.GetInfoResponse | SwarmError
     try:
         swarm = connection.control().call(lambda stub: stub.GetInfo, control.GetInfoRequest())
     except SwarmError as error:
-        failure = error
-    if output_format != "table":
-        local = states[0].state if states else "inactive"
-        here = {
-            "local_node_state": local,
-            "control_available": bool(states) and states[0].role == types.NODE_ROLE_MANAGER,
-        }
-        shown = {**as_json(swarm), **here} if swarm is not None else None
-        if shown is None and output_format != "json":
-            shown = here
-        document = {"swarm": shown, "nodes": [as_json(state) for state in states]}
-        output.print_document(output_format, document)
+        swarm = error
+    if output_format == "table":
+        _print_text(connection, states, swarm)
+    elif output_format == "full":
+        output.print_json(_document(states, swarm))
     else:
-        names = _names(connection) if swarm is not None else {}
-        for state in states:
-            _host_lines(state, names)
-        if swarm is not None:
-            _swarm_lines(swarm, names)
-    if failure is not None and not states:
-        raise failure
-    if failure is not None and any(state.role == types.NODE_ROLE_MANAGER for state in states):
-        raise failure
+        from orchestrator.cli.commands.system import docker_info
+
+        shown = docker_info.info(connection, states[0] if states else None, swarm, output_format)
+        _print_both(output_format, shown, _document(states, swarm))
+    if isinstance(swarm, SwarmError) and (not states or any(one.role == types.NODE_ROLE_MANAGER for one in states)):
+        raise swarm
+
+
+def _document(states: Sequence[LocalState], swarm: control.GetInfoResponse | SwarmError) -> dict[str, Any]:
+    here = {
+        "local_node_state": states[0].state if states else "inactive",
+        "control_available": bool(states) and states[0].role == types.NODE_ROLE_MANAGER,
+    }
+    shown = None if isinstance(swarm, SwarmError) else {**as_json(swarm), **here}
+    return {"swarm": shown, "nodes": [as_json(state) for state in states]}
+
+
+def _print_both(form: str, dockers: Mapping[str, Any], ours: Mapping[str, Any]) -> None:
+    """Prints Docker's fields beside ours. The installers and upgrades of other releases read ours from `--format json`."""
+    from orchestrator.cli.formatting.records import paired
+
+    record = paired({**dockers, **ours}, ours, ("CreatedAt", "UpdatedAt"))
+    if form == "json":
+        output.print_json(record)
+    else:
+        output.print_records(form, [record])
+
+
+def _print_text(connection: Session, states: Sequence[LocalState], swarm: control.GetInfoResponse | SwarmError) -> None:
+    failure = swarm if isinstance(swarm, ManagerLocked) else None  # other errors follow the text
+    names = {} if isinstance(swarm, SwarmError) else _names(connection)
+    for state in states:
+        _host_lines(state, membership(state, failure if state.control_socket else None), names)
+    if not isinstance(swarm, SwarmError):
+        if not states:
+            output.line("Swarm: active")
+        _swarm_lines(swarm, names)
 
 
 def _names(connection: Session) -> dict[str, str]:
@@ -81,23 +106,29 @@ def _named(node_id: str, names: dict[str, str]) -> str:
     return f"{names[node_id]} ({node_id})" if names.get(node_id) else node_id or "none"
 
 
-def _host_lines(state: Any, names: dict[str, str]) -> None:
-    role = words.enum_word(types.NodeRole.DESCRIPTOR, state.role)
-    output.line(f"Node: {_named(state.node_id, names)}")
-    for name, text in (
-        ("State", state.state + (f" ({state.message})" if state.message else "")),
-        ("Role", role),
-        ("Address", state.address),
+def _host_lines(state: LocalState, member: Mapping[str, Any], names: dict[str, str]) -> None:
+    """`member` is Docker's `Swarm`. Its lines are those of `docker info`, for which scripts search."""
+    name = names.get(state.node_id) or state.hostname
+    output.line(f"Node: {_named(state.node_id, {state.node_id: name}) if state.node_id else name or 'none'}")
+    for heading, text in (
+        ("Swarm", member["LocalNodeState"]),
+        ("NodeID", member["NodeID"]),
+        ("Error", member["Error"]),
+        ("Is Manager", member["NodeID"] and str(member["ControlAvailable"]).lower()),
+        ("Node Address", member["NodeAddr"]),
         ("Tasks", str(state.tasks)),
-        ("Managers", ", ".join(state.managers)),
         ("Version", state.version),
     ):
         if text:
-            output.line(f" {name}: {text}")
+            output.line(f" {heading}: {text}")
+    if member["RemoteManagers"]:
+        output.line(" Manager Addresses:")
+        for manager in member["RemoteManagers"]:
+            output.line(f"  {manager['Addr']}")
 
 
 def _swarm_lines(swarm: control.GetInfoResponse, names: dict[str, str]) -> None:
-    output.line(f"Swarm: {swarm.cluster_id}")
+    output.line(f"ClusterID: {swarm.cluster_id}")
     output.line(f" Answered by: {_named(swarm.node_id, names)}")
     output.line(f" Leader: {_named(swarm.leader_id, names)}")
     output.line(f" Nodes: {swarm.nodes}")
@@ -119,13 +150,20 @@ def _swarm_lines(swarm: control.GetInfoResponse, names: dict[str, str]) -> None:
 
 def version(context: typer.Context, output_format: Format = "table") -> None:
     """Show the version of swarmctl, and of the manager if one is reachable, with their feature levels."""
-    output.check_format(output_format, templates=True)
+    output.check_format(output_format, FORMATS, templates=True)
     client = {"version": VERSION, "python": platform.python_version(), "feature_level": SUPPORTED}
-    manager = _manager_version(context)
+    answer = _manager(context)
+    manager = answer.version if answer else ""
     level = _swarm_level(context) if manager else None
     if output_format != "table":
         server = {"version": manager, "feature_level": level} if manager else None
-        output.print_document(output_format, {"client": client, "server": server})
+        document = {"client": client, "server": server}
+        if output_format == "full":
+            output.print_json(document)
+        else:
+            from orchestrator.cli.commands.system import docker_info
+
+            _print_both(output_format, {"Server": docker_info.server(session(context), answer)}, document)
         return
     output.line(f"Client: {client['version']} (Python {client['python']})")
     if manager:
@@ -145,8 +183,8 @@ def _swarm_level(context: typer.Context) -> int | None:
     return max(1, response.cluster.feature_level)  # the first release stored none
 
 
-def _manager_version(context: typer.Context) -> str:
+def _manager(context: typer.Context) -> control.GetInfoResponse | None:
     try:
-        return session(context).control().call(lambda stub: stub.GetInfo, control.GetInfoRequest(), timeout=2.0).version
+        return session(context).control().call(lambda stub: stub.GetInfo, control.GetInfoRequest(), timeout=2.0)
     except SwarmError:
-        return ""  # not an error: the client's version is shown anyway
+        return None  # not an error: the client's version is shown anyway

@@ -26,7 +26,7 @@ from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import (
     FilterFlag,
-    JsonFormat,
+    InspectFormat,
     PruneFilterFlag,
     filters,
     for_each,
@@ -34,10 +34,12 @@ from orchestrator.cli.invocation import (
     session,
 )
 from orchestrator.cli.objects.generic import NewFlags
+from orchestrator.cli.objects.like_docker import docker_objects, docker_rows, inspect_like_docker
 from orchestrator.cli.objects.volumes import (
     all_volumes,
     declarations,
     leftovers,
+    named,
     remove_copy,
     remove_everywhere,
     remove_pattern,
@@ -134,6 +136,7 @@ def ls(context: typer.Context, filter_: FilterFlag = None, *, options: VolumeLis
         row=lambda volume: _row(volume, options),
         identity=lambda volume: volume.spec.name,
         document=as_json,
+        fields=lambda volume: docker_rows.volume(docker_objects.volume(volume), has_size=options.size),
     )
 
 
@@ -191,20 +194,15 @@ def _use(node: control.VolumeOnNode, volume: control.VolumeSummary) -> str:
 def inspect(
     context: typer.Context,
     volumes: Names,
-    form: JsonFormat = "json",
+    form: InspectFormat = "full",
 ) -> None:
     """Show volumes in full."""
-    output.check_format(form, ("json",), templates=True)
-    found = {
-        volume.spec.name: volume for volume in all_volumes(session(context).control(), [], sizes=False, patterns=True)
-    }
-
-    def get(name: str) -> control.VolumeSummary:
-        if name not in found:
-            raise NotFound(f'volume "{name}" was not found; `swarmctl volume ls` lists what is there')
-        return found[name]
-
-    inspect_each(volumes, get, document=as_json, form=form)
+    output.check_format(form, ("full", "json"), templates=True)
+    if form != "full":
+        inspect_like_docker(context, "volume", volumes, form)
+        return
+    found = all_volumes(session(context).control(), [], sizes=False, patterns=True)
+    inspect_each(volumes, lambda name: named(found, name), document=as_json)
 
 
 def rm(

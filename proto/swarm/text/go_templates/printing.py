@@ -128,6 +128,8 @@ def _formatted(value: Any, directive: _Directive) -> str:
 
 def _pieces(value: Any, directive: _Directive) -> Iterator[str]:
     """The directive applies to each element of a map or a list."""
+    if isinstance(value, bytes):
+        value = from_bytes(value) if directive.verb in "sqxX" else list(value)
     if isinstance(value, Mapping):
         yield "map["
         for number, key in enumerate(sorted(value)):
@@ -177,6 +179,8 @@ def _text(value: Any, directive: _Directive) -> str:
 
 def _integer(value: int, directive: _Directive) -> str:
     verb, flags, _, precision = directive
+    if verb == "v" and type(value) is not int:  # a type with a text of its own, such as a duration
+        return _text(value, directive)
     if verb in "cq":
         character = chr(value) if 0 <= value < 0xD800 or 0xDFFF < value <= 0x10FFFF else "\ufffd"
         escaped = {"'": "\\'", '"': '"'}.get(character) or _escaped(character)

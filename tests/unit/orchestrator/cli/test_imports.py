@@ -75,6 +75,19 @@ print(*filter(is_loaded, heavy))
     assert done.stdout.split() == []
 
 
+@pytest.mark.slow
+def test_only_a_format_loads_the_translation_for_docker() -> None:
+    program = """
+from orchestrator.cli.startup.imports import is_loaded
+from orchestrator.cli.startup.lazy import Entry, load
+for command in (".service.listing:ls", ".nodes:ls", ".files:secret_ls", ".system.info:info", ".system.events:events"):
+    load("any", Entry(command, ""))
+print(*filter(is_loaded, ("orchestrator.docker.parts", "orchestrator.cli.formatting.records")))
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
+    assert done.stdout.split() == []
+
+
 def test_a_postponed_package_loads_whole_from_another_thread_and_with_imports_of_itself(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

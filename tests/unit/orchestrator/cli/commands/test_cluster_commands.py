@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.basics.errors import Conflict, FailedPrecondition, InUse, NotFound
+from swarm.basics.errors import Conflict, FailedPrecondition, InUse, ManagerLocked, NotFound
 from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
@@ -206,7 +206,7 @@ def test_node_inspect(script: Script, swarmctl: Run) -> None:
     script.answers["ListNodes"] = control.ListNodesResponse()
     assert json.loads(swarmctl("node", "inspect", "w1").out)[0]["status"]["state"] == "ready"
     assert swarmctl("node", "inspect", "-f", "{{.ManagerStatus}} {{.Spec.Role}}", "w1").lines == ["<no value> worker"]
-    members = [control.RaftMemberInfo(node_id="w1-id", reachable=True)]
+    members = [control.RaftMemberInfo(node_id="w1-id", reachable=True, leader=True)]
     script.answers["ListNodes"] = control.ListNodesResponse(members=members, leader_id="w1-id")
     assert " State:              Ready" in swarmctl("node", "inspect", "--pretty", "w1").lines
     manager = host("w1", types.NODE_ROLE_MANAGER)
@@ -214,7 +214,7 @@ def test_node_inspect(script: Script, swarmctl: Run) -> None:
     script.answers["GetNode"] = control.GetNodeResponse(node=manager)
     assert " Status:             Leader" in swarmctl("node", "inspect", "--pretty", "w1").lines
     fields = "{{.ManagerStatus.Leader}} {{.ManagerStatus.Reachability}} {{.ManagerStatus.Addr}} {{.Status.Addr}}"
-    assert swarmctl("node", "inspect", "-f", fields, "w1").lines == ["true reachable 10.0.0.1:2378 10.0.0.1"]
+    assert swarmctl("node", "inspect", "-f", fields, "w1").lines == ["true reachable 10.0.0.1:2377 10.0.0.1"]
 
 
 def test_networks(script: Script, swarmctl: Run) -> None:
@@ -441,9 +441,10 @@ def test_nodes_that_left_or_rejoined_come_with_a_hint(script: Script, swarmctl: 
     script.answers["ListNodes"] = control.ListNodesResponse(nodes=[left, old, new, lost])
     script.answers["GetInfo"] = control.GetInfoResponse()
     assert swarmctl("node", "ls").err.splitlines() == [
-        "Node w1 w1-id: it left the swarm; `swarmctl node rm w1-id` takes it off the list.",
+        "Node w1: it left the swarm; `swarmctl node rm w1` takes it off the list.",
         "Node w2 w2-old: its host is a member again, as another node; `swarmctl node rm w2-old` takes it off the list.",
     ]
+    assert "`swarmctl node rm w1-id`" in swarmctl("node", "ls", "--filter", "role=worker").err
     assert swarmctl("node", "ls", "-q").err == ""
 
 
@@ -462,7 +463,7 @@ def test_info_and_version(script: Script, swarmctl: Run) -> None:
     answer.raft.members.add(node_id="n1", address="10.0.0.1:2378", reachable=True, leader=True)
     script.answers["GetInfo"] = answer
     lines = swarmctl("info").lines
-    assert "Swarm: c1" in lines
+    assert {" Swarm: active", "ClusterID: c1"} < set(lines)
     assert "  n1  10.0.0.1:2378  reachable  leader" in lines
     known = types.Node(id="n1", description=types.NodeDescription(hostname="m1"))
     script.answers["ListNodes"] = control.ListNodesResponse(nodes=[known])
@@ -474,13 +475,37 @@ def test_info_and_version(script: Script, swarmctl: Run) -> None:
     script.answers["GetCluster"] = control.GetClusterResponse(cluster=types.Cluster(feature_level=10))
     levels = f"Feature level: 10 in the swarm, up to {SUPPORTED} in this client"
     assert swarmctl("version").lines[1:] == ["Manager: 0.1.0", levels]
-    versions = json.loads(swarmctl("version", "--format", "json").out)
+    versions = json.loads(swarmctl("version", "--format", "full").out)
     assert versions.pop("server") == {"version": "0.1.0", "feature_level": 10}
     assert versions.pop("client").keys() == {"version", "python", "feature_level"} and not versions
 
 
 def test_info_of_a_worker_is_no_failure(script: Script, swarmctl: Run) -> None:
-    script.answers["GetState"] = node.LocalState(state="active", node_id="w1", role=types.NODE_ROLE_WORKER)
+    script.answers["GetState"] = node.LocalState(
+        state="active", node_id="id", hostname="w1", address="10.0.0.2", managers=["10.0.0.1:2378"]
+    )
     script.answers["GetInfo"] = FailedPrecondition("not a manager")
     result = swarmctl("info")
-    assert (result.code, result.lines[0]) == (0, "Node: w1")
+    assert (result.code, result.lines[0]) == (0, "Node: w1 (id)")
+    assert {" Swarm: active", " Is Manager: false", "  10.0.0.1:2377"} < set(result.lines)
+    form = (
+        "{{.Name}} {{.Swarm.NodeID}} {{.Swarm.NodeAddr}} {{.Swarm.ControlAvailable}} {{gt .NCPU 0}} [{{.Swarm.Error}}]"
+    )
+    assert swarmctl("info", "-f", form).lines == ["w1 id 10.0.0.2 false true []"]
+
+
+def test_info_outside_a_swarm(script: Script, swarmctl: Run) -> None:
+    script.answers["GetState"] = node.LocalState(state="inactive", hostname="new")
+    script.answers["GetInfo"] = FailedPrecondition("not in a swarm")
+    assert swarmctl("info").lines[:2] == ["Node: new", " Swarm: inactive"]
+    assert swarmctl("info", "-f", "{{.Swarm.LocalNodeState}} [{{.Swarm.NodeID}}]").lines == ["inactive []"]
+    full, both = (json.loads(swarmctl("info", "-f", form).out) for form in ("full", "json"))
+    assert full.keys() == {"swarm", "nodes"} and both.items() > full.items()
+    assert both["Swarm"]["LocalNodeState"] == "inactive"
+
+
+def test_info_of_a_locked_manager(script: Script, swarmctl: Run) -> None:
+    script.answers["GetState"] = node.LocalState(state="active", node_id="n1", control_socket="/control.sock")
+    script.answers["GetInfo"] = ManagerLocked("the manager is locked")
+    assert " Swarm: locked" in swarmctl("info").lines
+    assert swarmctl("info", "-f", "{{.Swarm.LocalNodeState}} {{.Swarm.ControlAvailable}}").lines == ["locked false"]

@@ -283,7 +283,7 @@ def test_viewers_look_and_only_administrators_go_inside() -> None:
 def test_usage_has_dockers_field_names() -> None:
     now = [inside.TaskUsage(task_id="b" * 25, task_name="web.2"), inside.TaskUsage(task_id="a" * 25, task_name="web.1")]
     template = Template("{{.ID}} {{.Name}} {{.CPUPerc}} {{.PIDs}}")
-    assert [template.render(record) for record in records([], now)] == [
+    assert [template.render(record) for record in records([], now, {})] == [
         f"{'a' * 12} web.1 -- 0",
         f"{'b' * 12} web.2 -- 0",
     ]

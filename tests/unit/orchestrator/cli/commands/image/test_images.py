@@ -215,8 +215,9 @@ def test_inspecting_shows_what_an_image_is_made_of(script: Script, swarmctl: Run
     assert shown["config"].items() >= {"Cmd": ["sh"], "Labels": {"a.b": "c"}, "Env": None, "User": ""}.items()
     assert script.asked("Inspect")[1].reference == "web:1"
     script.answers["Inspect"] = answer
+    script.answers["GetState"] = node.LocalState()
     labels = "{{json .Config.Labels}} {{.RepoTags}}"
-    assert swarmctl("image", "inspect", "--format", labels, "web").lines == ['{"a.b": "c"} [r/web:1]']
+    assert swarmctl("image", "inspect", "--format", labels, "web").lines == ['{"a.b":"c"} [r/web:1]']
     assert swarmctl("image", "inspect", "--format", "table", "web").code == 2
 
 

@@ -134,6 +134,7 @@ def test_lists_and_inspect_take_dockers_formats(script: Script, swarmctl: Run) -
     ]
     found = json.loads(swarmctl("service", "ls", "--format", "json").out)
     assert (found["ID"], found["Name"], found["Mode"]) == (ID[:12], "web", "replicated")
+    script.answers["ListRevisions"] = control.ListRevisionsResponse()
     image = "{{.Spec.TaskTemplate.ContainerSpec.Image}} {{.ID}}"
     assert swarmctl("service", "inspect", "-f", image, "web").lines == [f"nginx:1 {ID}"]
     wrong = swarmctl("service", "ls", "--format", "{{.Nmae}}")

@@ -1,0 +1,205 @@
+"""The fields that Docker's client gives the rows of a list, for `--format`. Pure.
+
+Each function takes an object in Docker's JSON, as the client does. Our own tables say more.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
+from typing import Any
+
+from swarm.v1.types_pb2 import Cluster
+
+from orchestrator.cli.formatting.records import Record, paired
+from orchestrator.docker.authority import tls_info
+from orchestrator.docker.times import human_duration
+from orchestrator.wording import words
+
+Json = Mapping[str, Any]
+NOT_KNOWN = "N/A"
+_MODES = {
+    "Replicated": "replicated",
+    "Global": "global",
+    "ReplicatedJob": "replicated job",
+    "GlobalJob": "global job",
+}
+
+
+def node(shown: Json, here: str, cluster: Cluster | None) -> Record:
+    manager = shown.get("ManagerStatus")
+    fields = {
+        "Self": shown["ID"] == here,
+        "Hostname": shown["Description"]["Hostname"],
+        "Status": shown["Status"]["State"].capitalize(),
+        "Availability": shown["Spec"]["Availability"].capitalize(),
+        "ManagerStatus": "" if not manager else "Leader" if manager["Leader"] else manager["Reachability"].capitalize(),
+        "EngineVersion": shown["Description"]["Engine"]["EngineVersion"],
+        "TLSStatus": _tls_status(shown["Description"]["TLSInfo"], cluster),
+    }
+    return Record(fields, shown)
+
+
+def _tls_status(of_node: Json, cluster: Cluster | None) -> str:
+    if cluster is None or not cluster.ca.certificate_pem:
+        return "Unknown"
+    return "Ready" if of_node == paired(tls_info(cluster)) else "Needs Rotation"
+
+
+def service(shown: Json) -> Record:
+    spec = shown["Spec"]
+    fields = {
+        "Mode": next(_MODES[mode] for mode in spec["Mode"]),
+        "Replicas": _replicas(spec, shown["ServiceStatus"]),
+        "Image": _without_digest(spec["TaskTemplate"]["ContainerSpec"]["Image"]),
+        "Ports": ", ".join(_ingress_ports(shown["Endpoint"].get("Ports") or ())),
+    }
+    return Record(fields, shown)
+
+
+def _replicas(spec: Json, status: Json) -> str:
+    mode, desired, completed = spec["Mode"], status["DesiredTasks"], status["CompletedTasks"]
+    text = f"{status['RunningTasks']}/{desired}"
+    if "ReplicatedJob" in mode:
+        return f"{text} ({completed}/{mode['ReplicatedJob']['TotalCompletions']} completed)"
+    if "GlobalJob" in mode:
+        return f"{text} ({completed}/{desired + completed} completed)"
+    most = spec["TaskTemplate"].get("Placement", {}).get("MaxReplicas")
+    return f"{text} (max {most} per node)" if most and "Replicated" in mode else text
+
+
+def _without_digest(image: str) -> str:
+    """An image that has no tag keeps its digest."""
+    name = image.partition("@")[0]
+    if ":" not in name.rpartition("/")[2]:
+        return image
+    return name.removeprefix("docker.io/library/").removeprefix("docker.io/")
+
+
+def _ingress_ports(ports: Iterable[Json]) -> Iterator[str]:
+    """`*:8080->80/tcp`. Consecutive ports become a range."""
+    found = sorted(
+        (port["Protocol"], port.get("PublishedPort", 0), port["TargetPort"])
+        for port in ports
+        if port["PublishMode"] == "ingress"
+    )
+    ranges: list[list[tuple[str, int, int]]] = []
+    for protocol, outside, inside in found:
+        if ranges and ranges[-1][-1] in ((protocol, outside - 1, inside), (protocol, outside - 1, inside - 1)):
+            ranges[-1].append((protocol, outside, inside))
+        else:
+            ranges.append([(protocol, outside, inside)])
+    for each in ranges:
+        (protocol, outside, inside), (_, last_outside, last_inside) = each[0], each[-1]
+        yield f"*:{_range(outside, last_outside)}->{_range(inside, last_inside)}/{protocol}"
+
+
+def _range(first: int, last: int) -> str:
+    return f"{first}-{last}" if last > first else str(first)
+
+
+def task(shown: Json, name: str, *, whole: bool) -> Record:
+    status, image = shown["Status"], shown["Spec"]["ContainerSpec"]["Image"]
+    ports = (status.get("PortStatus") or {}).get("Ports") or ()
+    fields = {
+        "Name": name,
+        "Image": image if whole else _without_digest(image),
+        "DesiredState": shown["DesiredState"].capitalize(),
+        "CurrentState": f"{status['State'].capitalize()} {_ago(status['Timestamp']).lower()}",
+        "Ports": ",".join(f"*:{each['PublishedPort']}->{each['TargetPort']}/{each['Protocol']}" for each in ports),
+    }
+    return Record(fields, shown)
+
+
+def network(shown: Json) -> Record:
+    fields = {
+        "Driver": shown["Driver"],
+        "Scope": shown["Scope"],
+        "CreatedAt": str(shown["Created"]),
+        **{name: str(shown.get(f"Enable{name}", False)).lower() for name in ("IPv4", "IPv6")},
+        "Internal": str(shown["Internal"]).lower(),
+    }
+    return Record(fields, shown)
+
+
+def file(shown: Json) -> Record:
+    fields = {
+        "ID": shown["ID"],
+        "Driver": "",
+        "CreatedAt": _ago(shown["CreatedAt"]),
+        "UpdatedAt": _ago(shown["UpdatedAt"]),
+    }
+    return Record(fields, shown)
+
+
+def volume(shown: Json, *, has_size: bool) -> Record:
+    fields = {
+        **{name: shown[name] for name in ("Driver", "Scope", "Mountpoint")},
+        **dict.fromkeys(("Availability", "Group", "Links", "Status"), NOT_KNOWN),
+        **({} if has_size else {"Size": NOT_KNOWN}),
+    }
+    return Record(fields, shown)
+
+
+def image(shown: Json, repository: str, ours: Json) -> Record:
+    """An image has a row for each of its names."""
+    digests = (each.partition("@") for each in shown["RepoDigests"])
+    fields = {
+        "Repository": repository,
+        "Digest": next((digest for owner, _, digest in digests if owner == repository), "<none>"),
+        "CreatedAt": _local_time(shown["Created"]),
+        "CreatedSince": _since(shown["Created"]),
+        "Containers": NOT_KNOWN if shown["Containers"] < 0 else str(shown["Containers"]),
+        "VirtualSize": _size(shown["Size"]),
+        **dict.fromkeys(("SharedSize", "UniqueSize"), NOT_KNOWN),
+    }
+    return Record(fields, paired(shown, ours))
+
+
+def container(shown: Json, *, whole: bool) -> Record:
+    mounts = shown["Mounts"]
+    size, virtual = shown.get("SizeRw", 0), shown.get("SizeRootFs", 0)
+    fields = {
+        "State": shown["State"],
+        "CreatedAt": _local_time(shown["Created"]),
+        "RunningFor": _since(shown["Created"]),
+        "Networks": ",".join(shown["NetworkSettings"]["Networks"]),
+        "Mounts": ",".join(words.shorten(each.get("Name") or each["Source"], 15, whole) for each in mounts),
+        "LocalVolumes": str(sum(each.get("Driver") == "local" for each in mounts)),
+        "Size": words.size(size) + (f" (virtual {words.size(virtual)})" if virtual else ""),
+        "Platform": None,
+    }
+    return Record(fields, shown)
+
+
+def plugin(shown: Json) -> Record:
+    fields = {name: shown[name] for name in ("Enabled", "PluginReference")}
+    return Record(fields, shown)
+
+
+def memory_usage(used: int, limit: int) -> str:
+    return " / ".join(_size(count, 1024, ("B", "KiB", "MiB", "GiB", "TiB")) for count in (used, limit))
+
+
+def disk_usage(count: int, size: int, reclaimable: int) -> Json:
+    share = f" ({100 * reclaimable // size}%)" if size else ""
+    return {"TotalCount": str(count), "Size": _size(size), "Reclaimable": f"{_size(reclaimable)}{share}"}
+
+
+def _size(count: float, base: int = 1000, units: Sequence[str] = ("B", "kB", "MB", "GB", "TB")) -> str:
+    """With four digits, where `words.size` has three."""
+    power = sum(count >= base**each for each in range(1, len(units)))
+    return f"{count / base**power:.4g}{units[power]}"
+
+
+def _ago(moment: str) -> str:
+    return _since(datetime.fromisoformat(moment).timestamp())
+
+
+def _since(seconds: float) -> str:
+    return f"{human_duration(time.time() - seconds)} ago"
+
+
+def _local_time(seconds: int) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S %z %Z", time.localtime(seconds))
