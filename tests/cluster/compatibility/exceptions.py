@@ -32,6 +32,14 @@ EXCEPTIONS = (
         changelog="Kubernetes files have a misspelt field",
         pattern=r"0 became 2: .*: this field would have no effect; do you mean",
     ),
+    Change(
+        changelog="a script reads names or `profiles` from `stack config`",
+        pattern=r"stack config .* → no field \.(name|(networks|volumes|secrets|configs)\..+\.name|services\..+\.profiles)$",
+    ),
+    Change(
+        changelog="a new service mounts a path of the project, and a constraint names its node",
+        pattern=r"became 2: .*bind\.x-on-node",
+    ),
 )
 
 
