@@ -38,17 +38,22 @@ class Record(Part):
 def paired(shown: Mapping[str, Any], ours: Any = None, times: Container[str] = ()) -> Record:
     """Joins an object in Docker's JSON with ours. Docker's client prints the fields in `times` in Go's format."""
 
+    def fields(value: Mapping[str, Any], own: Any) -> dict[str, Any]:
+        return {
+            name: pair(name, each, _found(own, name)) if isinstance(each, dict | list) else typed(name, each, times)
+            for name, each in value.items()
+        }
+
     def pair(name: str, value: Any, own: Any) -> Any:
-        if isinstance(value, dict):
-            if isinstance(own, UserKeys) or name == "Labels":
-                return UserKeys(sorted(value.items()))
-            return Part({key: pair(key, each, _found(own, key)) for key, each in value.items()}, own)
         if isinstance(value, list):
             others = own if isinstance(own, list) and len(own) == len(value) else [None] * len(value)
             return [pair("", each, other) for each, other in zip(value, others, strict=True)]
-        return typed(name, value, times)
+        if not isinstance(value, dict):
+            return value
+        is_of_user = isinstance(own, UserKeys) or name == "Labels"
+        return UserKeys(sorted(value.items())) if is_of_user else Part(fields(value, own), own)
 
-    return Record(pair("", dict(shown), ours), ours)
+    return Record(fields(shown, ours), ours)
 
 
 def of_ours(document: Mapping[str, Any]) -> Record:
@@ -93,7 +98,7 @@ def _spelled(name: str) -> str:
 
 def _found(value: Any, name: str) -> Any:
     """Ignores case and underscores, except in the keys that users chose."""
-    if not isinstance(value, Mapping):
+    if not isinstance(value, dict):
         return _MISSING
     if name in value or isinstance(value, UserKeys):
         return value.get(name, _MISSING)

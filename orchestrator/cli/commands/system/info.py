@@ -109,7 +109,8 @@ def _named(node_id: str, names: dict[str, str]) -> str:
 def _host_lines(state: LocalState, member: Mapping[str, Any], names: dict[str, str]) -> None:
     """`member` is Docker's `Swarm`. Its lines are those of `docker info`, for which scripts search."""
     name = names.get(state.node_id) or state.hostname
-    output.line(f"Node: {_named(state.node_id, {state.node_id: name}) if state.node_id else name or 'none'}")
+    title = f"{name} ({state.node_id})" if name and state.node_id else name or state.node_id or "none"
+    output.line(f"Node: {title}")
     for heading, text in (
         ("Swarm", member["LocalNodeState"]),
         ("NodeID", member["NodeID"]),
