@@ -90,8 +90,12 @@ async def test_the_controllers_stop_no_task_and_create_none(swarm: Upgraded) -> 
         await swarm.transactions.commit_in_parts(changes)
     assert not changes
 
+    # A node that has left the swarm runs nothing, although earlier releases still wanted its global tasks.
+    left = {node.id for node in snapshot.nodes if has_left(node)}
+
     def wanted(snapshot: Snapshot) -> set[str]:
-        return {task.id for task in snapshot.tasks if task.desired_state <= types.TASK_STATE_RUNNING}
+        tasks = (task for task in snapshot.tasks if task.node_id not in left)
+        return {task.id for task in tasks if task.desired_state <= types.TASK_STATE_RUNNING}
 
     assert wanted(snapshot) == wanted(swarm.before)
     assert all(remedy_of(task) for task in snapshot.tasks if cause_of(task.status) == types.TASK_CAUSE_AWAITS_DATA)

@@ -34,7 +34,7 @@ STAYS = {
         Contents.contents_at Successor.since DataUpgrade.snapshot_at Rewind.to Rewind.at VolumeHome.contents_at
         VolumeHome.leaving_since BackupStatus.contents_at BackupSet.at Volume.contents_at ReleaseSnapshots.at
         BackupStatus.complete_at ReadBack.verified_at ReadBack.candidate_at Task.snapshot_at
-        JobRun.planned_at PlannedPeriod.since PlannedPeriod.until""",
+        JobRun.planned_at PlannedPeriod.since PlannedPeriod.until FormerName.until""",
     "a node's clock wrote it": """
         NodeDescription.certificate_expires_at ClosedTask.since UsedVolume.used_at HeldVolume.contents_at HeldVolume.settled
         CopyComparison.began_at CopyComparison.finished_at CopyComparison.found_at HostProblem.since NetworkRepair.at
