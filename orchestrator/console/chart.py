@@ -12,12 +12,13 @@ from typing import NamedTuple
 
 from swarm.v1.dashboards_pb2 import Dashboard
 
-from orchestrator.console.markup import Markup, moment, tag
+from orchestrator.console.markup import Content, Markup, breakable, moment, tag
 
 HEIGHT = 100
 MAX_STEPS = 4  # of the vertical axis
 TIME_STEPS = 3
 DAY = 86400
+TINY = 1e-12  # an axis takes less for 0
 
 Values = Sequence[float]  # one for each of the chart's times; NaN: unknown
 
@@ -37,23 +38,33 @@ class Unit(NamedTuple):
         """The value with about three digits, in the unit that suits `like` or itself."""
         if math.isnan(value):
             return "–"
-        size = max((size for size in self.names if size <= (like or value)), default=min(self.names))
+        size = max((size for size in self.names if size <= abs(like or value)), default=min(self.names))
         scaled = value / size
-        return (f"{scaled:,.0f}" if scaled >= 100 else f"{round(scaled, 2):.3g}") + self.names[size]
+        return (f"{scaled:,.0f}" if 100 <= abs(scaled) < 1e6 else f"{scaled:.3g}") + self.names[size]
 
 
-RATE = Unit(1, {1: "/s"})
+def _prefixed(least: float, symbol: str) -> Unit:
+    return Unit(least, {1000.0**power: f" {prefix}{symbol}".rstrip() for power, prefix in enumerate(("", *"kMGTPE"))})
+
+
+RATE = Unit(1, {1: "/s", 1e6: " M/s"})
 PERCENT = Unit(0.01, {0.01: " %"})
 SECONDS = Unit(0.01, {0.001: " ms", 1: " s", 3600: " h", DAY: " days"})
 UNITS = {  # by their names in dashboards.proto
     "count": Unit(4, {1: ""}),
+    "number": Unit(1, {1: "", 1e6: " M", 1e9: " G", 1e12: " T"}),
     "per-second": RATE,
     "per-minute": Unit(1, {1: "/min"}),
     "share": PERCENT,
     "cores": PERCENT,
     "seconds": SECONDS,
-    "bytes": Unit(1e6, {1e3: " kB", 1e6: " MB", 1e9: " GB", 1e12: " TB"}),
-    "bytes-per-second": Unit(1e3, {1: " B/s", 1e3: " kB/s", 1e6: " MB/s", 1e9: " GB/s"}),
+    "seconds-per-second": Unit(0.001, {0.001: " ms/s", 1: " s/s"}),
+    "bytes": _prefixed(1e6, "B"),
+    "bytes-per-second": _prefixed(1e3, "B/s"),
+    "celsius": Unit(1, {1: " °C"}),
+    "hertz": _prefixed(1, "Hz"),
+    "volts": _prefixed(1, "V"),
+    "watts": _prefixed(1, "W"),
 }
 
 
@@ -62,31 +73,36 @@ def unit_of(name: str) -> Unit:
     return UNITS.get(name, UNITS["count"])
 
 
-def ticks(highest: float) -> list[float]:
-    """Round values at equal distances, from 0 to at least `highest`, which is positive."""
-    power = 10.0 ** math.floor(math.log10(highest / MAX_STEPS))
-    step = next(power * factor for factor in (1, 2, 2.5, 5, 10, 20) if power * factor * MAX_STEPS >= highest)
-    return [step * number for number in range(math.ceil(round(highest / step, 9)) + 1)]
+def ticks(highest: float, lowest: float = 0.0) -> list[float]:
+    """Round values at equal distances that include 0. `lowest` is at most 0, and `highest` at least 0 and above it."""
+    span = highest - lowest
+    power = 10.0 ** math.floor(math.log10(span / MAX_STEPS))
+    step = next(power * factor for factor in (1, 2, 2.5, 5, 10, 20) if power * factor * MAX_STEPS >= span)
+    first, last = math.floor(round(lowest / step, 9)), math.ceil(round(highest / step, 9))
+    return [step * number for number in range(first, last + 1)]
 
 
-def chart(id_: str, found: Dashboard.Chart, timeline: Timeline) -> Markup:
+def chart(id_: str, found: Dashboard.Chart, timeline: Timeline, about: Content = None, below: Content = None) -> Markup:
+    """`about` follows the title, and `below` the names of the lines."""
     unit, times = unit_of(found.unit), timeline.times
     title = f"{found.title}, the highest {len(found.lines)}" if found.has_more else found.title
-    highest = max((value for line in found.lines for value in line.values if not math.isnan(value)), default=None)
-    levels = ticks(max(highest or 0.0, unit.least, found.reaches))
-    top, width = levels[-1], len(times) - 1
+    known = [value for line in found.lines for value in line.values if not math.isnan(value)]
+    highest, lowest = max([0.0, *known]), min([0.0, *known])
+    least = 0.0 if found.fits_values and highest - lowest > TINY else max(unit.least, found.reaches)
+    levels = ticks(max(highest, least), lowest)
+    width = len(times) - 1
     seconds = times[-1] - times[0]
     marked = [min(width, (at - times[0]) / times.step) for at in timeline.marks if times[0] <= at]
     plot = tag(
         "svg",
-        tag("path", d="".join(f"M0 {_y(level, top)}H{width}" for level in levels), class_="grid"),
-        (tag("g", _paths(line.values, top), class_=f"series-{number}") for number, line in enumerate(found.lines)),
+        tag("path", d="".join(f"M0 {_y(level, levels)}H{width}" for level in levels), class_="grid"),
+        (tag("g", _paths(line.values, levels), class_=f"series-{number}") for number, line in enumerate(found.lines)),
         tag("path", d="".join(f"M{x:.1f} 0V{HEIGHT}" for x in marked), class_="mark"),
         tag("path", class_="cursor"),
         viewBox=f"0 0 {width} {HEIGHT}",
         preserveAspectRatio="none",
         role="img",
-        aria_label=f"{title}: {'no data' if highest is None else f'at most {unit.text(highest)}'}",
+        aria_label=f"{title}: {f'at most {unit.text(max(known))}' if known else 'no data'}",
         data_style="day" if seconds >= DAY else "minute",
         data_start=times.start,
         data_step=times.step,
@@ -94,16 +110,17 @@ def chart(id_: str, found: Dashboard.Chart, timeline: Timeline) -> Markup:
     axis = (moment(at, "calendar" if seconds >= TIME_STEPS * DAY else "minute") for at in times[:: width // TIME_STEPS])
     return tag(
         "figure",
-        tag("figcaption", tag("strong", title), tag("span", class_="pointed")),
+        tag("figcaption", tag("strong", breakable(title)), tag("span", class_="pointed"), about),
         tag(
             "div",
-            (tag("span", unit.text(level, top)) for level in reversed(levels)),
+            (tag("span", unit.text(level, max(levels, key=abs))) for level in reversed(levels)),
             class_="levels",
             aria_hidden="true",
         ),
         plot,
         tag("div", axis, class_="axis", aria_hidden="true"),
         tag("ul", _keys(found.lines, unit), class_="keys"),
+        below,
         id=id_,
         class_="chart",
     )
@@ -117,19 +134,19 @@ def _keys(lines: Sequence[Dashboard.Line], unit: Unit) -> Iterator[Markup]:
         yield tag("li", line.name, tag("b", unit.text(latest)), pointed, class_=f"key series-{number}")
 
 
-def _y(value: float, top: float) -> str:
-    return f"{HEIGHT * (1 - value / top):.1f}"
+def _y(value: float, levels: Sequence[float]) -> str:
+    return f"{HEIGHT * (levels[-1] - value) / (levels[-1] - levels[0]):.1f}"
 
 
-def _paths(values: Values, top: float) -> Iterator[Markup]:
+def _paths(values: Values, levels: Sequence[float]) -> Iterator[Markup]:
     """A line and the area below it, with gaps where values are unknown."""
     line = area = ends = ""
     for _, run in groupby(enumerate(values), key=lambda pair: math.isnan(pair[1])):
-        if known := [(x, _y(value, top)) for x, value in run if not math.isnan(value)]:
+        if known := [(x, _y(value, levels)) for x, value in run if not math.isnan(value)]:
             path = "M" + "L".join(f"{x} {y}" for x, y in known)
             line += path
             ends += "M{} {}h0".format(*known[-1])  # a dot, which also shows a single value
-            area += f"{path}V{HEIGHT}H{known[0][0]}z"
+            area += f"{path}V{_y(0, levels)}H{known[0][0]}z"
     yield tag("path", d=area, class_="area")
     yield tag("path", d=line, class_="line")
     yield tag("path", d=ends, class_="line ends")

@@ -40,8 +40,8 @@ def stack_path(name: str) -> str:
     return f"stack?{urlencode({'name': name})}"
 
 
-def dashboard_path(type_: str, name: str, span: str = "") -> str:
-    wanted = {"type": type_, "name": name, "span": span}
+def dashboard_path(type_: str, name: str, span: str = "", more: Mapping[str, str | int] | None = None) -> str:
+    wanted = {"type": type_, "name": name, "span": span, **(more or {})}
     return f"dashboards?{urlencode({key: value for key, value in wanted.items() if value})}"
 
 

@@ -25,14 +25,14 @@ def queries(chart: model.Chart) -> Iterator[str]:
     """Those whose results `partial_times` needs."""
     if chart.source:
         yield _SCRAPES
-        yield from (_of_lost_hosts(chart.source, model.label_of(line)) for line in chart.lines)
+        yield from (_of_lost_hosts(chart, model.label_of(line)) for line in chart.lines)
 
 
 def partial_times(chart: model.Chart, label: str, value: str, results: Results) -> set[int]:
     """Of the line in which `label` has this value. Without a label, of a line that adds up all series."""
     if not chart.source:
         return set()
-    lost = results.get(_of_lost_hosts(chart.source, label), ())
+    lost = results.get(_of_lost_hosts(chart, label), ())
     times = {int(at) for each in lost if each["metric"].get(label, value) == value for at, _ in each["values"]}
     for each in results.get(_SCRAPES, ()):
         usual = median_low(float(count) for _, count in each["values"])
@@ -40,5 +40,7 @@ def partial_times(chart: model.Chart, label: str, value: str, results: Results) 
     return times
 
 
-def _of_lost_hosts(source: str, label: str) -> str:
-    return f"group by ({label}) (last_over_time({source}[$__rate_interval]) and on (instance) {_LOST})"
+def _of_lost_hosts(chart: model.Chart, label: str) -> str:
+    lost = f'label_replace({_LOST}, "{chart.host_label}", "$1", "instance", "(.*)")'
+    series = f"last_over_time({chart.source}[$__rate_interval]) and on ({chart.host_label}) {lost}"
+    return f"group by ({model.grouping(label)}) ({series})"

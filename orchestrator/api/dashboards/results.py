@@ -17,6 +17,8 @@ from orchestrator.monitoring.panels import model
 MAX_LINES = 6  # of a chart
 MAX_ROWS = 100  # of a table
 MAX_UPDATES = 100
+MAX_NAME = 100  # characters of a line's name
+HUGE = 1e100  # exporters write larger values for "no limit"
 _SECONDS = {"y": 365 * 86400, "w": 7 * 86400, "d": 86400, "h": 3600, "m": 60, "s": 1}
 
 
@@ -30,19 +32,23 @@ def figures(panels: Sequence[model.Figure], results: Results) -> Iterator[Dashbo
 def charts(sections: Mapping[str, Sequence[model.Chart]], results: Results, times: range) -> Iterator[Dashboard.Chart]:
     for section, panels in sections.items():
         for panel in panels:
-            lines = list(_lines(panel, results, times))
-            is_by_label = any(map(model.label_of, panel.lines))
-            if is_by_label and len(lines) > 1:
-                lines = [line for line in lines if _peak(line)] or [_all_zero(lines)]
-            if lines:
-                yield Dashboard.Chart(
-                    section=section,
-                    title=panel.title,
-                    unit=panel.unit,
-                    lines=_largest(lines) if is_by_label else lines,
-                    has_more=len(lines) > MAX_LINES,
-                    reaches=panel.reaches,
-                )
+            if (drawn := chart(panel, results, times)).lines:
+                drawn.section = section
+                yield drawn
+
+
+def chart(panel: model.Chart, results: Results, times: range) -> Dashboard.Chart:
+    lines = list(_lines(panel, results, times))
+    is_by_label = any(map(model.label_of, panel.lines))
+    if is_by_label and len(lines) > 1:
+        lines = [line for line in lines if _peak(line)] or [_all_zero(lines)]
+    return Dashboard.Chart(
+        title=panel.title,
+        unit=panel.unit,
+        lines=_largest(lines) if is_by_label else lines,
+        has_more=len(lines) > MAX_LINES,
+        reaches=panel.reaches,
+    )
 
 
 def tables(
@@ -120,11 +126,11 @@ def _lines(panel: model.Chart, results: Results, times: range) -> Iterator[Dashb
     for name, query in panel.lines.items():
         for series in results.get(query, ()):
             label = model.label_of(name)
-            value = series["metric"].get(label, name)
+            value = series["metric"].get(label, "(none)") if label else name
             partial = partial_times(panel, label, value, results)
             known = {int(at): _number(text) for at, text in series["values"] if int(at) not in partial}
             if not all(map(math.isnan, known.values())):
-                yield Dashboard.Line(name=value, values=[known.get(at, math.nan) for at in times])
+                yield Dashboard.Line(name=value[:MAX_NAME], values=[known.get(at, math.nan) for at in times])
 
 
 def _largest(lines: Sequence[Dashboard.Line]) -> list[Dashboard.Line]:
@@ -134,7 +140,7 @@ def _largest(lines: Sequence[Dashboard.Line]) -> list[Dashboard.Line]:
 
 
 def _peak(line: Dashboard.Line) -> float:
-    return max((each for each in line.values if each > 0), default=0)
+    return max((abs(each) for each in line.values if not math.isnan(each)), default=0)
 
 
 def _all_zero(lines: Sequence[Dashboard.Line]) -> Dashboard.Line:
@@ -145,4 +151,4 @@ def _all_zero(lines: Sequence[Dashboard.Line]) -> Dashboard.Line:
 
 def _number(text: str) -> float:
     value = float(text)
-    return value if math.isfinite(value) else math.nan
+    return value if abs(value) < HUGE else math.nan

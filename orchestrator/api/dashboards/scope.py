@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from swarm.basics.clock import seconds_of
@@ -15,6 +16,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.dashboards_pb2 import Dashboard, DashboardRequest
 
 from orchestrator.core.queries.lookup import find_node, find_service, name_of_task
+from orchestrator.core.queries.scraping import scraping_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.teams.sight import Sight, seen_by
@@ -38,6 +40,7 @@ class Scope:
     node_pattern: str = model.ANY
     failures: Sequence[Dashboard.Failure] = ()
     stacks: Sequence[str] = ()  # whose dashboards it links to
+    ports: Sequence[int] = ()  # at which a service exports its own metrics
 
     def has_dashboard(self, type_: str, name: str) -> bool:
         """Prometheus also knows removed services and nodes, and the console's route."""
@@ -82,8 +85,17 @@ def scope_of(snapshot: Snapshot, caller: Peer, request: DashboardRequest, since:
         name = services[0].spec.name
     names = sorted({each.spec.name for each in services})
     failures = _failures(seen, [task for each in services for task in seen.tasks.of_service(each.id)], since)
-    stacks = _stacks(services) if type_ == "service" else []
-    return Scope(type_, panels, sight, seen, name, names, model.one_of(names), failures=failures, stacks=stacks)
+    stacks, ports = (_stacks(services), _ports(services[0])) if type_ == "service" else ([], ())
+    return Scope(
+        type_, panels, sight, seen, name, names, model.one_of(names), failures=failures, stacks=stacks, ports=ports
+    )
+
+
+def _ports(service: types.Service) -> Sequence[int]:
+    with suppress(InvalidArgument):  # a finding says so
+        if scraping := scraping_of(service):
+            return scraping.ports
+    return ()
 
 
 def _stacks(services: Iterable[types.Service]) -> list[str]:

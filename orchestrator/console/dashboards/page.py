@@ -11,6 +11,7 @@ from swarm.v1.dashboards_pb2 import Dashboard
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.console.chart import DAY, Timeline, chart, unit_of
+from orchestrator.console.dashboards import exported
 from orchestrator.console.dashboards.reading import Choice, seconds_in
 from orchestrator.console.health import BAD, WAIT
 from orchestrator.console.markup import Content, Markup, Page, Region, breakable, moment, prose, tag
@@ -37,7 +38,7 @@ def dashboard_page(choice: Choice, found: Dashboard, findings: Sequence[Finding]
         block("notices", (tag("p", prose(text), class_="warning") for text in found.notices)),
         block("figures", tag("ul", map(_tile, found.figures), class_="tiles") if found.figures else None),
         block("troubles", _alerts(choice, found, rights), _failures(found)),
-        Region("charts", dict(_charts(found))),
+        Region("charts", dict(_charts(choice, found))),
         block("tables", (_table(each, choice) for each in found.tables)),
     )
     return Page(f"Dashboards – {title}", parts, FILES)
@@ -48,7 +49,7 @@ def _title(title: str, whole: str, choice: Choice, found: Dashboard) -> Markup:
     above = None if choice.type == "swarm" else tag("a", whole, href=dashboard_path("swarm", "", choice.span))
     tables = [tag("a", each.title, href=f"#table-{each.type}") for each in found.tables]
     spans = (
-        tag("a", span, href=dashboard_path(choice.type, choice.name, span), aria_current=span == choice.span and "true")
+        tag("a", span, href=choice._replace(span=span).path(), aria_current=span == choice.span and "true")
         for span in _spans(found.kept_seconds or USUAL_RETENTION)
     )
     return heading(
@@ -125,9 +126,10 @@ def _failures(found: Dashboard) -> Markup | None:
     )
 
 
-def _charts(found: Dashboard) -> Iterator[tuple[str, Markup]]:
+def _charts(choice: Choice, found: Dashboard) -> Iterator[tuple[str, Markup]]:
     """By the ids of the elements."""
-    if not found.charts:
+    has_own = found.HasField("exported")
+    if not found.charts and not has_own:
         if not found.notices:
             yield (
                 "no-data",
@@ -135,12 +137,19 @@ def _charts(found: Dashboard) -> Iterator[tuple[str, Markup]]:
             )
         return
     timeline = Timeline(range(found.start, found.end + 1, found.step), [each.at for each in found.updates])
+    if has_own:
+        yield exported.ID, _section(exported.ID, exported.TITLE, _updates(found))
+        yield from exported.exported_parts(choice, found.exported, timeline)
     for number, (section, charts) in enumerate(groupby(found.charts, key=lambda each: each.section)):
         id_ = f"section-{number}"
-        yield id_, tag("div", tag("h2", section), None if number else _updates(found), id=id_, class_="section")
+        yield id_, _section(id_, section, None if number or has_own else _updates(found))
         for place, each in enumerate(charts):
             id_ = f"chart-{number}-{place}"
             yield id_, chart(id_, each, timeline)
+
+
+def _section(id_: str, title: str, note: Markup | None) -> Markup:
+    return tag("div", tag("h2", title), note, id=id_, class_="section")
 
 
 def _updates(found: Dashboard) -> Markup | None:

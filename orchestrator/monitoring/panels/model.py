@@ -31,6 +31,12 @@ class Unit(enum.StrEnum):
     SECONDS = "seconds"
     BYTES = "bytes"
     BYTES_PER_SECOND = "bytes-per-second"
+    SECONDS_PER_SECOND = "seconds-per-second"
+    NUMBER = "number"  # of any size
+    CELSIUS = "celsius"
+    HERTZ = "hertz"
+    VOLTS = "volts"
+    WATTS = "watts"
 
 
 class Limits(NamedTuple):
@@ -64,6 +70,7 @@ class Chart(NamedTuple):
     limits: Limits = NO_LIMITS
     reaches: float = 0.0  # the least top of its axis
     source: str = ""  # selects series of the agents that it adds up; the chart has a gap while one of those is lost
+    host_label: str = "instance"  # names the host in those series
 
 
 class Table(NamedTuple):
@@ -107,6 +114,16 @@ def one_of(names: Iterable[str]) -> str:
     return "|".join(re.sub(r"[\\.+*?()|\[\]{}^$]", r"\\\g<0>", name) for name in sorted(names)) or r"[^\s\S]"
 
 
+def quoted(text: str) -> str:
+    """A string in a query. No character can end it, or begin a variable."""
+    return json.dumps(text, ensure_ascii=False).replace("$", r"\u0024")  # PromQL knows all escapes that this writes
+
+
+def grouping(*labels: str) -> str:
+    """The labels for `by (…)`. Only Prometheus 3 has names that need quotes."""
+    return ", ".join(each if re.fullmatch(r"[A-Za-z_]\w*", each, re.ASCII) else quoted(each) for each in labels if each)
+
+
 def window_of(step: int) -> int:
     """The seconds over which a chart takes rates. Each such window holds the same number of scrapes."""
     return SCRAPE * math.ceil(max(LEAST_WINDOW, step + WINDOW_OVERLAP) / SCRAPE)
@@ -117,8 +134,8 @@ def filled(query: str, *, service: str, node: str, seconds: int, step: int) -> s
     return Template(
         query
     ).safe_substitute(  # leaves the `$1` of label_replace
-        service=json.dumps(service, ensure_ascii=False)[1:-1],  # PromQL knows all escapes that this writes
-        node=json.dumps(node, ensure_ascii=False)[1:-1],
+        service=quoted(service)[1:-1],
+        node=quoted(node)[1:-1],
         __range=f"{seconds}s",
         __rate_interval=f"{window_of(step)}s",
     )

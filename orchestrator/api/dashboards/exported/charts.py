@@ -1,0 +1,159 @@
+"""Chooses the queries, the unit and the split of one metric, from its type, its name and some of its series. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from orchestrator.api.dashboards.exported.catalogue import MAX_NAME, Metric, Type
+from orchestrator.api.dashboards.gaps import Series
+from orchestrator.core.queries.scraping import TARGET_LABELS
+from orchestrator.monitoring.panels import model
+from orchestrator.monitoring.panels.definitions import MOST_SERIES
+from orchestrator.monitoring.panels.model import Unit
+
+MAX_LABELS = 12  # that a chart offers
+QUANTILES = (99, 95, 50)  # percent
+TIMESTAMPS = (1e9, 1e10)  # seconds between these are dates from 2001 on
+
+
+class Measure(NamedTuple):
+    """What a word in a metric's name says about its values."""
+
+    unit: Unit = Unit.NUMBER
+    rate: Unit = Unit.PER_SECOND  # of a counter
+    factor: float = 1  # converts to these units
+
+    @property
+    def adds_up(self) -> bool:
+        """The sum of two temperatures or latencies means nothing."""
+        return self.unit in (Unit.NUMBER, Unit.BYTES, Unit.BYTES_PER_SECOND, Unit.PER_SECOND, Unit.WATTS)
+
+
+_SECONDS = {"seconds": 1, "milliseconds": 1e-3, "ms": 1e-3, "microseconds": 1e-6, "nanoseconds": 1e-9}
+_BYTES = {"bytes": 1, "kilobytes": 1e3, "megabytes": 1e6}
+_MEASURES = {
+    **{word: Measure(Unit.SECONDS, Unit.SECONDS_PER_SECOND, factor) for word, factor in _SECONDS.items()},
+    **{word: Measure(Unit.BYTES, Unit.BYTES_PER_SECOND, factor) for word, factor in _BYTES.items()},
+    **{unit.value: Measure(unit) for unit in (Unit.CELSIUS, Unit.HERTZ, Unit.VOLTS, Unit.WATTS)},
+    "joules": Measure(rate=Unit.WATTS),
+    "ratio": Measure(Unit.SHARE),
+    "percent": Measure(Unit.SHARE, factor=0.01),
+    "count": Measure(),
+}
+
+
+class Plan(NamedTuple):
+    """`labels` are those by which it can be split."""
+
+    chart: model.Chart
+    meaning: str
+    labels: Sequence[str]
+    split: str
+
+
+def selector(service: str, *names: str) -> str:
+    """The series that the service exports, or only those with these names."""
+    if not names:
+        named = ""
+    elif len(names) == 1:
+        named = f"__name__={model.quoted(names[0])}, "
+    else:
+        named = f"__name__=~{model.quoted(model.one_of(names))}, "
+    return f'{{{named}service={model.quoted(service)}, port!=""}}'
+
+
+def measure_of(name: str) -> Measure:
+    """By the last word of the name that is a unit."""
+    found = next(
+        (_MEASURES[word] for word in reversed(re.split("[_.:]", name.lower())) if word in _MEASURES), Measure()
+    )
+    return found._replace(unit=found.rate) if name.endswith("_per_second") else found
+
+
+def plan(service: str, metric: Metric, sample: Sequence[Series], wanted: str | None) -> Plan:
+    """`wanted` is the label that the user chose. One that the metric lacks means no split."""
+    values: dict[str, set[str]] = defaultdict(set)
+    for each in sample:
+        for label, value in each["metric"].items():
+            values[label].add(value)
+    hidden = ("__name__", *TARGET_LABELS, {Type.HISTOGRAM: "le", Type.SUMMARY: "quantile"}.get(metric.type))
+    own = sorted(label for label in values if label not in hidden and len(label) <= MAX_NAME)[:MAX_LABELS]
+    labels = ["task", *(label for label in ("node", "port") if len(values[label]) > 1), *own]
+    if wanted is None:
+        wanted = _usual_split(metric, {label: values[label] for label in own}, len(values["task"]))
+    split = wanted if wanted in labels else ""
+    unit, lines, meaning = _Lines(service, metric, split).of_type(sample)
+    chart = model.Chart(metric.name, unit, lines, source=selector(service, "up"), host_label="node")
+    return Plan(chart, f"{metric.type.capitalize()}: {meaning}", labels, split)
+
+
+def _usual_split(metric: Metric, values: dict[str, set[str]], tasks: int) -> str:
+    """The label with the fewest values, and one with words before one with numbers: the mode of a CPU, not its number."""
+    if metric.type in (Type.HISTOGRAM, Type.SUMMARY):
+        return ""
+    varied = [(all(map(str.isdigit, each)), len(each), label) for label, each in values.items() if len(each) > 1]
+    if varied:
+        return min(varied)[-1]
+    return "task" if tasks > 1 and metric.type is not Type.COUNTER else ""  # all tasks may report the same thing
+
+
+class _Lines:
+    """Each kind of chart returns its unit, its queries by the names of their lines, and what they show."""
+
+    def __init__(self, service: str, metric: Metric, split: str) -> None:
+        self._service, self._metric, self._split = service, metric, split
+        self._measure = measure_of(metric.name)
+
+    def of_type(self, sample: Sequence[Series]) -> tuple[Unit, dict[str, str], str]:
+        metric, unit = self._metric, self._measure.unit
+        if metric.type is Type.COUNTER:
+            return self._measure.rate, self._line("all", self._rate()), "the rate, summed"
+        if metric.type is Type.HISTOGRAM:
+            return unit, self._quantiles(), "the 95th percentile" if self._split else "percentiles"
+        if metric.has_quantiles and not self._split:  # quantiles of several series cannot be joined
+            return (
+                unit,
+                {"{{quantile}}": self._scaled(f"max by (quantile) ({self._series()})")},
+                "the highest quantiles",
+            )
+        if metric.type is Type.SUMMARY:
+            return unit, self._line("mean", f"{self._rate('_sum')} / {self._rate('_count')}"), "the mean"
+        return self._values(sample)
+
+    def _values(self, sample: Sequence[Series]) -> tuple[Unit, dict[str, str], str]:
+        unit, by = self._measure.unit, f"by ({model.grouping(self._split)})"
+        if self._is_date(sample):
+            age = f"time() - {self._scaled(f'max {by} ({self._series()} > 0)')}"
+            return unit, self._named("age", age), "how long ago the latest time was"
+        if self._measure.adds_up:
+            return unit, self._line("all", f"sum {by} ({self._series()})"), "the value, summed"
+        return unit, self._line("all", f"max {by} ({self._series()})"), "the highest value"
+
+    def _is_date(self, sample: Sequence[Series]) -> bool:
+        values = [float(each["value"][1]) * self._measure.factor for each in sample]
+        looks_so = "timestamp" in self._metric.name or any(TIMESTAMPS[0] < each < TIMESTAMPS[1] for each in values)
+        return self._measure.unit is Unit.SECONDS and looks_so
+
+    def _quantiles(self) -> dict[str, str]:
+        lines: dict[str, str] = {}
+        for percent in (95,) if self._split else QUANTILES:
+            lines |= self._line(f"p{percent}", f"histogram_quantile({percent / 100}, {self._rate('_bucket', 'le')})")
+        return lines
+
+    def _series(self, suffix: str = "") -> str:
+        return selector(self._service, self._metric.name + suffix)
+
+    def _rate(self, suffix: str = "", kept: str = "") -> str:
+        return f"sum by ({model.grouping(self._split, kept)}) (rate({self._series(suffix)}[$__rate_interval]))"
+
+    def _scaled(self, query: str) -> str:
+        return f"{query} * {self._measure.factor}"
+
+    def _line(self, name: str, query: str) -> dict[str, str]:
+        return self._named(name, self._scaled(query))
+
+    def _named(self, name: str, query: str) -> dict[str, str]:
+        return {f"{{{{{self._split}}}}}": f"topk({MOST_SERIES}, {query})"} if self._split else {name: query}
