@@ -2,42 +2,29 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import math
 import re
-import subprocess
 import time
-import urllib.error
-import urllib.request
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack
 from itertools import product
 from pathlib import Path
-from typing import Any, NamedTuple
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from swarm.basics.errors import InvalidArgument, NotFound, PermissionDenied
 from swarm.basics.names import PROMETHEUS_SERVICE, STACK_LABEL
-from swarm.identity.peers import LOCAL_PEER, Peer
 from swarm.monitoring import table
-from swarm.rpc.channels import open_local
-from swarm.rpc.servers import RpcServer
 from swarm.v1 import types_pb2 as types
-from swarm.v1.dashboards_pb2 import Dashboard, DashboardRequest, PrometheusRequest, PrometheusResponse
-from swarm.v1.monitoring_pb2_grpc import NodeUsageServicer, add_NodeUsageServicer_to_server
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
-from orchestrator.api.dashboards import prometheus as through_agents
-from orchestrator.api.dashboards.reading import read_dashboard
+from orchestrator.core.queries.scraping import PORT_LABEL
 from orchestrator.core.store import Snapshot
 from orchestrator.features.findings.teams import member_of
 from orchestrator.monitoring.panels import definitions, model
 from orchestrator.monitoring.settings import DASHBOARDS, as_yaml
-from tests.integration.agent.proxy.support import reserved_port
-from tests.integration.orchestrator.monitoring.test_rules import promtool
+from tests.integration.orchestrator.monitoring.served import Agent, Server, agent_of, running
 from tests.support.prometheus import Prometheus, grafana_queries
 from tests.support.waiting import eventually
 from tests.unit.orchestrator.features.findings.test_findings import node, swarm
@@ -62,18 +49,6 @@ ALERTS = {
 }
 
 
-class Server(NamedTuple):
-    address: str
-    now: int  # of its last samples
-
-    def get(self, target: str) -> str:
-        try:
-            with urllib.request.urlopen(f"http://{self.address}{target}", timeout=60) as response:
-                return str(response.read().decode())
-        except urllib.error.HTTPError as error:
-            return error.read().decode()
-
-
 def history(now: int) -> Iterator[str]:
     """Counters grow by 1 a second. Each service was updated two days ago, and two minutes ago."""
     times = [*range(now - 3 * DAY, now - 600, 300), *range(now - 600, now + 1, 15)]
@@ -95,41 +70,20 @@ def history(now: int) -> Iterator[str]:
                 updated = max(each for each in (0, now - 2 * DAY, now - 120) if each <= at)
                 value = updated if metric is table.UPDATE_START else 1 if metric.kind == "gauge" else at
                 yield f"{name}{{{text}}} {value} {at}\n"
-    yield "# EOF\n"
 
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory, programs: Path) -> Iterator[Server]:
     directory, now = tmp_path_factory.mktemp("prometheus"), int(time.time())
-    (directory / "history").write_text("".join(history(now)))
-    promtool(
-        "tsdb",
-        "create-blocks-from",
-        "--max-block-duration=200h",
-        "openmetrics",
-        f"{directory}/history",
-        f"{directory}/data",
-        programs=programs,
-    )
     rules = [{"alert": name, "expr": "vector(1)", "labels": labels} for name, labels in ALERTS.items()]
     rules.append({"alert": "Pending", "expr": "vector(1)", "for": "1h"})
     (directory / "rules.yaml").write_text(as_yaml({"groups": [{"name": "a", "interval": "1s", "rules": rules}]}))
-    (directory / "prometheus.yml").write_text(as_yaml({"rule_files": ["rules.yaml"]}))
-    with reserved_port() as port:
-        made = Server(f"127.0.0.1:{port}", now)
-        storage = (f"--storage.tsdb.{each}" for each in ("path=data", "retention.time=3w", "retention.size=2GB"))
-        with subprocess.Popen(
-            [programs / "prometheus", "--config.file=prometheus.yml", *storage, f"--web.listen-address={made.address}"],
-            cwd=directory,
-        ) as process:
-            try:
-                eventually(lambda: len(Prometheus(made.get).ask("ALERTS")) == len(rules), timeout=120)
-                yield made
-            finally:
-                process.kill()
+    with running(programs, directory, now, history(now), {"rule_files": ["rules.yaml"]}) as made:
+        eventually(lambda: len(Prometheus(made.get).ask("ALERTS")) == len(rules), timeout=120)
+        yield made
 
 
-def state() -> Snapshot:
+def state(*labelled: str) -> Snapshot:
     services = [
         types.Service(id=name, spec=types.ServiceSpec(name=name, labels={STACK_LABEL: stack} if stack else {}))
         for name, stack in {**STACKS, PROMETHEUS_SERVICE: ""}.items()
@@ -145,36 +99,15 @@ def state() -> Snapshot:
             types.TASK_STATE_RUNNING if task.service_id == PROMETHEUS_SERVICE else types.TASK_STATE_FAILED
         )
         task.status.recorded_at.GetCurrentTime()
+    for each in services:
+        if each.id in labelled:
+            each.spec.labels[PORT_LABEL] = "9100"
     return swarm(node("m1"), *services, *tasks, *(Team(id=name, spec=TeamSpec(name=name)) for name in ("shop", "blog")))
-
-
-class Agent(NodeUsageServicer):
-    """Passes requests on. tests/cluster/test_monitoring.py has the real one."""
-
-    def __init__(self, server: Server) -> None:
-        self._server = server
-        self.through: through_agents.Prometheus
-        self.breaks = "nothing"  # the requests that contain this
-
-    async def GetFromPrometheus(self, request: PrometheusRequest, context: Any) -> PrometheusResponse:
-        text = await asyncio.to_thread(self._server.get, request.target.replace(self.breaks, "("))
-        return PrometheusResponse(body=text.encode())
-
-    async def read(self, type_: str, name: str = "", seconds: int = 600, caller: Peer = LOCAL_PEER) -> Dashboard:
-        request = DashboardRequest(type=type_, name=name, seconds=seconds)
-        return await read_dashboard(state(), self.through, caller, request, self._server.now)
 
 
 @pytest.fixture
 async def agent(server: Server, tmp_path: Path) -> AsyncIterator[Agent]:
-    async with AsyncExitStack() as stack:
-        made, rpc = Agent(server), RpcServer()
-        add_NodeUsageServicer_to_server(made, rpc.server)
-        rpc.listen_unix(tmp_path / "agent")
-        await rpc.start()
-        stack.push_async_callback(rpc.stop, 0)
-        channel = await stack.enter_async_context(open_local(tmp_path / "agent"))
-        made.through = through_agents.Prometheus(lambda _: channel)
+    async with agent_of(server, state(), tmp_path) as made:
         yield made
 
 
