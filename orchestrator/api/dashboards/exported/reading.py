@@ -22,7 +22,7 @@ PAGE_SIZE = 12  # metrics
 SAMPLE = 200  # series of a metric from which its labels are known
 MAX_HELP = 500  # characters
 # What the queries of one page may read. Prometheus needs a few seconds for either.
-MAX_SERIES, MAX_SAMPLES = 20_000, 50_000_000
+MAX_SERIES, MAX_SAMPLES = 10_000, 30_000_000
 
 
 async def add_exported(page: Dashboard.Exported, queries: Queries, scope: Scope, request: DashboardRequest) -> None:

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import math
 import re
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from swarm.v1.dashboards_pb2 import Dashboard
 from swarm.v1.monitoring_pb2 import UsageHistory
 from swarm.v1.traffic_pb2 import Responses
 
-from orchestrator.console.chart import MAX_STEPS, UNITS, Unit, ticks
+from orchestrator.console.chart import HEIGHT, MAX_STEPS, UNITS, Timeline, Unit, chart, ticks
 from orchestrator.console.pages.service import service_page
 from orchestrator.console.reading import ServiceDetails
 from tests.unit.orchestrator.console.test_pages import NOW, summary, words_in
@@ -21,6 +24,15 @@ def test_an_axis_fits_its_values_and_has_distinct_labels(unit: Unit, factor: flo
     levels = ticks(highest)
     assert levels[0] == 0 and 0.999 * highest < levels[-1] <= 2 * highest
     assert len({unit.text(level, levels[-1]) for level in levels}) == len(levels) <= MAX_STEPS + 1
+
+
+@pytest.mark.slow
+@given(st.sampled_from(list(UNITS)), st.lists(st.floats(-1e99, 1e99) | st.just(math.nan), min_size=4, max_size=4))
+def test_any_values_lie_inside_their_chart(unit: str, values: list[float]) -> None:
+    found = Dashboard.Chart(unit=unit, fits_values=True, lines=[Dashboard.Line(values=values)])
+    (line,) = re.findall(r'd="([^"]*)" class="line"', chart("a", found, Timeline(range(4))))
+    heights = [float(each) for each in re.findall(r" ([^ML]+)", line)]
+    assert len(heights) == sum(not math.isnan(each) for each in values) and all(0 <= each <= HEIGHT for each in heights)
 
 
 def test_charts_have_axes_units_and_gaps() -> None:

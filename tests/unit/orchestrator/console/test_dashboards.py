@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import math
+import re
+from html import unescape
+from urllib.parse import parse_qsl, urlsplit
 
 from swarm.v1.dashboards_pb2 import Dashboard
 from swarm.v1.overview_pb2 import Finding
@@ -43,6 +46,30 @@ def test_a_dashboard_shows_days_releases_and_the_cause_of_its_own_problem() -> N
     assert 'aria-label="critical"' in html and "50 %" in html
 
 
+def test_a_services_own_metrics_stay_text_and_their_links_keep_the_choice() -> None:
+    found = week()
+    own = found.exported
+    own.total, own.matching, own.skipped, own.page_size, own.prefixes[MARKUP] = 90, 30, 12, 12, 2
+    metric = own.metrics.add(help=f"`{MARKUP}`", meaning="Gauge", labels=["task", MARKUP], split="task")
+    metric.chart.MergeFrom(Dashboard.Chart(title=f"a&{MARKUP}", unit="number", fits_values=True))
+    metric.chart.lines.add(name=MARKUP, values=[-0.002, *[0.004] * 6])
+    own.metrics.add(chart=Dashboard.Chart(title=MARKUP), meaning="Left out")
+    choice = Choice("service", "web", "7d", f'">{MARKUP}', 12, (("other", "code"),))
+    page = dashboard_page(choice, found, [], ADMIN)
+    words = words_in(page.html())
+    assert MARKUP not in page.html() and "Matches 13–14 of 30" in words and "Left out." in words
+    assert "0.004 0.002 0 -0.002" in words and 'class="mark"' in page.regions()["charts"].children["metric-0"]
+
+    links = {words_in(text): path for path, text in re.findall(r'<a [^>]*href="([^"]*)"[^>]*>(.*?)</a>', page.html())}
+
+    def chosen(link: str) -> Choice:
+        return Choice.of(dict(parse_qsl(urlsplit(unescape(links[link])).query)))
+
+    assert chosen("1h") == choice._replace(span="1h")
+    assert chosen("task") == choice._replace(splits=(("other", "code"), (f"a&{MARKUP}", "task")))
+    assert chosen("Next") == choice._replace(skip=14, splits=())
+
+
 async def test_without_prometheus_the_page_says_how_to_get_it(browser: Browser, guard: Guard) -> None:
     await browser.open(guard.link(8080))
     page = await browser.get("dashboards", type="service", name="web")
@@ -50,6 +77,7 @@ async def test_without_prometheus_the_page_says_how_to_get_it(browser: Browser, 
     for query, status in (
         ({"type": "service", "name": "other"}, "404"),
         ({"type": "query"}, "400"),
+        ({"skip": "-1"}, "400"),
         ({"span": "0h"}, "400"),
         ({"span": "9999d"}, "400"),
     ):
