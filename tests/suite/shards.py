@@ -149,9 +149,9 @@ SHARDS = (
     ),
     Shard(
         "operations",
-        "cluster/test_charts.py cluster/test_dashboard.py cluster/test_monitoring.py cluster/test_doctor.py cluster/test_status.py "
+        "cluster/test_dashboard.py cluster/test_monitoring.py cluster/test_doctor.py cluster/test_status.py "
         "cluster/test_system.py cluster/test_overview.py cluster/test_log* cluster/test_labs.py cluster/test_readme.py "
-        "cluster/test_guide.py cluster/test_bad_links.py",
+        "cluster/test_guide.py cluster/test_bad_links.py cluster/test_charts.py",
         "orchestrator/monitoring/* orchestrator/prometheus/* orchestrator/features/findings/* "
         "orchestrator/features/notifications/* agent/logs/* docs/* *.md",
     ),
