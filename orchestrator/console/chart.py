@@ -34,11 +34,14 @@ class Unit(NamedTuple):
     least: float  # the axis reaches at least this far, so that noise looks small
     names: Mapping[float, str]  # by their size
 
+    def size_for(self, value: float) -> float:
+        return max((size for size in self.names if size <= abs(value)), default=min(self.names))
+
     def text(self, value: float, like: float = 0.0) -> str:
         """The value with about three digits, in the unit that suits `like` or itself."""
         if math.isnan(value):
             return "–"
-        size = max((size for size in self.names if size <= abs(like or value)), default=min(self.names))
+        size = self.size_for(like or value)
         scaled = value / size
         return (f"{scaled:,.0f}" if 100 <= abs(scaled) < 1e6 else f"{scaled:.3g}") + self.names[size]
 
@@ -89,7 +92,8 @@ def chart(id_: str, found: Dashboard.Chart, timeline: Timeline, about: Content =
     known = [value for line in found.lines for value in line.values if not math.isnan(value)]
     highest, lowest = max([0.0, *known]), min([0.0, *known])
     least = 0.0 if found.fits_values and highest - lowest > TINY else max(unit.least, found.reaches)
-    levels = ticks(max(highest, least), lowest)
+    size = unit.size_for(max(highest, least, -lowest))  # round hours are no round seconds
+    levels = [size * level for level in ticks(max(highest, least) / size, lowest / size)]
     width = len(times) - 1
     seconds = times[-1] - times[0]
     marked = [min(width, (at - times[0]) / times.step) for at in timeline.marks if times[0] <= at]

@@ -17,8 +17,8 @@ MAX_NAME = 250  # characters; a longer one would not fit into a request
 _OF_PROMETHEUS = re.compile(
     "up|scrape_(duration_seconds|samples_scraped|samples_post_metric_relabeling|series_added)|ALERTS(_FOR_STATE)?"
 )
-# What client libraries add by themselves, and constants. They come last.
-_INCIDENTAL = re.compile(r"(go|process|promhttp|python|jvm|nodejs|dotnet)_.*|.*_(info|settings_.*|exporter_.*)")
+_OF_RUNTIMES = "(go|process|promhttp|python|jvm|nodejs|dotnet)_.*"  # client libraries add these by themselves
+_INCIDENTAL = re.compile(f"{_OF_RUNTIMES}|.*_(info|settings_.*|exporter_.*)")  # these come last
 
 
 class Type(enum.StrEnum):
@@ -104,5 +104,6 @@ def matching(metrics: Iterable[Metric], search: str) -> list[Metric]:
 
 def prefixes(names: Sequence[str]) -> dict[str, int]:
     """The first two words that most names share."""
-    counts = Counter(found[0] for name in names if (found := re.match("[^_]+_[^_]+_", name)))
+    own = (name for name in names if not re.fullmatch(_OF_RUNTIMES, name))
+    counts = Counter(found[0] for name in own if (found := re.match("[^_]+_[^_]+_", name)))
     return {prefix: count for prefix, count in counts.most_common(MAX_PREFIXES) if 1 < count < len(names)}

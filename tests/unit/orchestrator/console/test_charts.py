@@ -35,6 +35,11 @@ def test_any_values_lie_inside_their_chart(unit: str, values: list[float]) -> No
     assert len(heights) == sum(not math.isnan(each) for each in values) and all(0 <= each <= HEIGHT for each in heights)
 
 
+def test_an_axis_of_hours_has_round_labels() -> None:
+    found = Dashboard.Chart(unit="seconds", lines=[Dashboard.Line(values=[15800] * 4)])
+    assert words_in(chart("a", found, Timeline(range(4)))).startswith("6 h 4 h 2 h 0 h")
+
+
 def test_charts_have_axes_units_and_gaps() -> None:
     shop, history = summary("shop", 1, 1), UsageHistory()
     shop.service.spec.routes.add(domain="shop.test")
