@@ -149,9 +149,7 @@ def test_one_label_is_all_that_a_service_needs(provide_web_image: Callable[[Test
             lab.swarmctl("secret", "create", name, str(tmp_path / name))
         lab.swarmctl("stack", "deploy", "-c", str(old), timeout=300)
         lab.swarmctl("stack", "deploy", "-c", str(file), "s", timeout=240)
-        eventually(
-            lambda: "s_two is not scraped" in status() and "swarmctl monitoring enable" in status(), timeout=150
-        )
+        eventually(lambda: "s_two is not scraped" in status() and "swarmctl monitoring enable" in status(), timeout=150)
 
         lab.swarmctl("monitoring", "enable", "--quiet", "--image=prometheus", timeout=300)
         lab.swarmctl("service", "update", "--quiet", "--publish-add=9090:9090", PROMETHEUS_SERVICE, timeout=120)

@@ -26,11 +26,6 @@ class Measure(NamedTuple):
     rate: Unit = Unit.PER_SECOND  # of a counter
     factor: float = 1  # converts to these units
 
-    @property
-    def adds_up(self) -> bool:
-        """The sum of two temperatures or latencies means nothing."""
-        return self.unit in (Unit.NUMBER, Unit.BYTES, Unit.BYTES_PER_SECOND, Unit.PER_SECOND, Unit.WATTS)
-
 
 _SECONDS = {"seconds": 1, "milliseconds": 1e-3, "ms": 1e-3, "microseconds": 1e-6, "nanoseconds": 1e-9}
 _BYTES = {"bytes": 1, "kilobytes": 1e3, "megabytes": 1e6}
@@ -43,6 +38,9 @@ _MEASURES = {
     "percent": Measure(Unit.SHARE, factor=0.01),
     "count": Measure(),
 }
+# The sum of two temperatures or of two maxima means nothing.
+_AMOUNTS = {Unit.NUMBER, Unit.BYTES, Unit.BYTES_PER_SECOND, Unit.PER_SECOND, Unit.WATTS}
+_NO_AMOUNTS = {"max", "maximum", "min", "minimum", "avg", "average", "mean", "duration", "latency", "age", "lag"}
 
 
 class Plan(NamedTuple):
@@ -67,10 +65,12 @@ def selector(service: str, *names: str) -> str:
 
 def measure_of(name: str) -> Measure:
     """By the last word of the name that is a unit."""
-    found = next(
-        (_MEASURES[word] for word in reversed(re.split("[_.:]", name.lower())) if word in _MEASURES), Measure()
-    )
+    found = next((_MEASURES[word] for word in reversed(_words(name)) if word in _MEASURES), Measure())
     return found._replace(unit=found.rate) if name.endswith("_per_second") else found
+
+
+def _words(name: str) -> list[str]:
+    return re.split("[_.:]", name.lower())
 
 
 def plan(service: str, metric: Metric, sample: Sequence[Series], wanted: str | None) -> Plan:
@@ -83,21 +83,24 @@ def plan(service: str, metric: Metric, sample: Sequence[Series], wanted: str | N
     own = sorted(label for label in values if label not in hidden and len(label) <= MAX_NAME)[:MAX_LABELS]
     labels = ["task", *(label for label in ("node", "port") if len(values[label]) > 1), *own]
     if wanted is None:
-        wanted = _usual_split(metric, {label: values[label] for label in own}, len(values["task"]))
+        wanted = _usual_split(metric, {label: values[label] for label in own}, values["task"])
     split = wanted if wanted in labels else ""
     unit, lines, meaning = _Lines(service, metric, split).of_type(sample)
     chart = model.Chart(metric.name, unit, lines, source=selector(service, "up"), host_label="node")
     return Plan(chart, f"{metric.type.capitalize()}: {meaning}", labels, split)
 
 
-def _usual_split(metric: Metric, values: dict[str, set[str]], tasks: int) -> str:
+def _usual_split(metric: Metric, values: dict[str, set[str]], tasks: set[str]) -> str:
     """The label with the fewest values, and one with words before one with numbers: the mode of a CPU, not its number."""
     if metric.type in (Type.HISTOGRAM, Type.SUMMARY):
         return ""
     varied = [(all(map(str.isdigit, each)), len(each), label) for label, each in values.items() if len(each) > 1]
     if varied:
         return min(varied)[-1]
-    return "task" if tasks > 1 and metric.type is not Type.COUNTER else ""  # all tasks may report the same thing
+    if len(tasks) < 2 or metric.type is Type.COUNTER:
+        return ""
+    # All tasks may report the same thing. Those of a global service have a node's id instead of a number.
+    return "task" if all(task.rpartition(".")[2].isdigit() for task in tasks) else "node"
 
 
 class _Lines:
@@ -128,7 +131,7 @@ class _Lines:
         if self._is_date(sample):
             age = f"time() - {self._scaled(f'max {by} ({self._series()} > 0)')}"
             return unit, self._named("age", age), "how long ago the latest time was"
-        if self._measure.adds_up:
+        if unit in _AMOUNTS and _NO_AMOUNTS.isdisjoint(_words(self._metric.name)):
             return unit, self._line("all", f"sum {by} ({self._series()})"), "the value, summed"
         return unit, self._line("all", f"max {by} ({self._series()})"), "the highest value"
 
