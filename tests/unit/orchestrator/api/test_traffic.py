@@ -15,7 +15,7 @@ from swarm.rpc.servers import RpcServer
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import LogRecord, ServiceLogsRequest
 from swarm.v1.monitoring_pb2 import UsageHistory, UsageHistoryRequest, UsagePoint
-from swarm.v1.monitoring_pb2_grpc import add_NodeUsageServicer_to_server
+from swarm.v1.monitoring_pb2_grpc import NodeUsageServicer, add_NodeUsageServicer_to_server
 from swarm.v1.node_pb2 import TaskLogsRequest
 from swarm.v1.node_pb2_grpc import NodeAgentServicer, add_NodeAgentServicer_to_server
 from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic, TrafficRequest
@@ -25,7 +25,7 @@ from orchestrator.core.store import Create, Update, copy_of
 from tests.unit.orchestrator.api.support import CONTEXT, Api, web
 
 
-class Agent(NodeAgentServicer, NodeProxyServicer):
+class Agent(NodeAgentServicer, NodeProxyServicer, NodeUsageServicer):
     unrecorded: Sequence[int] = ()
 
     async def GetTraffic(self, request: TrafficRequest, context: Any) -> Traffic:
@@ -37,9 +37,6 @@ class Agent(NodeAgentServicer, NodeProxyServicer):
         return UsageHistory(
             points=[UsagePoint(at=at, **used) for at in (60, 1_700_000_000 - 61)], unrecorded=self.unrecorded
         )
-
-    async def GetFromPrometheus(self, request: Any, context: Any) -> None:
-        raise NotImplementedError
 
     async def TaskLogs(self, request: TaskLogsRequest, context: Any) -> AsyncIterator[LogRecord]:
         yield LogRecord(
