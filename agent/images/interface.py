@@ -76,6 +76,7 @@ class ImageDetails:
     document: dict[str, object] = field(default_factory=dict)  # the whole configuration
     layer_sizes: tuple[int, ...] = ()  # bytes, of each of `layers`
     digests: tuple[str, ...] = ()  # of its manifests and indexes
+    document_bytes: int = 0  # the size of the configuration as it is stored
 
 
 class RootSize(NamedTuple):
@@ -114,6 +115,15 @@ class Pruned:
 
 
 HOST_NETWORK = Path("host")  # instead of the path of a network namespace
+
+
+@dataclass(frozen=True)
+class Removed:
+    """What `ImageStore.remove` has done to one image."""
+
+    id: str
+    names: tuple[str, ...]  # those that it has lost
+    is_deleted: bool  # users see it no more; its files stay while containers use them
 
 
 class Result(str):
@@ -230,9 +240,13 @@ class ImageStore(Protocol):
 
     # The last line of `pull` is the image's id. The last line of `push` is the digest in the registry.
 
-    def pull(self, reference: str, auth: str = "") -> AsyncIterator[str]: ...
+    def pull(self, reference: str, auth: str = "", *, verify: bool = False) -> AsyncIterator[str]: ...
 
     def push(self, reference: str, auth: str = "") -> AsyncIterator[str]: ...
+
+    async def manifest_size(self, reference: str, digest: str, auth: str = "") -> int:
+        """The bytes of a manifest in the reference's repository. 0 if the registry does not tell quickly."""
+        ...
 
     async def push_index(self, reference: str, digests: Sequence[str], auth: str = "") -> str:
         """Pushes an index of images that are in the reference's repository already. Returns its digest."""
@@ -285,7 +299,7 @@ class ImageStore(Protocol):
         pruned while their deployment may still be submitted."""
         ...
 
-    async def remove(self, reference: str, *, force: bool) -> str: ...
+    async def remove(self, reference: str, *, force: bool) -> Removed: ...
 
     async def disk_usage(self) -> list[system.DiskUsage]:
         """Returns the disk usage of images and of the build cache."""

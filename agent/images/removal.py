@@ -18,7 +18,7 @@ from swarm.basics.errors import InUse, SwarmError
 
 from agent.host.disk import scratch
 from agent.images.build.builder import Builder
-from agent.images.interface import MayPrune, Pruned, StoredImage
+from agent.images.interface import MayPrune, Pruned, Removed, StoredImage
 from agent.images.storage import lookup, pruning
 from agent.images.storage.directory import Storage, disk_error
 from agent.images.storage.layers import KEPT, Layers, Record
@@ -38,8 +38,8 @@ class Removal:
         self._storage, self._builder = storage, builder
         self._buildah, self._in_use_lock = storage.buildah, storage.in_use_lock
 
-    async def remove(self, reference: str, *, force: bool) -> str:
-        """Removes a name of an image, or all its names if `reference` is an id. Returns the image's id.
+    async def remove(self, reference: str, *, force: bool) -> Removed:
+        """Removes a name of an image, or all its names if `reference` is an id.
 
         Removing the last name removes the image. If containers use it, this raises InUse. With `force` it removes the
         names, and the image itself is deleted when its last container is gone. Raises NotFound if there is no such
@@ -68,18 +68,16 @@ class Removal:
                     "remove the service first, or use --force to remove only its name"
                 )
             if (users or is_held) and last:
-                await self._buildah.run(layers.driver, ["tag", record.id, f"{KEPT}{record.id}"], f"image {reference}")
-                last = False
-            # Remove the image if these are its last names, else only the names.
-            if last:
+                await self._storage.add_names({f"{KEPT}{record.id}": record.id})
+            if last and not users and not is_held:
                 await self._storage.remove_images([record.id], aside)
             else:
                 await self._remove_names(layers, record, names)
-            return f"sha256:{record.id}"
+            return Removed(f"sha256:{record.id}", tuple(names), is_deleted=last)
 
     async def _remove_names(self, layers: Layers, record: Record, names: Collection[str]) -> None:
         if known := [name for name in names if name not in record.pins]:
-            await self._buildah.run(layers.driver, ["rmi", *known], f"image {known[0]}")
+            await self._storage.remove_names(known)
         if len(known) < len(names):
             try:
                 await layers.set_pins(record.id, [name for name in record.pins if name not in names])

@@ -17,13 +17,20 @@ import os
 import re
 import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager, nullcontext
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import cache, cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from swarm.basics.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError
+from swarm.basics.errors import (
+    FailedPrecondition,
+    InternalError,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    SwarmError,
+)
 from swarm.concurrency.cancellation import run_shielded
 from swarm.host.process import run
 from swarm.identity.peers import TlsFiles
@@ -37,8 +44,19 @@ from agent.host.layout import Owner
 from agent.images.build.builder import Builder
 from agent.images.changes import Change
 from agent.images.container_files import ContainerFiles
-from agent.images.interface import Image, ImageDetails, MayPrune, Pruned, ResolvedImage, Result, RootSize, StoredImage
+from agent.images.interface import (
+    Image,
+    ImageDetails,
+    MayPrune,
+    Pruned,
+    Removed,
+    ResolvedImage,
+    Result,
+    RootSize,
+    StoredImage,
+)
 from agent.images.messages import NoVariant, explain_login
+from agent.images.peers.documents import leads_to
 from agent.images.peers.peers import Origin, Peers
 from agent.images.peers.progress import OnProgress, progress_lines
 from agent.images.pulls import OnStall, Pulls, Step, unreachable, uses_proxy_or_mirror, watched
@@ -53,7 +71,7 @@ from agent.images.storage.buildah import LOGIN_TIMEOUT, PULL_TIMEOUT, RETRY_OPTI
 from agent.images.storage.directory import Storage
 from agent.images.storage.importing import add_image
 from agent.images.storage.indexes import push_index
-from agent.images.storage.layer_archives import configuration
+from agent.images.storage.layer_archives import configuration, documents
 from agent.images.storage.layers import KEPT, Layers, Record
 from agent.images.storage.usage import disk_usage
 from agent.images.teams.access import TeamAccess
@@ -311,18 +329,20 @@ class BuildahImages:
 
     # ------------------------------------------------------------------------------------------------------- for users
 
-    async def pull(self, reference: str, auth: str = "", *, team: str = "") -> AsyncIterator[str]:
-        """Pulls an image even if it is stored here, and so repairs it. The last line is the image's id, `sha256:…`."""
+    async def pull(self, reference: str, auth: str = "", *, team: str = "", verify: bool = False) -> AsyncIterator[str]:
+        """Asks for the image even if it is stored here. The last line is the image's id, `sha256:…`.
+
+        It repairs the stored layers that are known to be damaged. With `verify`, it reads all to find out."""
         wanted = self.storage.reference(reference)
         layers = await self.storage.intact_layers()
-        integrity, earlier = await self.storage.integrity(), set(layers.complete())  # a pull reuses these unread
+        integrity, earlier = await self.storage.integrity(), set(layers.complete() if verify else ())
         for may_repeat in (True, False):
             if own := await self.peers.own_image(reference, for_team=bool(team)):
                 async with aclosing(progress_lines(partial(self._fetch_by_name, reference, own.digest))) as lines:
                     async for line in lines:
                         yield line
                 yield f"Got {wanted.familiar} from the swarm"
-            else:
+            elif team or not await self._is_current(layers, wanted, auth):
                 async for step in self._pull_steps(wanted, auth, team=team):
                     if (step.line or step.problem) and not _BARE_ID.fullmatch(step.line):
                         yield step.line or str(step.problem)
@@ -337,6 +357,16 @@ class BuildahImages:
                 yield f"sha256:{record.id}"
                 return
             yield f"The stored files of {wanted.familiar} were damaged; getting them again"
+
+    async def _is_current(self, layers: Layers, wanted: Reference, auth: str) -> bool:
+        """Whether the registry has just confirmed the image that has this name here. Only a pull applies a policy."""
+        if layers.by_name(wanted.pullable) is None or restricts_images():
+            return False
+        digest = await self._registries.current_digest(*self._registry_access(wanted, auth))
+        record = layers.by_name(wanted.pullable)
+        return record is not None and leads_to(
+            digest, record.id, documents(layers, record).values(), os.uname().machine
+        )
 
     async def _pull_steps(self, wanted: Reference, auth: str, *, team: str) -> AsyncIterator[Step]:
         """Pulls. May try again with the host's login, and for the 32-bit architecture that this host also runs."""
@@ -406,6 +436,10 @@ class BuildahImages:
                     async for line in self.storage.stream(words, f"image {wanted}", PULL_TIMEOUT):
                         yield line
             yield Result(digest_file.read_text().strip())
+        except InternalError:  # neither the registry nor the disk's room is at fault
+            layers, _ = await self.storage.open()
+            layers.suspects.update(one.id for one in layers.of_images(filter(None, [layers.by_digest(image.id)])))
+            raise
         finally:
             digest_file.unlink(missing_ok=True)
 
@@ -428,6 +462,13 @@ class BuildahImages:
             yield flat_id
         finally:
             await run_shielded(self.discard(user))
+
+    async def manifest_size(self, reference: str, digest: str, auth: str = "") -> int:
+        """See `ImageStore`."""
+        wanted = self.storage.reference(reference).with_digest(digest)
+        with suppress(FailedPrecondition):  # this host pulls nothing from there
+            return await self._registries.manifest_size(*self._registry_access(wanted, auth))
+        return 0
 
     async def push_index(self, reference: str, digests: Sequence[str], auth: str = "") -> str:
         """See `ImageStore`."""
@@ -459,7 +500,7 @@ class BuildahImages:
         layers, _ = await self.storage.open()
         async with self._in_use_lock:
             record = lookup.by_text(layers, source, self.storage.reference)
-            await self._buildah.run(layers.driver, ["tag", record.id, wanted.pullable], f"image {source}")
+            await self.storage.add_names({wanted.pullable: record.id})
         return f"sha256:{record.id}", str(wanted)
 
     async def note_name(self, reference: str, at: float) -> None:
@@ -471,7 +512,7 @@ class BuildahImages:
     def is_private(self, reference: str) -> bool:
         return self.storage.is_private(reference)
 
-    async def remove(self, reference: str, *, force: bool) -> str:
+    async def remove(self, reference: str, *, force: bool) -> Removed:
         return await self._removal.remove(reference, force=force)
 
     async def remove_superseded(self) -> None:

@@ -97,13 +97,16 @@ class ImagesService(ImagesServicer):
         return node.ImageProgress(image_id=image.id, digest=image.digest, reference=image.reference)
 
     async def Pull(self, request: node.ImageRequest, context: Any) -> AsyncIterator[node.ImageProgress]:
-        async for line in self._images.pull(request.reference, request.registry_auth):
+        async for line in self._images.pull(request.reference, request.registry_auth, verify=request.verify):
             yield node.ImageProgress(line=line)
         await self._emit("pull", request.reference, request.reference)
         yield await self._named(request.reference)
 
     async def Push(self, request: node.ImageRequest, context: Any) -> AsyncIterator[node.ImageProgress]:
-        async for message in self._pushed(request.reference, request.registry_auth):
+        reference, auth = request.reference, request.registry_auth
+        async for message in self._pushed(reference, auth):
+            if message.digest and request.with_manifest_size:
+                message.manifest_bytes = await self._images.manifest_size(reference, message.digest, auth)
             yield message
 
     async def PushIndex(self, request: PushIndexRequest, context: Any) -> node.ImageProgress:
@@ -136,6 +139,7 @@ class ImagesService(ImagesServicer):
             layers=details.layers,
             config=json.dumps(details.config),
             document=json.dumps(details.document),
+            document_bytes=details.document_bytes,
             layer_sizes=details.layer_sizes,
         )
 
@@ -147,13 +151,11 @@ class ImagesService(ImagesServicer):
         return node.TagImageResponse(image_id=image_id, reference=reference)
 
     async def Remove(self, request: node.RemoveImageRequest, context: Any) -> node.RemoveImageResponse:
-        image_id = await self._images.remove(request.reference, force=request.force)
-        await self._emit("untag", image_id, request.reference)
-        try:
-            await self._images.inspect(image_id)
-        except NotFound:
-            await self._emit("delete", image_id, image_id)
-        return node.RemoveImageResponse(image_id=image_id)
+        removed = await self._images.remove(request.reference, force=request.force)
+        await self._emit("untag", removed.id, request.reference)
+        if removed.is_deleted:
+            await self._emit("delete", removed.id, removed.id)
+        return node.RemoveImageResponse(image_id=removed.id, untagged=removed.names, is_deleted=removed.is_deleted)
 
     async def Prune(self, request: node.PruneImagesRequest, context: Any) -> node.PruneImagesResponse:
         until = seconds_of(request.until) if request.HasField("until") else math.inf

@@ -368,7 +368,7 @@ async def test_a_pull_repairs_an_image_and_its_running_containers_keep_their_fil
     running = await b.mount("running", await b.ensure("web:1", digest, own=True))
     next(b.directory.rglob("version")).write_bytes(bytes(3))
 
-    assert (await lines(b.pull("web:1")))[-1] == digest
+    assert (await lines(b.pull("web:1", verify=True)))[-1] == digest
     assert (await b.mount("new", await b.ensure("web:1")) / "version").read_text() == "one"
     assert len((running / "big").read_bytes()) == 3 << 20
     await b.discard("running")
@@ -394,7 +394,7 @@ async def test_a_layer_whose_archive_differs_from_its_files_is_not_damaged(swarm
     a = await swarm.node("a", NODE_ROLE_MANAGER)
     image_id = await swarm.add(a, "web:1", layer(files))
     swarm.world.publish("web:1", ["a"], 1, **{NATIVE: image_id})
-    assert (await lines(a.pull("web:1")))[-1] == image_id
+    assert (await lines(a.pull("web:1", verify=True)))[-1] == image_id
 
 
 async def test_links_in_a_layer_do_not_lead_to_files_of_the_host(swarm: Swarm) -> None:

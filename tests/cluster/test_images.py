@@ -34,7 +34,7 @@ from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host import disk, mounting
 from agent.images import confined
-from agent.images.interface import Image, ImageConfig, ImageStore
+from agent.images.interface import Image, ImageConfig, ImageStore, Removed
 from agent.images.store import BuildahImages
 from tests.cluster import registry as registries
 from tests.cluster.registry import Authority, Registry
@@ -260,7 +260,7 @@ async def test_layers_under_a_container_are_never_removed(base: Path, authority:
     root = await images.mount("c1", image)
     with pytest.raises(InUse, match=r"in use by 1 container.*c1"):
         await images.remove("localhost/web:1", force=False)
-    assert await images.remove("localhost/web:1", force=True) == image_id
+    assert await images.remove("localhost/web:1", force=True) == Removed(image_id, ("localhost/web:1",), True)
     assert (root / "bin" / "busybox").read_bytes() == Path(shutil.which("busybox") or "").read_bytes()
     assert await images.images() == []
     assert (await images.mount("c2", image) / "bin" / "busybox").is_file(), "its container may still be replaced"

@@ -62,6 +62,15 @@ def follow(digest: str, documents: Iterable[bytes], machine: str) -> Chain:
     return Chain(tuple(chain), digest)
 
 
+def leads_to(digest: str, image_id: str, documents: Iterable[bytes], machine: str) -> bool:
+    """Whether the documents show that the digest means this image on such a machine. `image_id` is hexadecimal."""
+    try:
+        chain = follow(digest, documents, machine)
+    except FailedPrecondition:
+        return False
+    return not chain.missing and [*map(digest_of, chain.documents[-1:])] == [f"sha256:{image_id}"]
+
+
 def _checked(digest: str) -> str:
     """Digests become file names."""
     if not _DIGEST.fullmatch(digest):

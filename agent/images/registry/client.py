@@ -171,6 +171,23 @@ class Registries:
             return isinstance(error, PermissionDenied)
         return False
 
+    async def current_digest(self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None) -> str:
+        """What the image's name means at this moment. Empty unless a source tells quickly."""
+        with contextlib.suppress(SwarmError, TimeoutError):
+            async with asyncio.timeout(self._timeouts.access), self.opened(sources, find_login, tls) as (_, digest):
+                return digest
+        return ""
+
+    async def manifest_size(self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None) -> int:
+        """In bytes. 0 unless the registry itself tells quickly."""
+        with contextlib.suppress(SwarmError, TimeoutError):
+            async with (
+                asyncio.timeout(self._timeouts.access),
+                self.opened(sources[-1:], find_login, tls) as (client, _),
+            ):
+                return client.manifest_size
+        return 0
+
     async def _first(
         self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None, connections: http.Connections
     ) -> tuple[Client, str]:
@@ -234,6 +251,7 @@ class Client:
         host = PUBLIC_HOST if self._reference.registry == PUBLIC_REGISTRY else self._reference.registry
         self._path = f"{host}/v2/{self._reference.path}"
         self._file: Path | None = None  # takes the registry's response during a download
+        self.manifest_size = 0  # in bytes, once `digest` has asked
         self._scheme = ""  # unknown before the first response
         self._authorization = ""  # what the registry accepted
         self._contexts: dict[bool, ssl.SSLContext] = {}  # key: whether the server's certificate is accepted unchecked
@@ -244,7 +262,9 @@ class Client:
 
     async def digest(self) -> str:
         wanted = self._reference.digest or self._reference.tag
-        found = (await self._request("HEAD", f"manifests/{wanted}")).get("Docker-Content-Digest")
+        head = await self._request("HEAD", f"manifests/{wanted}")
+        found, length = head.get("Docker-Content-Digest"), head.get("Content-Length")
+        self.manifest_size = int(length) if re.fullmatch(r"[0-9]{1,9}", length) else 0
         if not _DIGEST.fullmatch(found):
             manifest = await self._request("GET", f"manifests/{wanted}")
             found = f"sha256:{hashlib.sha256(manifest.body).hexdigest()}"

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import shutil
 import tempfile
-from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import aclosing, contextmanager, suppress
 from pathlib import Path
+from typing import TypeVar
 from weakref import WeakValueDictionary
 
 from swarm.basics.errors import InvalidArgument, SwarmError
@@ -18,7 +19,7 @@ from swarm.identity.peers import TlsFiles
 from agent.host import disk
 from agent.images.reference import Reference, parse
 from agent.images.registry.credentials import Logins
-from agent.images.storage import dropping
+from agent.images.storage import dropping, placing
 from agent.images.storage.buildah import Buildah
 from agent.images.storage.integrity import Integrity
 from agent.images.storage.layers import Layers
@@ -26,6 +27,8 @@ from agent.images.storage.marks import GivenNames, Holds, PrivateRepositories
 from agent.images.storage.partial import PartialImages
 from agent.images.storage.pruning import PruneLock
 from agent.images.storage.rootfs import RootFilesystems, choose_driver
+
+T = TypeVar("T")
 
 
 class Storage:
@@ -126,9 +129,19 @@ class Storage:
 
     async def remove_images(self, image_ids: Collection[str], aside: Path) -> int:
         """Moves images and the layers that only they need into `aside`. Returns the bytes that deleting it frees."""
+        return await self._change(lambda layers: dropping.remove(layers, image_ids, aside))
+
+    async def add_names(self, owners: Mapping[str, str]) -> None:
+        """Gives fully qualified names to the images with these ids. Raises NotFound."""
+        await self._change(lambda layers: placing.add_names(layers, owners))
+
+    async def remove_names(self, names: Collection[str]) -> None:
+        await self._change(lambda layers: placing.remove_names(layers, names))
+
+    async def _change(self, change: Callable[[Layers], T]) -> T:
         layers, _ = await self.open()
         try:
-            return await run_shielded(asyncio.to_thread(dropping.remove, layers, image_ids, aside))
+            return await run_shielded(asyncio.to_thread(change, layers))
         except OSError as error:
             raise disk_error(error, self.directory) from error
 

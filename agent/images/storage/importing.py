@@ -98,10 +98,10 @@ async def _name(
     record = layers.by_id(image_id)
     new = [name for name in names if record is None or name.pullable not in record.names]
     tags, pins = [name.pullable for name in new if not name.digest], [name.pullable for name in new if name.digest]
-    if pins and not is_new:  # buildah does not know pins, and deletes an image with the last name that it knows
+    if pins and not is_new:  # `buildah rmi` does not know pins, and deletes an image with its last other name
         tags.append(f"localhost/{NAMELESS}/pinned:{image_id}")
     if tags:
-        await run_shielded(asyncio.to_thread(add_names, layers, image_id, tags))
+        await run_shielded(asyncio.to_thread(add_names, layers, dict.fromkeys(tags, image_id)))
     if pins and (record := layers.by_id(image_id)) is not None:
         await layers.set_pins(image_id, list(dict.fromkeys((*record.pins, *pins))), documents)
 

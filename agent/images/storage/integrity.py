@@ -69,11 +69,12 @@ class Integrity:
         if unchecked := [layer for layer in self._layers.of_images(held) if layer.key not in self._intact]:
             await self._drop_damaged([], unchecked, thorough=False)
 
-    async def check_image(self, record: Record, among: Collection[Layer]) -> bool:
-        """Reads those of the image's layers that are `among` these. If it is damaged, drops it and returns False."""
-        await self._drop_damaged(
-            [record], [one for one in self._layers.of_images([record]) if one in among], thorough=True
-        )
+    async def check_image(self, record: Record, among: Collection[Layer] = ()) -> bool:
+        """Reads the image's layers that are suspects or `among` these. If it is damaged, drops it and returns False."""
+        suspects = self._layers.suspects
+        chosen = [one for one in self._layers.of_images([record]) if one.id in suspects or one in among]
+        await self._drop_damaged([record], chosen, thorough=True)
+        suspects.difference_update(one.id for one in chosen)
         return self._layers.by_id(record.id) is not None
 
     async def require_genuine(self, record: Record, name: str) -> None:

@@ -90,6 +90,7 @@ def reading(layers: Layers, diff_id: str) -> Iterator[str]:
     try:
         yield layer
     except READ_ERRORS as error:
+        layers.suspects.add(layer)
         damaged = f"the layer {diff_id[7:19]} is damaged on this node; remove its image and get it again"
         raise InternalError(f"{damaged}: {error}") from error
 

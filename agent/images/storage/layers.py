@@ -97,6 +97,7 @@ class Layers:
         self.layer_list = root / f"{driver}-layers" / "layers.json"
         self.images = Listing(self.image_list, lambda entry: _record(entry, pins.names(self.directory_of(entry["id"]))))
         self.layers = Listing(self.layer_list, _layer)
+        self.suspects: set[str] = set()  # the ids of layers that could not be read; the next pull checks them
 
     @property
     def _images_directory(self) -> Path:
@@ -234,18 +235,21 @@ class Layers:
 
     def document(self, image_id: str) -> dict[str, Any]:
         """Returns the image's whole configuration. Raises InternalError."""
+        return self._sized_document(image_id)[0]
+
+    def _sized_document(self, image_id: str) -> tuple[dict[str, Any], int]:
         path = self.big_data(image_id, f"sha256:{image_id}")
         try:
-            document = json.loads(path.read_bytes())
+            document = json.loads(content := path.read_bytes())
         except (OSError, ValueError) as error:
             raise _damaged(image_id, error) from error
         if not isinstance(document, dict):
             raise _damaged(image_id, "its configuration is not an object")
-        return document
+        return document, len(content)
 
     def details(self, record: Record) -> ImageDetails:
         """Returns the image with details from its configuration."""
-        document, sizes = self.document(record.id), self.sizes()
+        (document, document_bytes), sizes = self._sized_document(record.id), self.sizes()
         return ImageDetails(
             self._stored(record, sizes),
             architecture=str(document.get("architecture") or ""),
@@ -254,6 +258,7 @@ class Layers:
             config=dict(document.get("config") or {}),
             built_here=not record.pins and self._is_uncompressed(record.id),
             document=document,
+            document_bytes=document_bytes,
             digests=tuple(sorted({*record.digests, *(name.partition("@")[2] for name in record.pins)} - {""})),
             layer_sizes=tuple(reversed([sizes[layer][1] for layer in chain(record.layer, sizes)])),
         )
@@ -340,9 +345,8 @@ class Layers:
             lower = directory / "lower"
             below = lower.read_text().strip().split(":") if lower.exists() else []
         except OSError as error:
-            raise InternalError(
-                f"the layer {layer[:12]} of the image is damaged; remove and pull it again: {error}"
-            ) from error
+            self.suspects.add(layer)
+            raise InternalError(f"the layer {layer[:12]} of the image is damaged; pull it again: {error}") from error
         return [f"l/{link}", *(name for name in below if name)]
 
     def tree(self, layer: str) -> Path:

@@ -40,8 +40,8 @@ def names_to_remove(layers: Layers, text: str, parse: Parse, *, force: bool) -> 
     if wanted is None:
         return record, _all_of(record.visible_names, text, force)
     if wanted.pullable not in record.names:
-        # The user named the image by its digest, but it is stored under other names. buildah would remove the last of
-        # them, so choose among those of the same repository.
+        # The user named the image by its digest, but it is stored under other names. Choose among those of the same
+        # repository.
         names = [name for name in record.visible_names if name.startswith((f"{wanted.name}:", f"{wanted.name}@"))]
         if not names:
             raise _unknown(wanted)

@@ -12,7 +12,7 @@ import os
 import secrets
 import shutil
 import stat
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence, Set
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -26,6 +26,7 @@ from swarm.images.documents import digest_of, manifest_of
 
 from agent.images.storage import lists, loans
 from agent.images.storage.layers import NAMELESS, Layers
+from agent.images.storage.listing import Entry
 
 
 @dataclass(frozen=True)
@@ -57,18 +58,30 @@ def place_image(layers: Layers, config: bytes, unpacked: Mapping[int, UnpackedLa
     return True
 
 
-def add_names(layers: Layers, image_id: str, names: Sequence[str]) -> None:
-    """Like `buildah tag`, for fully qualified names. Blocks. Raises OSError and NotFound."""
+def add_names(layers: Layers, owners: Mapping[str, str]) -> None:
+    """Gives fully qualified names to the images with these ids, like `buildah tag`. Blocks. Raises OSError and NotFound."""
     with lists.locked(layers):
-        if layers.by_id(image_id) is None:
-            raise NotFound(f"the image {image_id[:12]} was removed before it got its name; try again")
-        moving = set(names)
-        earlier = [record.id for record in layers.records() if not moving.isdisjoint(record.names)]
-        entries = [layers.images.entry(id_) for id_ in {image_id, *earlier}]
-        for entry in entries:
-            others = [name for name in entry.get("names") or () if name not in names]
-            entry["names"] = [*dict.fromkeys(names), *others] if entry["id"] == image_id else others
-        layers.images.write(entries)
+        if gone := next((id_ for id_ in owners.values() if layers.by_id(id_) is None), None):
+            raise NotFound(f"the image {gone[:12]} was removed before it got its name; try again")
+        entries = _without_names(layers, owners.keys())
+        for name, id_ in reversed(list(owners.items())):
+            entry = entries[id_] = entries.get(id_) or layers.images.entry(id_)
+            entry["names"] = [name, *(entry.get("names") or ())]
+        layers.images.write(entries.values())
+
+
+def remove_names(layers: Layers, names: Collection[str]) -> None:
+    """Their images stay. Blocks. Raises OSError."""
+    with lists.locked(layers):
+        layers.images.write(_without_names(layers, set(names)).values())
+
+
+def _without_names(layers: Layers, names: Set[str]) -> dict[str, Entry]:
+    """The changed entries of the images that have any of these names, by their ids."""
+    entries = {one.id: layers.images.entry(one.id) for one in layers.records() if not names.isdisjoint(one.names)}
+    for entry in entries.values():
+        entry["names"] = [name for name in entry.get("names") or () if name not in names]
+    return entries
 
 
 def _place_layers(layers: Layers, diff_ids: Sequence[str], unpacked: Mapping[int, UnpackedLayer]) -> list[str]:

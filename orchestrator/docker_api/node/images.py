@@ -141,7 +141,8 @@ async def _pulled(call: Call, name: str) -> AsyncGenerator[bytes, None]:
     with suppress(NotFound):
         before = (await call.node.images.Inspect(node.InspectImageRequest(reference=name))).image.id
     request = node.ImageRequest(reference=name, registry_auth=_registry_auth(call, call.query["fromImage"]))
-    begun = False
+    repository, _, tag = name.rpartition(":")
+    heading, begun = line_of({"status": f"Pulling from {repository or name}", "id": tag}), False
     try:
         last = node.ImageProgress()
         async for last in call.node.images.Pull(request):
@@ -149,8 +150,7 @@ async def _pulled(call: Call, name: str) -> AsyncGenerator[bytes, None]:
                 continue
             for document in transferred([last.line]):
                 if not begun:
-                    repository, _, tag = name.rpartition(":")
-                    yield line_of({"status": f"Pulling from {repository or name}", "id": tag})
+                    yield heading
                 begun = True
                 yield line_of(document)
     except SwarmError as error:
@@ -160,6 +160,8 @@ async def _pulled(call: Call, name: str) -> AsyncGenerator[bytes, None]:
             raise
         yield failure(str(error))
         return
+    if not begun:
+        yield heading
     if last.digest:
         yield line_of({"status": f"Digest: {last.digest}"})
     outcome = "Image is up to date" if last.image_id == before else "Downloaded newer image"
@@ -193,20 +195,21 @@ async def _published(call: Call, repository: str, names: list[str]) -> AsyncGene
             return
         for warning in published.warnings:
             yield line_of({"status": f"Warning: {warning}"})
-        for line in _push_result(name, published.image.id):
+        for line in _push_result(name, published.image.id, len(published.image.index) or found.document_bytes):
             yield line
 
 
-def _push_result(name: str, digest: str) -> Iterator[bytes]:
+def _push_result(name: str, digest: str, size: int) -> Iterator[bytes]:
+    """`size` is that of the document with this digest."""
     tag = name.rpartition(":")[2]
-    yield line_of({"status": f"{tag}: digest: {digest} size: 0"})
-    yield line_of({"progressDetail": {}, "aux": {"Tag": tag, "Digest": digest, "Size": 0}})
+    yield line_of({"status": f"{tag}: digest: {digest} size: {size}"})
+    yield line_of({"progressDetail": {}, "aux": {"Tag": tag, "Digest": digest, "Size": size}})
 
 
 async def _pushed(call: Call, repository: str, names: list[str]) -> AsyncGenerator[bytes, None]:
     yield line_of({"status": f"The push refers to repository [{repository}]"})
     for name in names:
-        request = node.ImageRequest(reference=name, registry_auth=_registry_auth(call, name))
+        request = node.ImageRequest(reference=name, registry_auth=_registry_auth(call, name), with_manifest_size=True)
         last = node.ImageProgress()
         try:
             async for last in call.node.images.Push(request):
@@ -216,7 +219,7 @@ async def _pushed(call: Call, repository: str, names: list[str]) -> AsyncGenerat
         except SwarmError as error:
             yield failure(str(error))
             return
-        for line in _push_result(name, last.digest):
+        for line in _push_result(name, last.digest, last.manifest_bytes):
             yield line
 
 
@@ -298,17 +301,12 @@ async def tag(call: Call) -> None:
 
 @routes.add("DELETE", "/images/{image}")
 async def remove(call: Call) -> list[Json]:
-    registry, name = await default_registry(call), as_typed(call.name)
-    before = (await _found(call)).image
-    await call.node.images.Remove(
-        node.RemoveImageRequest(reference=name, force=call.flag("force")), timeout=CHANGE_TIMEOUT
-    )
-    try:
-        after = (await call.node.images.Inspect(node.InspectImageRequest(reference=before.id))).image
-    except NotFound:
-        after = node.ImageInfo()
-    gone = [{"Untagged": short_name(each, registry)} for each in before.names if each not in after.names]
-    return [*gone, *([] if after.id else [{"Deleted": before.id}])]
+    registry = await default_registry(call)
+    request = node.RemoveImageRequest(reference=as_typed(call.name), force=call.flag("force"))
+    with known(call.name):
+        removed = await call.node.images.Remove(request, timeout=CHANGE_TIMEOUT)
+    gone = [{"Untagged": short_name(name, registry)} for name in removed.untagged]
+    return [*gone, *([{"Deleted": removed.image_id}] if removed.is_deleted else [])]
 
 
 @routes.add("POST", "/images/prune")

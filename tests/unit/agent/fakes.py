@@ -35,6 +35,7 @@ from agent.images.interface import (
     ImageDetails,
     MayPrune,
     Pruned,
+    Removed,
     ResolvedImage,
     Result,
     StoredImage,
@@ -257,7 +258,7 @@ class FakeImages:
         yield BuildOutput(step=StepProgress(number=1, title="[1/1] RUN make", state=StepProgress.STATE_DONE))
         yield BuildOutput(result=BuildResult(image_id=self.image.id))
 
-    async def pull(self, reference: str, auth: str = "") -> AsyncIterator[str]:
+    async def pull(self, reference: str, auth: str = "", *, verify: bool = False) -> AsyncIterator[str]:
         yield f"pulling {reference}"
 
     async def push(self, reference: str, auth: str = "") -> AsyncIterator[str]:
@@ -291,8 +292,11 @@ class FakeImages:
         self.kept = set(used), set(published)
         return self.stored.intersection(published)
 
-    async def remove(self, reference: str, *, force: bool) -> str:
-        return self.image.id
+    async def remove(self, reference: str, *, force: bool) -> Removed:
+        return Removed(self.image.id, (reference,), is_deleted=False)
+
+    async def manifest_size(self, reference: str, digest: str, auth: str = "") -> int:
+        return 528
 
     async def disk_usage(self) -> list[system.DiskUsage]:
         item = system.DiskItem(name="web", size_bytes=2_000_000, tasks=sorted(self.rootfs))

@@ -67,7 +67,15 @@ Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Print the result onl
 
 
 def pull(
-    context: typer.Context, images: Images, creds: Credentials = None, on_node: PullingNode = "", quiet: Quiet = False
+    context: typer.Context,
+    images: Images,
+    *,
+    creds: Credentials = None,
+    on_node: PullingNode = "",
+    quiet: Quiet = False,
+    verify: Annotated[
+        bool, typer.Option("--verify", help="Read the layers that are already stored, and replace damaged ones")
+    ] = False,
 ) -> None:
     """Pull images from a registry, or from the swarm."""
     client = session(context)
@@ -75,7 +83,8 @@ def pull(
     creds = with_password(creds)
 
     def pull_one(reference: str) -> None:
-        request = node.ImageRequest(reference=reference, registry_auth=registry_auth(client, reference, creds))
+        auth = registry_auth(client, reference, creds)
+        request = node.ImageRequest(reference=reference, registry_auth=auth, verify=verify)
         last = show(caller.stream(lambda stub: stub.Pull, lambda: request, timeout=TRANSFER_TIMEOUT), quiet)
         output.line(pinned(last.reference or reference, last.digest))
 

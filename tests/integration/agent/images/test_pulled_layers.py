@@ -1,4 +1,4 @@
-"""Real buildah pulls from a registry whose manifest has other layers than the image's configuration."""
+"""Real buildah pulls from a small registry: what a pull checks, and which work it leaves out."""
 
 from __future__ import annotations
 
@@ -6,12 +6,14 @@ import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
-from swarm.basics.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition, InternalError
 from swarm.images.documents import MANIFEST, manifest_of
 
 from agent.host.mounting import unmount_below
+from agent.images.storage import layer_archives
 from agent.images.store import BuildahImages
 from tests.support.image_archives import SmallImage, digest, tar_of
 from tests.unit.agent.images.registry.test_lookups import Reply, site
@@ -30,24 +32,71 @@ def images(tmp_path: Path) -> Iterator[BuildahImages]:
     unmount_below(tmp_path)
 
 
-@contextmanager
-def served(config: bytes, *layers: bytes) -> Iterator[str]:
-    """Yields the image's name."""
+def replies_for(config: bytes, *layers: bytes) -> dict[str, Reply]:
     blobs = {digest(each): each for each in (config, *layers)}
-    manifest = manifest_of(config, list(map(digest, layers)), {key: len(each) for key, each in blobs.items()})
-    replies = {key: Reply(body=each) for key, each in blobs.items()}
-    replies["latest"] = Reply(body=json.dumps(manifest).encode(), headers=(("Content-Type", MANIFEST),))
+    sizes = {key: len(each) for key, each in blobs.items()}
+    manifest = json.dumps(manifest_of(config, list(map(digest, layers)), sizes)).encode()
+    tagged = Reply(body=manifest, headers=(("Content-Type", MANIFEST),))
+    return {key: Reply(body=each) for key, each in blobs.items()} | {"latest": tagged, digest(manifest): tagged}
+
+
+@contextmanager
+def serving(replies: dict[str, Reply]) -> Iterator[str]:
+    """Yields the image's name."""
     with site(lambda asked: replies.get(asked.path.rpartition("/")[2], Reply())) as registry:
         yield f"{registry.address}/web"
 
 
+async def pulled(images: BuildahImages, name: str, *, verify: bool = False) -> str:
+    return [line async for line in images.pull(name, verify=verify)][-1]
+
+
 @pytest.mark.parametrize("config", [IMAGE.config, b'{"manifests": []}'], ids=["other layers", "an index"])
 async def test_an_id_means_only_the_layers_of_its_configuration(images: BuildahImages, config: bytes) -> None:
-    with served(config, OTHER) as name:
+    with serving(replies_for(config, OTHER)) as name:
         with pytest.raises(FailedPrecondition, match="layers do not match"):
             await images.ensure(name)
         with pytest.raises(FailedPrecondition, match="layers do not match"):
-            _ = [line async for line in images.pull(name)]
+            await pulled(images, name)
     assert not await images.images(nameless=True)
-    with served(IMAGE.config, *IMAGE.layers) as name:
+    with serving(replies_for(IMAGE.config, *IMAGE.layers)) as name:
         assert (await images.ensure(name)).id == IMAGE.id
+
+
+async def test_an_unchanged_pull_starts_no_program_and_a_moved_tag_is_noticed_at_once(
+    images: BuildahImages, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = SmallImage([BASE]), SmallImage([BASE, OTHER])
+    monkeypatch.setattr(images.storage.buildah, "lines", buildah := Mock(wraps=images.storage.buildah.lines))
+    monkeypatch.setattr(layer_archives, "parts", reading := Mock(wraps=layer_archives.parts))
+    with serving(replies := replies_for(first.config, BASE)) as name:
+        assert [await pulled(images, name) for _ in range(3)] == [first.id] * 3 and buildah.call_count == 1
+        replies |= replies_for(second.config, *second.layers)
+        assert await pulled(images, name) == second.id
+        await images.tag(first.id, name)
+        assert await pulled(images, name) == second.id, "the name meant another image here"
+    assert buildah.call_count == 3 and not reading.called
+
+
+@pytest.mark.parametrize("is_known", [False, True])
+async def test_a_pull_repairs_a_layer_on_request_or_if_the_damage_is_known(
+    images: BuildahImages, is_known: bool
+) -> None:
+    with serving(replies_for(SmallImage([BASE]).config, BASE)) as name:
+        await pulled(images, name)
+        layers, _ = await images.storage.open()
+        (file := layers.own_files(layers.with_diff_id(digest(BASE))) / "a").write_text("9")
+        await pulled(images, name)
+        assert file.read_text() == "9"
+        if is_known:
+            with pytest.raises(InternalError, match="damaged"):
+                list(layer_archives.read_layer(layers, digest(BASE)))
+        await pulled(images, name, verify=not is_known)
+    assert file.read_text() == "1" and not layers.suspects
+
+
+async def test_the_registry_tells_the_size_of_a_manifest(images: BuildahImages) -> None:
+    with serving(replies := replies_for(IMAGE.config, *IMAGE.layers)) as name:
+        manifest = replies["latest"].body
+        assert await images.manifest_size(name, digest(manifest)) == len(manifest)
+    assert await images.manifest_size(name, digest(manifest)) == 0

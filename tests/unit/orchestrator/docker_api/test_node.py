@@ -290,6 +290,32 @@ async def test_pulls(api: Any) -> None:
     assert (await ask(api, "POST", "/images/create", fromImage="nginx", tag="1")).status == 404
 
 
+async def test_a_pull_without_progress_still_names_its_repository(api: Any, host: Any) -> None:
+    async def pull(request: Any) -> AsyncIterator[node.ImageProgress]:
+        yield node.ImageProgress(image_id=IMAGE.id)
+
+    host.images.Pull = pull
+    lines = await streamed(api, "POST", "/images/create", fromImage="alpine", tag="3")
+    assert lines[0] == {"status": "Pulling from alpine", "id": "3"}
+
+
+async def test_a_push_tells_the_size_of_the_manifest(api: Any, host: Any) -> None:
+    async def push(request: Any) -> AsyncIterator[node.ImageProgress]:
+        yield node.ImageProgress(digest="sha256:d", manifest_bytes=528 if request.with_manifest_size else 0)
+
+    host.images.Push = push
+    host.images.List = AsyncMock(return_value=node.ListImagesResponse(images=[node.ImageInfo(names=["r.test/a:1"])]))
+    *_, said, result = await streamed(api, "POST", "/images/r.test/a/push", tag="1")
+    assert said["status"] == "1: digest: sha256:d size: 528" and result["aux"]["Size"] == 528
+
+
+async def test_the_removal_of_an_image_is_one_call(api: Any, host: Any) -> None:
+    removed = node.RemoveImageResponse(image_id=IMAGE.id, untagged=["docker.io/library/web:1"], is_deleted=True)
+    host.images.Remove = AsyncMock(side_effect=[removed, NotFound("image web:1 is not on this node")])
+    assert (await ask(api, "DELETE", "/images/web:1")).json == [{"Untagged": "web:1"}, {"Deleted": IMAGE.id}]
+    assert (await ask(api, "DELETE", "/images/web:1")).json["message"] == "No such image: web:1"
+
+
 async def test_another_platform_is_not_ignored(api: Any, host: Any) -> None:
     host.images.Inspect = AsyncMock(return_value=node.InspectImageResponse(image=IMAGE, architecture="mips"))
     assert await streamed(api, "POST", "/images/create", fromImage="alpine", platform="linux/mips")

@@ -9,7 +9,6 @@ import time
 from collections.abc import Iterable
 from hashlib import sha256
 from pathlib import Path
-from unittest.mock import AsyncMock
 
 import pytest
 from swarm.builds.limits import DEPLOY_TIMEOUT
@@ -82,7 +81,7 @@ async def test_the_latest_unused_images_stay_for_a_week_and_the_others_leave_no_
 async def test_what_rollbacks_need_and_what_users_pulled_or_named_stays(tmp_path: Path) -> None:
     images, layers = store(tmp_path, 30)
     images.storage.holds.replace([id_of(0)], [id_of(0), id_of(1)])
-    await asyncio.to_thread(placing.add_names, layers, id_of(2), ["docker.io/library/web:good"])
+    await asyncio.to_thread(placing.add_names, layers, {"docker.io/library/web:good": id_of(2)})
     layers.mark_pulled(id_of(3))
     await layers.set_pins(id_of(4), [])  # a user has built it without a name
     await images.remove_surplus(digests([5]), NOW + 2 * UNUSED_AGE)
@@ -125,21 +124,18 @@ async def test_tasks_start_between_two_steps_and_keep_their_images(
     async with asyncio.timeout(20), images.storage.prune_lock.shared():
         assert len(left(layers, count)) == 2 * STEP
         assert await images.reserve("task", id_of(count - 1))
-        await asyncio.to_thread(placing.add_names, layers, id_of(count - 2), ["docker.io/library/web:good"])
+        await asyncio.to_thread(placing.add_names, layers, {"docker.io/library/web:good": id_of(count - 2)})
     may_delete.set()
     assert len((await pruning).images) == count - 2 and left(layers, count) == [count - 2, count - 1]
 
 
-async def test_an_image_that_never_changes_loses_the_oldest_tags_of_deployments(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_image_that_never_changes_loses_the_oldest_tags_of_deployments(tmp_path: Path) -> None:
     images, layers = store(tmp_path, 1)
     tags = [f"docker.io/library/web:{number}" for number in range(KEPT_TAGS + 3)]
-    await asyncio.to_thread(placing.add_names, layers, id_of(0), tags[::-1])
+    await asyncio.to_thread(placing.add_names, layers, dict.fromkeys(tags[::-1], id_of(0)))
     layers.mark_deployed(id_of(0), tags[1:], by_deployment=True)
-    monkeypatch.setattr(images.storage.buildah, "run", buildah := AsyncMock())
     await images.remove_surplus((), NOW)
-    assert buildah.call_args.args[1] == ["rmi", tags[2], tags[1]]
+    assert set(tags) - set(layers.records()[0].names) == {tags[1], tags[2]}
 
 
 async def test_a_change_parses_only_its_own_entries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -148,7 +148,7 @@ async def test_the_name_that_keeps_a_removed_image_is_not_seen(tmp_path: Path, m
     images, ran = images_of(tmp_path, monkeypatch)
     assert [image.names for image in await images.images()] == [("reg/web:1",)]
     assert (await images.inspect(IMAGE)).image.names == ("reg/web:1",)
-    assert await images.remove(IMAGE, force=False) == f"sha256:{IMAGE}"
+    assert (await images.remove(IMAGE, force=False)).id == f"sha256:{IMAGE}"
     assert not ran and Layers(tmp_path, "overlay").records() == []
     fill(tmp_path, [kept])
     assert await images.images() == []
@@ -192,9 +192,9 @@ async def test_a_digest_that_is_no_name_removes_no_image_under_a_container(
     fill(tmp_path, ["reg.test/web:1", "reg.test/web:2", "reg.test/other:1"])
     with pytest.raises(InUse, match=r"several names: reg\.test/web:1, reg\.test/web:2; remove"):
         await images.remove(f"reg.test/web@{MANIFEST}", force=False)
-    await images.remove(f"reg.test/web:2@{MANIFEST}", force=False)
+    assert (await images.remove(f"reg.test/web:2@{MANIFEST}", force=False)).names == ("reg.test/web:2",)
     await images.remove(f"reg.test/web@{MANIFEST}", force=True)
-    assert ran == [["rmi", "reg.test/web:2"], ["rmi", "reg.test/web:1", "reg.test/web:2"]]
+    assert [record.names for record in Layers(tmp_path, "overlay").records()] == [("reg.test/other:1",)] and not ran
 
 
 def test_damage_is_reported(tmp_path: Path) -> None:

@@ -50,8 +50,8 @@ def test_all_asks_for_the_images_without_a_name(script: Script, swarmctl: Run) -
 
 def test_pull_push_rm(script: Script, swarmctl: Run) -> None:
     script.answers["Pull"] = script.answers["Push"] = [node.ImageProgress(line="copying"), DONE]
-    assert swarmctl("image", "pull", "--creds", "u:p", "web").out == "r:5000/web:latest@sha256:def\n"
-    assert base64.b64decode(script.only("Pull").registry_auth) == b"u:p"
+    assert swarmctl("image", "pull", "--verify", "--creds", "u:p", "web").out == "r:5000/web:latest@sha256:def\n"
+    assert base64.b64decode(script.only("Pull").registry_auth) == b"u:p" and script.only("Pull").verify
     script.answers["GetState"] = node.LocalState(node_id="m1", default_registry="r:5000")
     assert swarmctl("image", "push", "-q", "web").err == ""
     script.answers["Remove"] = [NotFound('image "a" not found'), node.RemoveImageResponse(image_id="sha256:b")]
