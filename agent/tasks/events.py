@@ -134,6 +134,7 @@ class BecameReady:
     is_checked: bool = False  # by a readiness check
     remark: str = ""  # it counts as running despite this
     is_opening: bool = False  # its first deployment still waits for its ports
+    is_route_closed: bool = False  # that wait is over, and `remark` is about the port of a route
 
 
 @dataclass(frozen=True)
@@ -151,7 +152,7 @@ class NeverReady:
 
 @dataclass(frozen=True)
 class Drained:
-    """The task gets no new connections and its old ones have closed, or the time for draining is over."""
+    """The task gets no new connections and its old ones are closed or idle, or the time for draining is over."""
 
 
 @dataclass(frozen=True)

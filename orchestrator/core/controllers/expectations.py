@@ -13,7 +13,7 @@ from swarm.rules.task_causes import is_silent
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1.proxy_pb2 import RoutedService
 from swarm.v1.routes_pb2 import ROUTE_PROTOCOL_H2C, Route
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_ORDER_START_FIRST, Expectation, Node, RouteCheck, Service, Task
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Expectation, Node, RouteCheck, Service, Task
 
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.pods import sidecars_of
@@ -80,7 +80,7 @@ class Expectations:
                 expected.front_id = self._front_id
         if model is None and not is_update:
             expected.ports.extend(self._ports_of_original)
-        expected.is_first = self._is_public_in_stack and same is None and self._sibling is None
+        expected.is_first = self._is_public and same is None and self._sibling is None
         if self._checks_routes:
             others = (*reversed(slot), self._sibling) if new.canary or is_update else reversed(slot)
             old = next(
@@ -135,8 +135,7 @@ class Expectations:
     @cached_property
     def _inherits_ports(self) -> bool:
         spec = self.service.spec
-        avoids_downtime = STACK_LABEL in spec.labels or spec.update.order == UPDATE_ORDER_START_FIRST
-        return avoids_downtime and not spec.routes and has_safe_updates(self.snapshot, spec)
+        return not spec.routes and has_safe_updates(self.snapshot, spec)
 
     @cached_property
     def _checks_routes(self) -> bool:
@@ -148,9 +147,10 @@ class Expectations:
         return routed_service(self.service, self.snapshot.revisions.of_service(self.service.id))
 
     @cached_property
-    def _is_public_in_stack(self) -> bool:
+    def _is_public(self) -> bool:
         spec = self.service.spec
-        return bool(spec.ports or spec.routes) and STACK_LABEL in spec.labels and has_safe_updates(self.snapshot, spec)
+        has_entrance = bool(spec.routes or (spec.ports and STACK_LABEL in spec.labels))
+        return has_entrance and has_safe_updates(self.snapshot, spec)
 
     @cached_property
     def _has_loose_sidecar(self) -> bool:

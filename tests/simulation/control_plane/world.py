@@ -21,6 +21,7 @@ from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1.store_pb2 import Command, CommandResult
 from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,
+    FAILURE_ACTION_PAUSE,
     NODE_ROLE_WORKER,
     NODE_STATE_DOWN,
     NODE_STATE_READY,
@@ -65,6 +66,7 @@ from orchestrator.core.scheduler.node_cache import SMALL, NodeCache
 from orchestrator.core.services import changes as services
 from orchestrator.core.services.edits import with_edits
 from orchestrator.core.services.references import with_object_ids
+from orchestrator.core.services.requested_rollbacks import roll_back_service
 from orchestrator.core.store import (
     Change,
     Create,
@@ -477,7 +479,7 @@ class World:
 
     def roll_back(self, service_id: str) -> None:
         service = self.snapshot.services[service_id]
-        rollback = services.roll_back_service(self.snapshot, service, service.meta.version, self.now)
+        rollback = roll_back_service(self.snapshot, service, service.meta.version, self.now, ids=self.new_id)
         self._api(with_edits(self.snapshot, rollback.changes))
 
     def set_stopped(self, service_id: str, stopped: bool) -> None:
@@ -520,6 +522,12 @@ def copy_of_spec(spec: ServiceSpec) -> ServiceSpec:
     copy = ServiceSpec()
     copy.CopyFrom(spec)
     return copy
+
+
+def pausing(spec: ServiceSpec) -> ServiceSpec:
+    """The spec, changed so that a failed update pauses."""
+    spec.update.failure_action = FAILURE_ACTION_PAUSE
+    return spec
 
 
 def service_spec(replicas: int, image: str = "good", *ports: int) -> ServiceSpec:
