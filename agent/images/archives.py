@@ -8,9 +8,10 @@ import posixpath
 import re
 import sys
 import zlib
+from collections.abc import Mapping
 from gzip import BadGzipFile
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, NamedTuple
 
 from swarm.basics.errors import InvalidArgument, ResourceExhausted, SwarmError
 
@@ -27,18 +28,29 @@ else:
 
 _LIST = "manifest.json"
 _INDEX = "index.json"  # of OCI's format
+LISTS = (_LIST, _INDEX)
 _BESIDE_LIST = re.compile(r"oci-layout|[0-9a-f]{64}(/layer)?\.tar")  # a web site may have a manifest.json too
 MAX_LIST_BYTES = 4 << 20
 MAX_MEMBERS = 50_000  # files in an archive of images; each layer needs only a few
+_MAX_LINKS = 8
 _PIECE_BYTES = 1 << 20
 _DAMAGED = (tarfile.TarError, zlib.error, lzma.LZMAError, ZstdError)
 
+Part = tuple[int, int] | None
 
-def names(
+
+class Listed(NamedTuple):
+    """An image in a Docker archive. Each part is the offset and the size of a file, or None if the archive lacks it."""
+
+    names: list[str]
+    config: Part
+    layers: list[Part]
+
+
+def images(
     archive: BinaryIO, max_members: int = MAX_MEMBERS, max_list_bytes: int = MAX_LIST_BYTES
-) -> list[list[str]] | None:
-    """Returns the names of each image in a Docker archive; an image may have none. Returns None for an OCI archive, which
-    buildah reads itself.
+) -> list[Listed] | None:
+    """Returns the images of a Docker archive, or None for an OCI archive, which buildah reads itself.
 
     Raises InvalidArgument if the file is not an archive of images, and OSError.
     """
@@ -47,10 +59,9 @@ def names(
     archive.seek(0)
     try:
         with tarfile.open(fileobj=archive) as opened:
-            content = _list_of(opened, max_members, max_list_bytes)
-        if content is None:
-            return None
-        return [list(image.get("RepoTags") or ()) for image in json.loads(content)]
+            members = _members_of(opened, max_members)
+            content = _list_of(opened, members, max_list_bytes)
+        return None if content is None else [_listed(entry, members) for entry in json.loads(content)]
     except tarfile.ReadError as error:
         if "unexpected end of data" in str(error):
             raise _no_images("it is truncated") from error
@@ -58,7 +69,7 @@ def names(
     except EOFError as error:
         raise _no_images("it is truncated") from error
     except _DAMAGED as error:
-        raise _no_images(f"it is damaged ({error})") from error
+        raise damaged(error) from error
     except (ValueError, TypeError, AttributeError, RecursionError) as error:  # RecursionError: deeply nested JSON
         raise _no_images(f"its {_LIST} is not a list of images") from error
 
@@ -66,7 +77,7 @@ def names(
 def decompress(archive: BinaryIO, target: BinaryIO, disk: Path) -> bool:
     """Writes the tar file in a compressed archive to `target`, which is on `disk`. False if it is not compressed.
 
-    buildah would decompress it again for each name, and version 1.28 loses the end of some gzip files.
+    The offsets of `images` count in that file. Also, buildah 1.28 loses the end of some gzip files.
     Raises InvalidArgument and ResourceExhausted.
     """
     archive.seek(0)
@@ -83,9 +94,9 @@ def decompress(archive: BinaryIO, target: BinaryIO, disk: Path) -> bool:
     except EOFError as error:
         raise _no_images("it is truncated") from error
     except _DAMAGED as error:
-        raise _no_images(f"it is damaged ({error})") from error
+        raise damaged(error) from error
     except OSError as error:  # gzip and bz2 raise this too
-        raise disk_error(error, "this node", _no_images(f"it is damaged ({error})")) from error
+        raise disk_error(error, "this node", damaged(error)) from error
     return True
 
 
@@ -105,7 +116,7 @@ def repack_root(archive: BinaryIO, layer: BinaryIO) -> None:
             reason = "it is truncated or damaged"
             while (member := source.next()) is not None:
                 name = posixpath.normpath(member.name)
-                has_list = has_list or name in (_LIST, _INDEX)
+                has_list = has_list or name in LISTS
                 has_layers = has_layers or _BESIDE_LIST.fullmatch(name) is not None
                 if has_list and has_layers:
                     raise InvalidArgument(
@@ -129,7 +140,11 @@ def unreadable(subject: str, stderr: str) -> SwarmError:
     """Returns the error for an archive that buildah failed to read."""
     error = explain(subject, stderr)
     reason = stderr.rpartition("\n")[2].removeprefix("Error: ")  # `explain` would blame a registry
-    return error if isinstance(error, ResourceExhausted) else _no_images(f"it is damaged ({reason})")
+    return error if isinstance(error, ResourceExhausted) else damaged(reason)
+
+
+def damaged(reason: object) -> InvalidArgument:
+    return _no_images(f"it is damaged ({reason})")
 
 
 def _no_images(reason: str) -> InvalidArgument:
@@ -139,21 +154,40 @@ def _no_images(reason: str) -> InvalidArgument:
     )
 
 
-def _list_of(opened: tarfile.TarFile, max_members: int, max_list_bytes: int) -> bytes | None:
-    """Returns Docker's list of images, or None if the archive has an OCI index instead.
-
-    The archive is untrusted, so the number of its files and the size of the list are limited.
-    """
-    indexed = False
+def _members_of(opened: tarfile.TarFile, max_members: int) -> dict[str, tarfile.TarInfo]:
+    """The archive is untrusted, so the number of its files is limited."""
+    members = {}
     for number, member in enumerate(opened):
         if number >= max_members:
             raise _no_images(f"it has more than {max_members} files")
-        if posixpath.normpath(member.name) == _LIST and member.isfile():
-            if member.size > max_list_bytes:
-                raise _no_images(f"its {_LIST} is larger than {max_list_bytes >> 20} MiB")
-            content = opened.extractfile(member)
-            return content.read() if content is not None else None
-        indexed = indexed or posixpath.normpath(member.name) == _INDEX
-    if not indexed:
+        members[posixpath.normpath(member.name)] = member
+    return members
+
+
+def _list_of(opened: tarfile.TarFile, members: Mapping[str, tarfile.TarInfo], max_list_bytes: int) -> bytes | None:
+    """Returns Docker's list of images, or None if the archive has an OCI index instead."""
+    if (member := members.get(_LIST)) is not None and member.isfile():
+        if member.size > max_list_bytes:
+            raise _no_images(f"its {_LIST} is larger than {max_list_bytes >> 20} MiB")
+        content = opened.extractfile(member)
+        return content.read() if content is not None else None
+    if _INDEX not in members:
         raise _no_images(f"it has neither {_LIST} nor {_INDEX}; a root filesystem is for `image import`")
+    return None
+
+
+def _listed(entry: Any, members: Mapping[str, tarfile.TarInfo]) -> Listed:
+    names = [str(name) for name in entry.get("RepoTags") or ()]
+    layers = [_part(path, members) for path in entry.get("Layers") or ()]
+    return Listed(names, _part(entry.get("Config", ""), members), layers)
+
+
+def _part(path: str, members: Mapping[str, tarfile.TarInfo]) -> Part:
+    """Follows links: Docker stores equal layers once."""
+    for _ in range(_MAX_LINKS):
+        if (member := members.get(posixpath.normpath(path))) is None:
+            break
+        if member.isfile() and member.sparse is None:
+            return member.offset_data, member.size
+        path = posixpath.join(posixpath.dirname(path) if member.issym() else "", member.linkname)
     return None

@@ -57,10 +57,10 @@ def _give_to_root(context: Path) -> None:
             (context / name).chmod(stat.S_IMODE(status.st_mode))
 
 
-async def image_names(archive: Path, directory: Path, limits: Limits = LIMITS) -> tuple[list[list[str]] | None, Path]:
-    """Runs `archives.names` in the sandbox. Also returns the archive, or its decompressed copy in the empty `directory`."""
-    found = await read(__name__, "image-names", "the archive of images", archive, directory, limits=limits)
-    return found["names"], directory / _PLAIN if found["decompressed"] else archive
+async def list_images(archive: Path, directory: Path, limits: Limits = LIMITS) -> tuple[list[Any] | None, Path]:
+    """Runs `archives.images` in the sandbox. Also returns the archive, or its decompressed copy in the empty `directory`."""
+    found = await read(__name__, "list-images", "the archive of images", archive, directory, limits=limits)
+    return found["images"], directory / _PLAIN if found["decompressed"] else archive
 
 
 async def root_as_layer(archive: Path, directory: Path, limits: Limits = LIMITS) -> Path:
@@ -137,12 +137,12 @@ def _unpack_context(values: Values) -> Values:
     return {}
 
 
-def _image_names(values: Values) -> Values:
-    from agent.images.archives import decompress, names
+def _list_images(values: Values) -> Values:
+    from agent.images.archives import decompress, images
 
     with Path(values["archive"]).open("rb") as stream, Path(values["directory"], _PLAIN).open("wb") as plain:
         _confine(values)
-        return {"names": names(stream), "decompressed": decompress(stream, plain, Path("/"))}
+        return {"images": images(stream), "decompressed": decompress(stream, plain, Path("/"))}
 
 
 def _repack_root(values: Values) -> Values:
@@ -175,7 +175,7 @@ def bounded(operation: Any) -> Any:
 
 OPERATIONS: Operations = {
     "unpack-context": bounded(_unpack_context),
-    "image-names": bounded(_image_names),
+    "list-images": bounded(_list_images),
     "repack-root": bounded(_repack_root),
 }
 

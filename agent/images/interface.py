@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -329,4 +329,6 @@ class ImageStore(Protocol):
         """Adds an image from its configuration and the archives of its missing layers. Returns its id. Raises NotFound."""
         ...
 
-    async def save(self, references: list[str], archive: Path) -> None: ...
+    def save(self, references: Sequence[str]) -> AsyncGenerator[bytes, None]:
+        """Yields one archive of the images in Docker's format, in pieces of at most 1 MiB."""
+        ...

@@ -53,7 +53,8 @@ class Removal:
             if users and last and not force:
                 if all(user in filesystems.reserved for user in users):
                     raise InUse(
-                        f"image {reference} is in use by a build; wait for it, or use --force to remove only its name"
+                        f"image {reference} is in use by a build or an export; "
+                        "wait for it, or use --force to remove only its name"
                     )
                 count = "1 container" if len(users) == 1 else f"{len(users)} containers"
                 ids = ", ".join(user[:12] for user in sorted(users)[:3])

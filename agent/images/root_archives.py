@@ -5,19 +5,26 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
+import os
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from swarm.basics.errors import InternalError, InvalidArgument
 
-from agent.host.disk import within_room
+from agent.host import disk
 from agent.images import confined
+from agent.images.archives import LISTS
 from agent.images.build import platforms
 from agent.images.build.configuration import timestamp
 from agent.images.build.dockerfile.changes import apply_changes
+from agent.images.registry.sources import restricts_images
 from agent.images.storage.directory import Storage, disk_error
 from agent.images.storage.importing import add_image
+from agent.images.storage.placing import UnpackedLayer
+from agent.images.storage.spans import Span
+from agent.images.storage.unpacking import Unusual, unpack
 
 
 async def import_root(
@@ -26,13 +33,13 @@ async def import_root(
     """Returns the image's id. `changes` are instructions such as `CMD ["sh"]`. Raises SwarmError."""
     names = [storage.reference(reference)] if reference else []
     config = await asyncio.to_thread(apply_changes, {}, changes)
-    with storage.scratch() as scratch:
-        layers = []
+    may_unpack = (await storage.open())[0].driver == "overlay" and not restricts_images(transport="oci")
+    async with disk.scratch(storage.buildah.temporary) as scratch:
+        layers: list[tuple[str, Path | UnpackedLayer]] = []
         try:
             for number, archive in enumerate(archives):
                 (directory := scratch / str(number)).mkdir(mode=0o700)
-                layer = await within_room(scratch, confined.root_as_layer(archive, directory))
-                layers.append((await asyncio.to_thread(_file_digest, layer), layer))
+                layers.append(await _as_layer(archive, directory, may_unpack=may_unpack))
         except OSError as error:
             raise disk_error(error, scratch) from error
         created = timestamp(time.time())
@@ -48,6 +55,18 @@ async def import_root(
             return await add_image(storage, json.dumps(document).encode(), dict(layers), names)
         except InternalError as error:
             raise InvalidArgument(f"the root filesystem cannot be unpacked: {error}") from error
+
+
+async def _as_layer(archive: Path, directory: Path, *, may_unpack: bool) -> tuple[str, Path | UnpackedLayer]:
+    """Returns the layer with its diff id. An archive that cannot be a layer as it is gets packed again, or refused."""
+    if may_unpack:
+        with suppress(Unusual):
+            diff_id, unpacked = await unpack(Span.whole(archive), directory / "unpacked")
+            if not any(os.path.lexists(unpacked.files / name) for name in LISTS):  # else it may hold images
+                return diff_id, unpacked
+        await disk.remove_tree(directory / "unpacked")
+    layer = await disk.within_room(directory, confined.root_as_layer(archive, directory))
+    return await asyncio.to_thread(_file_digest, layer), layer
 
 
 def _file_digest(path: Path) -> str:

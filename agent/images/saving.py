@@ -5,21 +5,17 @@ Configurations and layers are written byte for byte, so an image keeps its id. E
 
 from __future__ import annotations
 
-import asyncio
 import json
-from collections.abc import Iterator, Mapping, Sequence
-from pathlib import Path
+from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
 from typing import Any
 
 from swarm.basics.errors import NotFound
-from swarm.concurrency.cancellation import run_shielded
 from swarm.images import archive as tar
 from swarm.images.documents import INDEX, MANIFEST, blob_path, descriptor, digest_of, manifest_of
 from swarm.specs.images.references import parse_image_reference
 
 from agent.images.reference import Reference, image_id
 from agent.images.storage import layer_archives, lookup
-from agent.images.storage.directory import disk_error
 from agent.images.storage.layers import Layers, Record
 
 Names = Mapping[str, Reference]  # by the name as the user wrote it, with its tag
@@ -34,18 +30,9 @@ def chosen(layers: Layers, texts: Sequence[str], parse: lookup.Parse) -> Mapping
     return images
 
 
-async def save(layers: Layers, images: Mapping[str, Names], archive: Path) -> None:
-    """Hold the prune lock. Raises SwarmError, and then leaves no file."""
-    pieces = _pieces(layers, images)
-    try:
-        with archive.open("wb") as file:
-            while await run_shielded(asyncio.to_thread(lambda: file.write(next(pieces, b"")))):
-                pass
-    except BaseException as error:
-        archive.unlink(missing_ok=True)
-        if isinstance(error, OSError):
-            raise disk_error(error, archive) from error
-        raise
+def archive_of(layers: Layers, images: Mapping[str, Names]) -> AsyncGenerator[bytes, None]:
+    """Yields the archive in pieces of at most PIECE_BYTES. Reserve the images first. Raises SwarmError."""
+    return layer_archives.on_threads(layer_archives.in_pieces(_parts(layers, images)), bytes)
 
 
 def _meant(layers: Layers, text: str, parse: lookup.Parse) -> list[tuple[Record, Names]]:
@@ -66,8 +53,8 @@ def _meant(layers: Layers, text: str, parse: lookup.Parse) -> list[tuple[Record,
     return [(record, {f"{text.removesuffix(f':{wanted.tag}')}:{wanted.tag}": wanted})]
 
 
-def _pieces(layers: Layers, images: Mapping[str, Names]) -> Iterator[bytes]:
-    """Yields the archive, in pieces that are not empty. Blocks."""
+def _parts(layers: Layers, images: Mapping[str, Names]) -> Iterator[bytes]:
+    """Blocks."""
     stored = layers.sizes_by_digest()
     documents: dict[str, bytes] = {}
     needed: dict[str, int] = {}
@@ -93,9 +80,8 @@ def _pieces(layers: Layers, images: Mapping[str, Names]) -> Iterator[bytes]:
     yield tar.directory("blobs") + tar.directory("blobs/sha256")
     for diff_id, size in needed.items():
         yield tar.header(blob_path(diff_id), size)
-        yield from filter(None, layer_archives.read_layer(layers, diff_id))
-        if padding := tar.padding(size):
-            yield padding
+        yield from layer_archives.read_layer(layers, diff_id)
+        yield tar.padding(size)
     for path, data in documents.items():
         yield tar.file(path, data)
     yield tar.END

@@ -585,7 +585,7 @@ class BuildahImages:
         """See `loading.load`."""
         from agent.images import loading  # costs 1 MB, and most hosts never load an archive
 
-        return await loading.load(self.storage, archive, self.tag)
+        return await loading.load(self.storage, archive)
 
     async def missing_layers(self, diff_ids: Sequence[str]) -> list[str]:
         """See `ImageStore`."""
@@ -602,19 +602,22 @@ class BuildahImages:
             layers.record_use(image_id.removeprefix("sha256:"))
             return image_id
 
-    async def save(self, references: list[str], archive: Path) -> None:
-        """Writes the images to one archive in Docker's format."""
+    async def save(self, references: Sequence[str]) -> AsyncGenerator[bytes, None]:
+        """See `ImageStore`. It reserves the images, because the prune lock must not wait for a slow reader."""
         if not references:
             raise InvalidArgument("name at least one image to save")
         from agent.images import saving  # costs 1 MB, and few nodes need it
 
-        layers = await self.storage.intact_layers()
-        async with self.storage.prune_lock.shared(), AsyncExitStack() as stack:
+        layers, user = await self.storage.intact_layers(), f"export-{secrets.token_hex(8)}"
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(lambda: run_shielded(self.discard(user)))
             images: dict[str, saving.Names] = {}
             for stored, names in saving.chosen(layers, references, self.storage.reference).items():
+                await self.reserve(user, stored)
                 image_id = await stack.enter_async_context(self._without_patches(stored))
                 images[image_id] = {**images.get(image_id, {}), **names}
-            await saving.save(layers, images, archive)
+            async for piece in await stack.enter_async_context(aclosing(saving.archive_of(layers, images))):
+                yield piece
 
 
 async def _nameless_results(layers: Layers, records: Sequence[Record]) -> list[Record]:

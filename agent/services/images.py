@@ -35,8 +35,6 @@ from agent.services import archives
 if TYPE_CHECKING:
     from agent.services.builds import Builds
 
-CHUNK_BYTES = 1 << 20
-
 
 class ImagesService(ImagesServicer):
     """`containers_of` returns how many containers use an image. `emit` gets the events of images: an action, an id or
@@ -240,16 +238,11 @@ class ImagesService(ImagesServicer):
         yield node.ImageProgress(image_id=image_id)
 
     async def Save(self, request: node.SaveImageRequest, context: Any) -> AsyncIterator[node.ImageChunk]:
-        if not request.references:
-            raise InvalidArgument("name at least one image to save")
-        async with scratch(self._uploads) as directory:
-            archive = directory / "images.tar"
-            await self._images.save(list(request.references), archive)
-            for reference in request.references:
-                await self._emit("save", await self._id_of(reference), reference)
-            with archive.open("rb") as stream:
-                while piece := await asyncio.to_thread(stream.read, CHUNK_BYTES):
-                    yield node.ImageChunk(data=piece)
+        async with aclosing(self._images.save(request.references)) as pieces:
+            async for piece in pieces:
+                yield node.ImageChunk(data=piece)
+        for reference in request.references:
+            await self._emit("save", await self._id_of(reference), reference)
 
     async def _id_of(self, reference: str) -> str:
         """The reference itself if it names no single image now."""

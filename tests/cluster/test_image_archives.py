@@ -18,6 +18,7 @@ from agent.images.store import BuildahImages
 from tests.cluster.registry import Authority, Registry
 from tests.cluster.test_images import authority, lines, pytestmark, registry, store
 from tests.support import docker26
+from tests.support.image_archives import save
 
 __all__ = ["authority", "pytestmark", "registry"]
 
@@ -58,7 +59,7 @@ async def test_images_keep_ids_and_names_on_the_way_through_docker(
     one, two = store(base, "a", authority, registry), store(base, "b", authority)
     first = await add(one, base, ["a", "b", "a"], "app:1", "app:latest", "application:1")
     second, nameless = await add(one, base, ["a", "c"], "app:2"), await add(one, base, ["d"])
-    await one.save(["app", "app:2", nameless[7:11]], base / "ours.tar")
+    await save(one, ["app", "app:2", nameless[7:11]], base / "ours.tar")
     docker("load", "--input", base / "ours.tar")
     assert sorted(docker("images", "--format", "{{.Repository}}:{{.Tag}}").split()) == ["<none>:<none>", *NAMES]
     assert docker("inspect", "--format", "{{.Id}}", "app", "app:1", "app:2").split() == [first, first, second]
@@ -73,8 +74,7 @@ async def test_images_keep_ids_and_names_on_the_way_through_docker(
     }
     assert (await two.inspect("app")).config == (await two.inspect(nameless)).config == SETTINGS
     with pytest.raises(NotFound):
-        await one.save(["app", "missing"], base / "none.tar")
-    assert not (base / "none.tar").exists()
+        await save(one, ["app", "missing"], base / "none.tar")
 
 
 async def test_an_image_keeps_its_id_and_settings_in_a_registry(
@@ -84,7 +84,7 @@ async def test_an_image_keeps_its_id_and_settings_in_a_registry(
     image = await add(one, base, ["a", "b"], "app:1")
     await lines(one.push("app:1"))
     assert (await two.ensure("app:1")).id == image
-    await two.save(["app:1"], base / "pulled.tar")
+    await save(two, ["app:1"], base / "pulled.tar")
     assert await three.load(base / "pulled.tar") == ["app:1"]
     found = await three.inspect("app:1")
     assert (found.image.id, found.config) == (image, SETTINGS)

@@ -39,6 +39,7 @@ from agent.images.store import BuildahImages
 from tests.cluster import registry as registries
 from tests.cluster.registry import Authority, Registry
 from tests.support.building import LocalClient, build_with
+from tests.support.image_archives import save
 from tests.support.ports import free_port
 from tests.support.waiting import idle
 from tests.support.zstandard import zstd
@@ -378,7 +379,7 @@ async def test_archives_carry_several_images_to_another_host(base: Path, authori
     imported = await one.import_archive(base / "tree.tar", "localhost/base:7", ['CMD ["/bin/sh"]', "ENV A=b"])
     image = await one.ensure("localhost/base:7")
     assert image.id == imported and image.config.command == ("/bin/sh",) and image.config.environment[-1] == "A=b"
-    await one.save(["localhost/web:1", "localhost/base:7"], base / "both.tar")
+    await save(one, ["localhost/web:1", "localhost/base:7"], base / "both.tar")
     assert await two.load(base / "both.tar") == ["localhost/web:1", "localhost/base:7"]
     root = await two.mount("c", await two.ensure("localhost/base:7"))
     assert (root / "bin/sh").is_file()
@@ -388,8 +389,8 @@ async def test_archives_carry_several_images_to_another_host(base: Path, authori
 async def test_archives_keep_images_without_a_name_and_may_be_compressed(base: Path, authority: Authority) -> None:
     one, two, three = (store(base, name, authority) for name in "abc")
     id_ = (await build(one, context(base), "localhost/web:1")).removeprefix("sha256:")
-    await one.save([id_], base / "nameless.tar")
-    await one.save([id_, "localhost/web:1"], base / "both.tar")
+    await save(one, [id_], base / "nameless.tar")
+    await save(one, [id_, "localhost/web:1"], base / "both.tar")
     (base / "both.tar.zst").write_bytes(zstd.compress((base / "both.tar").read_bytes()))
     assert await two.load(base / "nameless.tar") == [f"sha256:{id_}"]
     assert await three.load(base / "both.tar.zst") == ["localhost/web:1"]
@@ -398,7 +399,7 @@ async def test_archives_keep_images_without_a_name_and_may_be_compressed(base: P
 async def test_an_archive_that_is_damaged_is_no_fault_of_a_registry(base: Path, authority: Authority) -> None:
     images = store(base, "a", authority)
     await build(images, context(base), "localhost/web:1")
-    await images.save(["localhost/web:1"], base / "whole.tar")
+    await save(images, ["localhost/web:1"], base / "whole.tar")
     with tarfile.open(base / "whole.tar") as whole, tarfile.open(base / "lacking.tar", "w") as lacking:
         for member in whole:
             if member.name == "manifest.json":
@@ -678,7 +679,7 @@ async def test_a_short_name_in_an_archive_works_after_the_load(
 ) -> None:
     images = store(base, "a", authority, registry)
     saved = await build(images, context(base, "FROM scratch\nCOPY Dockerfile /\n"), "web:1")
-    await images.save(["web:1"], base / "ours.tar")
+    await save(images, ["web:1"], base / "ours.tar")
     with tarfile.open(base / "ours.tar") as ours, tarfile.open(base / "dockers.tar", "w") as dockers:
         for member in ours:
             content = ours.extractfile(member) if member.isfile() else None

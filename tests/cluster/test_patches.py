@@ -33,6 +33,7 @@ from tests.cluster.test_image_peers import NATIVE, Swarm
 from tests.support import docker26
 from tests.support.building import build_with
 from tests.support.disks import expose_missing_syncs
+from tests.support.image_archives import save
 from tests.support.waiting import eventually
 
 __all__ = ["node"]
@@ -121,7 +122,7 @@ async def test_a_deployment_writes_only_changes_and_a_saved_image_has_no_old_fil
     assert bytes_in(state) - before < 50_000
 
     stored = await node.images.images(nameless=True)
-    await node.images.save([TAG], archive := node.directory / "saved.tar")
+    await save(node.images, [TAG], archive := node.directory / "saved.tar")
     assert SECRET not in archive.read_bytes()
     assert [one.id for one in await node.images.images(nameless=True)] == [one.id for one in stored]
     assert len((await node.images.storage.intact_layers()).records()) == 2
@@ -159,7 +160,7 @@ async def test_a_patch_of_level_10_is_saved_without_the_files_that_it_deletes(no
     *earlier, last = document["history"]
     patched = document | {"history": [*earlier, last | {"created_by": f"{PATCH}COPY project /app"}]}
     await node.images.tag(await node.images.add(json.dumps(patched).encode(), {}), TAG)
-    await node.images.save([TAG], archive := node.directory / "saved.tar")
+    await save(node.images, [TAG], archive := node.directory / "saved.tar")
     assert SECRET not in archive.read_bytes()
     (node.directory / "other").mkdir()
     other = Node(node.directory / "other").images
@@ -194,7 +195,7 @@ async def test_an_image_that_is_built_on_a_patched_one_is_saved_without_old_file
     secret.write_text("clean")
     assert await deploy(node) == 1
     await node.build(f"FROM {TAG}\nCOPY below /seen\n", "", tags=["localhost/child"])
-    await node.images.save(["localhost/child", TAG], archive := node.directory / "saved.tar")
+    await save(node.images, ["localhost/child", TAG], archive := node.directory / "saved.tar")
     assert SECRET not in archive.read_bytes()
     with tarfile.open(archive) as saved:
         assert [len(image["Layers"]) for image in json.load(saved.extractfile("manifest.json"))] == [2, 1]

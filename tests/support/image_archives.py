@@ -10,13 +10,19 @@ import tarfile
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
+from pathlib import Path
 from typing import Any
 
+from agent.images.interface import ImageStore
 from orchestrator.lab.quickstart import BUSYBOX
 
 
 def digest(data: bytes) -> str:
     return f"sha256:{sha256(data).hexdigest()}"
+
+
+async def save(images: ImageStore, references: Sequence[str], archive: Path) -> None:
+    archive.write_bytes(b"".join([piece async for piece in images.save(references)]))
 
 
 def tar_of(files: Mapping[str, bytes | str]) -> bytes:

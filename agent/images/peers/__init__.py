@@ -4,7 +4,7 @@
 leader, `receiving` fetches from one peer, and `documents` checks what a digest names. `agent.services.image_peers` sends.
 
 A layer travels file by file: `sending` reads it, `earlier` finds the files that the receiver has, `assembly` verifies them
-all, and `tree` creates them.
+all, and `storage.tree` creates them.
 
 May import `storage` and `registry`, but not `build`.
 

@@ -28,10 +28,10 @@ from swarm.v1.image_peers_pb2 import LayerEntries, LayerEntry
 from agent.host.disk import check_room, disk_error
 from agent.host.mount_calls import open_in_root
 from agent.images.peers.earlier import EarlierFiles
-from agent.images.peers.tree import Tree, name_of, parse
 from agent.images.storage import tar_split
 from agent.images.storage.layer_archives import Member, filled
 from agent.images.storage.placing import UnpackedLayer
+from agent.images.storage.tree import Tree, name_of, parse
 
 FILES = "files"  # the directory with the unpacked files
 _Steps = Generator[None, None, None]  # pauses if it needs the next piece

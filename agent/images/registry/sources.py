@@ -109,12 +109,14 @@ def _source(wanted: Reference, endpoint: dict[str, Any], rest: str) -> Source:
     return Source(parse(f"{location}{rest}"), bool(endpoint.get("insecure")))
 
 
-def restricts_images(host: Path = HOST_CONFIGURATION) -> bool:
-    """Whether the host's policy requires signatures or rejects some images. Only a pull from a registry can apply it."""
+def restricts_images(host: Path = HOST_CONFIGURATION, *, transport: str = "docker") -> bool:
+    """Whether the host's policy requires signatures or rejects some images. Only buildah can apply it.
+
+    `transport` is the policy's name for a kind of source; `docker` means registries."""
     places = (user_home() / USER_CONFIGURATION / "policy.json", host / "policy.json")
     try:
         policy: Any = next((json.loads(path.read_bytes()) for path in places if path.exists()), {})
-        rules = [policy.get("default", []), *policy.get("transports", {}).get("docker", {}).values()]
+        rules = {"": policy.get("default", []), **policy.get("transports", {}).get(transport, {})}.values()
         return any(rule["type"] != "insecureAcceptAnything" for each in rules for rule in each)
     except (OSError, ValueError, KeyError, TypeError, AttributeError):
         return True  # buildah says what is wrong with the file

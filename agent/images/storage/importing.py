@@ -22,7 +22,7 @@ from agent.images.storage.buildah import PULL_TIMEOUT
 from agent.images.storage.directory import Storage, disk_error
 from agent.images.storage.layer_archives import parts
 from agent.images.storage.layers import NAMELESS, Layers
-from agent.images.storage.placing import UnpackedLayer, add_names, place_image
+from agent.images.storage.placing import UnpackedLayer, add_names, place_images
 
 
 async def add_image(
@@ -47,18 +47,35 @@ async def add_image(
     """
     image_id = sha256(config).hexdigest()
     async with storage.image_lock(image_id):
-        layers = await storage.intact_layers()
+        is_new = await store_image(storage, config, archives, names, on_top=on_top, meets_policy=meets_policy)
+        await storage.sync()
         try:
-            if is_new := layers.by_id(image_id) is None:
-                subject = f"image {names[0] if names else image_id[:12]}"
-                await _store(storage, config, archives, on_top, subject, meets_policy=meets_policy)
-            if (record := layers.by_id(image_id)) is not None:  # buildah takes a diff id for the id of any stored layer
-                await (await storage.integrity()).require_genuine(record, str(names[0]) if names else image_id[:12])
-            await storage.sync()
-            await _name(layers, image_id, names, documents, is_new=is_new)
+            await _name(await storage.intact_layers(), image_id, names, documents, is_new=is_new)
         except OSError as error:
             raise disk_error(error, storage.directory) from error
     return f"sha256:{image_id}"
+
+
+async def store_image(
+    storage: Storage,
+    config: bytes,
+    archives: Mapping[str, Path | UnpackedLayer],
+    names: Sequence[Reference] = (),
+    *,
+    on_top: Sequence[UnpackedLayer] = (),
+    meets_policy: bool = False,
+) -> bool:
+    """The first part of `add_image`: the caller holds the image's lock, and then syncs and names it. True if it is new."""
+    image_id, layers = sha256(config).hexdigest(), await storage.intact_layers()
+    name = str(names[0]) if names else image_id[:12]
+    try:
+        if is_new := layers.by_id(image_id) is None:
+            await _store(storage, config, archives, on_top, f"image {name}", meets_policy=meets_policy)
+    except OSError as error:
+        raise disk_error(error, storage.directory) from error
+    if (record := layers.by_id(image_id)) is not None:  # buildah takes a diff id for the id of any stored layer
+        await (await storage.integrity()).require_genuine(record, name)
+    return is_new
 
 
 async def _store(
@@ -75,7 +92,7 @@ async def _store(
     unpacked = {digests.index(one): layer for one in digests if isinstance(layer := given.get(one), UnpackedLayer)}
     unpacked.update(enumerate(on_top, len(digests) - len(on_top)))
     if unpacked:
-        is_placed = await run_shielded(asyncio.to_thread(place_image, layers, config, unpacked))
+        is_placed = await run_shielded(asyncio.to_thread(place_images, layers, {config: unpacked}))
         if is_placed:
             return
     stored = layers.sizes_by_digest()

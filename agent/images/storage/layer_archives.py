@@ -3,7 +3,7 @@
 The store keeps no archives. But for each layer it has a file in the format of tar-split: JSON lines with either raw bytes of
 the archive (headers and padding), or the name and size of a file whose content comes next.
 
-Hold the prune lock while you read.
+Hold the prune lock or reserve the image while you read.
 
 Keeping the registry's blobs instead would take 45 % more disk, and images that earlier releases stored have none.
 """
@@ -95,16 +95,19 @@ def reading(layers: Layers, diff_id: str) -> Iterator[str]:
         raise InternalError(f"{damaged}: {error}") from error
 
 
-def in_pieces(data: Iterable[bytes]) -> Iterator[bytes]:
+def in_pieces(data: Iterable[bytes]) -> Generator[bytes, None, None]:
     """Yields the same bytes in pieces of PIECE_BYTES, and then the rest."""
-    waiting = bytearray()
+    waiting, room = list[bytes | memoryview](), PIECE_BYTES
     for part in data:
-        waiting += part
-        while len(waiting) > PIECE_BYTES:
-            yield bytes(memoryview(waiting)[:PIECE_BYTES])
-            del waiting[:PIECE_BYTES]
-    if waiting:
-        yield bytes(waiting)
+        rest: bytes | memoryview = part
+        while len(rest) > room:
+            rest = memoryview(rest)
+            yield b"".join([*waiting, rest[:room]])
+            rest, waiting, room = rest[room:], [], PIECE_BYTES
+        waiting.append(rest)
+        room -= len(rest)
+    if room < PIECE_BYTES:
+        yield b"".join(waiting)
 
 
 async def on_threads(items: Generator[T, None, None], encode: Callable[[T], E]) -> AsyncGenerator[E, None]:

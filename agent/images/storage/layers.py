@@ -308,7 +308,7 @@ class Layers:
 
     def stored_chain(self, diff_ids: Iterable[str]) -> list[str]:
         """Returns the ids of an image's layers from the bottom up, as far as they are stored on top of each other."""
-        known = {(layer.parent, layer.diff_id): layer.id for layer in self.complete()}
+        known = self.layers.view(_complete_by_origin)
         found, top = [], ""
         for diff_id in diff_ids:
             if not (top := known.get((top, diff_id), "")):
@@ -367,6 +367,10 @@ def _sizes(layers: Mapping[str, Layer]) -> dict[str, tuple[str, int]]:
 
 def _sizes_by_digest(layers: Mapping[str, Layer]) -> dict[str, int]:
     return {layer.diff_id: layer.size for layer in layers.values() if layer.diff_id}
+
+
+def _complete_by_origin(layers: Mapping[str, Layer]) -> dict[tuple[str, str], str]:
+    return {(layer.parent, layer.diff_id): layer.id for layer in layers.values() if layer.is_complete}
 
 
 def _damaged(image_id: str, reason: object) -> InternalError:

@@ -40,22 +40,27 @@ class UnpackedLayer:
     is_lent: bool = False  # see `loans`
 
 
-def place_image(layers: Layers, config: bytes, unpacked: Mapping[int, UnpackedLayer]) -> bool:
-    """Places layers from the bottom up. Returns False at the first one that buildah must unpack, else adds the image.
+Unpacked = Mapping[int, UnpackedLayer]  # by their positions in an image
 
-    `unpacked` has layers by their positions in the image. Blocks. Raises OSError and InternalError."""
+
+def place_images(layers: Layers, images: Mapping[bytes, Unpacked]) -> bool:
+    """Adds images, given by their configurations, and writes each list once. Returns whether all are now stored.
+
+    It places an image's layers from the bottom up, and leaves the image out at the first one that buildah must unpack.
+    Blocks. Raises OSError and InternalError."""
     if layers.driver != "overlay":
         return False
-    diff_ids = json.loads(config)["rootfs"].get("diff_ids") or []
     with lists.locked(layers):
-        if layers.by_id(sha256(config).hexdigest()) is not None:  # a pull has just stored it
-            return True
-        chain = _place_layers(layers, diff_ids, unpacked)
-        if len(chain) < len(diff_ids):
-            return False
-        manifest = json.dumps(manifest_of(config, diff_ids, layers.sizes_by_digest())).encode()
-        _add_record(layers, config, manifest, chain[-1] if chain else "")
-    return True
+        new = [
+            config for config in images if layers.by_id(sha256(config).hexdigest()) is None
+        ]  # else a pull was faster
+        added: dict[str, Entry] = {}
+        with ExitStack() as undo:
+            tops = {config: _place_layers(layers, _diff_ids(config), images[config], added, undo) for config in new}
+            layers.layers.write(added.values())
+            undo.pop_all()
+        layers.images.write([_new_record(layers, config, top) for config, top in tops.items() if top is not None])
+    return None not in tops.values()
 
 
 def add_names(layers: Layers, owners: Mapping[str, str]) -> None:
@@ -84,23 +89,27 @@ def _without_names(layers: Layers, names: Set[str]) -> dict[str, Entry]:
     return entries
 
 
-def _place_layers(layers: Layers, diff_ids: Sequence[str], unpacked: Mapping[int, UnpackedLayer]) -> list[str]:
-    """Returns the ids of the image's layers that are now stored."""
-    chain, listed, added = layers.stored_chain(diff_ids), layers.sizes(), []
-    with ExitStack() as undo:
-        for diff_id in diff_ids[len(chain) :]:
-            parent = chain[-1] if chain else ""
-            id_, layer = _layer_id(parent, diff_id), unpacked.get(len(chain))
-            # If it is listed, a killed buildah left it incomplete, and the next one removes it.
-            if layer is None or id_ in listed or not layer.is_exact or not _can_move(layer.files, layers.root):
-                break
-            undo.callback(_take_out, layers, id_)
-            _move_in(layers, layer, id_, parent)
-            chain.append(id_)
-            added.append(_layer_entry(id_, parent, diff_id, layer.size))
-        layers.layers.write(added)
-        undo.pop_all()
-    return chain
+def _diff_ids(config: bytes) -> list[str]:
+    return json.loads(config)["rootfs"].get("diff_ids") or []
+
+
+def _place_layers(
+    layers: Layers, diff_ids: Sequence[str], unpacked: Unpacked, added: dict[str, Entry], undo: ExitStack
+) -> str | None:
+    """Returns the id of the image's top layer, or None if a layer is left. `added` has the entries that are not listed yet."""
+    chain = layers.stored_chain(diff_ids)
+    top = chain[-1] if chain else ""
+    for position in range(len(chain), len(diff_ids)):
+        parent, top, layer = top, _layer_id(top, diff_ids[position]), unpacked.get(position)
+        if top in added:
+            continue
+        # If it is listed, a killed buildah left it incomplete, and the next one removes it.
+        if layer is None or top in layers.sizes() or not layer.is_exact or not _can_move(layer.files, layers.root):
+            return None
+        undo.callback(_take_out, layers, top)
+        _move_in(layers, layer, top, parent)
+        added[top] = _layer_entry(top, parent, diff_ids[position], layer.size)
+    return top
 
 
 def _layer_id(parent: str, diff_id: str) -> str:
@@ -169,15 +178,17 @@ def _layer_entry(id_: str, parent: str, diff_id: str, size: int) -> dict[str, An
     }
 
 
-def _add_record(layers: Layers, config: bytes, manifest: bytes, top_layer: str) -> None:
+def _new_record(layers: Layers, config: bytes, top_layer: str) -> Entry:
+    """Stores the image's documents, and returns its entry for the list."""
     image_id = sha256(config).hexdigest()
+    manifest = json.dumps(manifest_of(config, _diff_ids(config), layers.sizes_by_digest())).encode()
     documents = {digest_of(config): config, f"manifest-{digest_of(manifest)}": manifest, "manifest": manifest}
     directory = layers.directory_of(image_id)
     directory.mkdir(0o700, exist_ok=True)
     for key, data in documents.items():
         layers.big_data(image_id, key).write_bytes(data)
     durable.sync(*directory.iterdir(), directory)
-    entry = {
+    return {
         "id": image_id,
         "digest": digest_of(manifest),
         "names": [f"localhost/{NAMELESS}/placed:{image_id}"],
@@ -188,7 +199,6 @@ def _add_record(layers: Layers, config: bytes, manifest: bytes, top_layer: str) 
         "big-data-digests": {key: digest_of(data) for key, data in documents.items()},
         "created": _created(config).isoformat(),
     }
-    layers.images.write([entry])
 
 
 def _created(config: bytes) -> datetime:

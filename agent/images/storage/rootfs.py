@@ -48,7 +48,7 @@ class RootFilesystems:
         self._lasting = lasting or directory / ".lasting"
         self._layers = layers
         self._mounter = OverlayMounter(layers.root / "overlay")
-        self.reserved: dict[str, set[str]] = {}  # the images that each running build uses
+        self.reserved: dict[str, set[str]] = {}  # the images that each running build or export uses
 
     def place(self, container_id: str) -> Path:
         """The directory of an existing root filesystem."""

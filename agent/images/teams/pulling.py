@@ -6,21 +6,17 @@ buildah would take any stored layer whose digest a manifest lists, and a member 
 from __future__ import annotations
 
 import asyncio
-import gzip
 import json
 import os
 import random
-import sys
-import zlib
 from dataclasses import dataclass, replace
 from functools import partial
-from hashlib import sha256
-from io import BufferedIOBase
 from pathlib import Path
 
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
 from swarm.concurrency.cancellation import run_shielded
 from swarm.concurrency.retry import Backoff, retry
+from swarm.images.compression import DAMAGED
 
 from agent.host.disk import disk_error, scratch, within_room
 from agent.images.peers.documents import MAX_DEPTH, Chain, follow
@@ -32,15 +28,9 @@ from agent.images.registry.sources import restricts_images
 from agent.images.storage.buildah import PULL_TIMEOUT
 from agent.images.storage.directory import Storage
 from agent.images.storage.importing import add_image
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
+from agent.images.storage.spans import Span
 
 _RETRIES = Backoff(first=0.5, attempts=3)  # as for buildah
-_PIECE_BYTES = 4 << 20
-_GZIP, _ZSTD = b"\x1f\x8b", b"\x28\xb5\x2f\xfd"
 
 
 @dataclass(frozen=True)
@@ -109,8 +99,8 @@ class TeamPull:
             self.on_progress(f"Copying blob {parse_digest(blob)}")
             await retry(partial(self.client.download, blob, directory / "blob"), backoff=_RETRIES, rng=random.Random())
             try:
-                found = await _decompress(directory / "blob", directory / diff_id)
-            except (EOFError, gzip.BadGzipFile, zlib.error, zstd.ZstdError) as error:
+                found = await Span.whole(directory / "blob").write_to(directory / diff_id)
+            except DAMAGED as error:
                 raise self._unusable(f"its layer {blob[7:19]} is damaged") from error
             except OSError as error:
                 raise disk_error(error, directory) from error
@@ -120,25 +110,3 @@ class TeamPull:
 
     def _unusable(self, reason: str) -> FailedPrecondition:
         return FailedPrecondition(f"image {self.wanted} cannot be used, because {reason}; build and push it again")
-
-
-async def _decompress(blob: Path, archive: Path) -> str:
-    """Returns the digest of the archive. Works in pieces, so that it can be cancelled."""
-    checksum = sha256()
-    with _opened(blob) as source, archive.open("wb") as target:
-
-        def copy_piece() -> int:
-            checksum.update(piece := source.read(_PIECE_BYTES))
-            return target.write(piece)
-
-        while await run_shielded(asyncio.to_thread(copy_piece)):
-            pass
-    return f"sha256:{checksum.hexdigest()}"
-
-
-def _opened(blob: Path) -> BufferedIOBase:
-    with blob.open("rb") as file:
-        start = file.read(len(_ZSTD))
-    if start.startswith(_GZIP):
-        return gzip.GzipFile(blob)
-    return zstd.ZstdFile(blob) if start == _ZSTD else blob.open("rb")

@@ -7,41 +7,26 @@ compressed with gzip or zstd.
 
 from __future__ import annotations
 
-import bz2
-import gzip
 import json
-import lzma
 import posixpath
 import shutil
-import sys
 import tarfile
 import tempfile
-import zlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import IO, Any
 
 from swarm.basics.errors import InvalidArgument
+from swarm.images.compression import DAMAGED, EVERY, uncompressed
 from swarm.images.documents import digest_of
 from swarm.rpc.frames import PIECE_BYTES
 from swarm.specs.images.uploads import MAX_CONFIG_BYTES, ImageConfiguration, parse_configuration
 
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
-
 MAX_INDEX_DEPTH = 4  # indexes inside of indexes; Docker writes two
 _LIST, _INDEX = "manifest.json", "index.json"
 _NAME_KEYS = ("io.containerd.image.name", "org.opencontainers.image.ref.name")
-_DECOMPRESSORS: Mapping[bytes, Callable[[IO[bytes]], Any]] = {
-    b"\x1f\x8b\x08": gzip.open,
-    b"\x28\xb5\x2f\xfd": zstd.open,
-    b"\xfd7zXZ\x00": lzma.open,
-    b"BZh91AY&SY": bz2.open,
-}
-_DAMAGED = (tarfile.TarError, EOFError, gzip.BadGzipFile, zlib.error, lzma.LZMAError, zstd.ZstdError)
+_DAMAGED = (tarfile.TarError, *DAMAGED)
 _MALFORMED = (ValueError, TypeError, KeyError, AttributeError, RecursionError)
 
 
@@ -91,10 +76,7 @@ class Archive:
     def layer(self, image: SavedImage, diff_id: str) -> Iterator[bytes]:
         """Yields a layer's uncompressed archive in parts."""
         try:
-            stream = self._open(image.files[diff_id])
-            decompress = _decompressor(stream.read(16))
-            stream.seek(0)
-            plain = decompress(stream) if decompress else stream
+            plain = uncompressed(self._open(image.files[diff_id]), EVERY)
             while part := plain.read(PIECE_BYTES):
                 yield part
         except (*_DAMAGED, KeyError) as error:
@@ -149,12 +131,10 @@ def open_archive(stream: IO[bytes], subject: str) -> Iterator[Archive]:
 
         try:
             stream = stream if stream.seekable() else copied(stream)
-            beginning = stream.read(16)
-            if not beginning:
+            if not stream.read(1):
                 raise _unreadable(subject, "it is empty")
-            stream.seek(0)
-            if decompress := _decompressor(beginning):
-                stream = copied(decompress(stream))
+            if (plain := uncompressed(stream, EVERY)) is not stream:
+                stream = copied(plain)
             archive = Archive(stack.enter_context(tarfile.open(fileobj=stream, mode="r:")), subject)
         except _DAMAGED as error:
             raise _unreadable(subject, "it is truncated, damaged or not a tar file") from error
@@ -163,10 +143,6 @@ def open_archive(stream: IO[bytes], subject: str) -> Iterator[Archive]:
                 f"{subject} cannot be copied to {tempfile.gettempdir()}: {error.strerror or error}; TMPDIR chooses the place"
             ) from error
         yield archive
-
-
-def _decompressor(beginning: bytes) -> Callable[[IO[bytes]], Any] | None:
-    return next((decompress for magic, decompress in _DECOMPRESSORS.items() if beginning.startswith(magic)), None)
 
 
 def _blob(descriptor: Mapping[str, Any]) -> str:

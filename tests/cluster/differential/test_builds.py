@@ -30,6 +30,7 @@ from tests.cluster.differential.inputs import write_context, write_images
 from tests.cluster.differential.saved import Image, read_images
 from tests.cluster.registry import Authority
 from tests.support import docker26
+from tests.support.image_archives import save
 from tests.support.lab import SWARMCTL
 
 # Our history is that of later versions, which changed these parts.
@@ -128,7 +129,7 @@ def test_the_image_equals_dockers(name: str, node: Node, docker: docker26.Client
         return
 
     docker("save", "--output", tmp_path / "theirs.tar", f"{name}:1")
-    node.call(node.images.save([f"{name}:1"], tmp_path / "ours.tar"))
+    node.call(save(node.images, [f"{name}:1"], tmp_path / "ours.tar"))
     ours, theirs = (read_images(tmp_path / f"{whose}.tar")[f"{name}:1"] for whose in ("ours", "theirs"))
     paths = sorted(path for path in ours.files | theirs.files if ours.files.get(path) != theirs.files.get(path))
     assert not paths, "\n".join(

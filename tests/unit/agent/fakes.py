@@ -9,7 +9,7 @@ import asyncio
 import os
 import random
 from collections import Counter
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -333,8 +333,9 @@ class FakeImages:
     async def repair_networks(self) -> list[str]:
         return []
 
-    async def save(self, references: list[str], archive: Path) -> None:
-        archive.write_bytes(b"x" * 3_000_000)
+    async def save(self, references: Sequence[str]) -> AsyncGenerator[bytes, None]:
+        for _ in range(3):
+            yield b"x" * 1_000_000
 
 
 class FakeDataPlane:

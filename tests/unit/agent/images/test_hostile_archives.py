@@ -62,7 +62,7 @@ async def test_an_archive_that_stalls_its_reader_is_given_up(
         if read == "context":
             await confined.unpack_context(archive, context, limits)
         elif read == "images":
-            await confined.image_names(archive, tmp_path, limits)
+            await confined.list_images(archive, tmp_path, limits)
         else:
             await confined.root_as_layer(archive, context, limits)
 

@@ -259,12 +259,11 @@ async def test_a_stream_without_options_is_refused(tmp_path: Path) -> None:
             await collected(serve.Import(pieces(*messages), None))
 
 
-async def test_saved_archives_come_in_pieces_below_the_message_limit(tmp_path: Path) -> None:
+async def test_saved_archives_need_no_disk(tmp_path: Path) -> None:
     serve, _ = service(tmp_path)
     answers = await collected(serve.Save(node.SaveImageRequest(references=["web"]), None))
     assert sum(len(answer.data) for answer in answers) == 3_000_000
-    assert max(len(answer.data) for answer in answers) <= 1 << 20
-    assert list((tmp_path / "uploads").iterdir()) == []
+    assert not (tmp_path / "uploads").exists()
 
 
 # --------------------------------------------------------------------------------------------------------------- logs

@@ -127,7 +127,7 @@ def test_a_wrong_checksum_and_attributes_of_overlays_are_not_stored(tmp_path: Pa
 
 
 def test_few_bytes_cannot_cause_much_work(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("agent.images.peers.tree.MAX_DIRECTORY_BYTES", 1000)
+    monkeypatch.setattr("agent.images.storage.tree.MAX_DIRECTORY_BYTES", 1000)
     with pytest.raises(Mismatch, match="too many directories"):
         assemble(tmp_path / "1", [entry("a/" * 40 + "file"), END])
     with pytest.raises(Mismatch, match="do not add up"):

@@ -151,7 +151,7 @@ async def test_a_change_parses_only_its_own_entries(tmp_path: Path, monkeypatch:
     stamp, config = images.stamp(), b'{"rootfs": {}}'
     await images.remove(id_of(7), force=False)
     assert not parsed and images.stamp() != stamp
-    assert await asyncio.to_thread(placing.place_image, layers, config, {})
+    assert await asyncio.to_thread(placing.place_images, layers, {config: {}})
     listed = json.loads(layers.image_list.read_text())
     listed[0]["names"] = ["docker.io/library/web:1"]
     layers.image_list.write_text(json.dumps(listed))  # as buildah does

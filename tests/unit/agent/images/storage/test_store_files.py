@@ -313,21 +313,21 @@ def write_archive(path: Path, files: dict[str, bytes]) -> None:
 def test_the_names_of_images_in_an_archive(tmp_path: Path) -> None:
     manifest = json.dumps([{"RepoTags": ["reg/a:1", "b:2"]}, {"RepoTags": None}]).encode()
     write_archive(tmp_path / "packed", {"./index.json": b"{}", "./manifest.json": manifest})
-    assert archives.names(opened(tmp_path / "packed")) == [["reg/a:1", "b:2"], []]
+    assert archives.images(opened(tmp_path / "packed")) == [(["reg/a:1", "b:2"], None, []), ([], None, [])]
     write_archive(tmp_path / "oci", {"index.json": b"{}"})
-    assert archives.names(opened(tmp_path / "oci")) is None
+    assert archives.images(opened(tmp_path / "oci")) is None
     write_archive(tmp_path / "oci", {"blobs/x": b"", "./index.json": b"{}"})
-    assert archives.names(opened(tmp_path / "oci")) is None
+    assert archives.images(opened(tmp_path / "oci")) is None
 
 
 def test_archives_of_strangers_do_not_fill_the_memory(tmp_path: Path) -> None:
     manifest = json.dumps([{"RepoTags": ["a:1"]}]).encode()
     write_archive(tmp_path / "a", {"1": b"", "2": b"", "manifest.json": manifest})
-    assert archives.names(opened(tmp_path / "a")) == [["a:1"]]
+    assert archives.images(opened(tmp_path / "a")) == [(["a:1"], None, [])]
     with pytest.raises(InvalidArgument, match="more than 2 files"):
-        archives.names(opened(tmp_path / "a"), max_members=2)
+        archives.images(opened(tmp_path / "a"), max_members=2)
     with pytest.raises(InvalidArgument, match=r"manifest.json is larger"):
-        archives.names(opened(tmp_path / "a"), max_members=3, max_list_bytes=len(manifest) - 1)
+        archives.images(opened(tmp_path / "a"), max_members=3, max_list_bytes=len(manifest) - 1)
 
 
 @pytest.mark.parametrize(
@@ -345,7 +345,7 @@ def test_archives_of_strangers_do_not_fill_the_memory(tmp_path: Path) -> None:
 def test_a_file_that_is_no_image_archive_is_reported(tmp_path: Path, data: bytes, reason: str) -> None:
     (tmp_path / "file").write_bytes(data)
     with pytest.raises(InvalidArgument, match=rf"not an image archive: {reason}.*image save"):
-        archives.names(opened(tmp_path / "file"))
+        archives.images(opened(tmp_path / "file"))
 
 
 def test_truncated_and_foreign_tar_files_are_reported(tmp_path: Path) -> None:
@@ -355,21 +355,21 @@ def test_truncated_and_foreign_tar_files_are_reported(tmp_path: Path) -> None:
     for cut in (whole[:20_000], gzip.compress(whole)[:20_000]):
         path.write_bytes(cut)
         with pytest.raises(InvalidArgument, match="it is truncated"):
-            archives.names(opened(path))
+            archives.images(opened(path))
     for value in (1, [1], {"a": 1}, [{"RepoTags": 5}]):
         write_archive(path, {"manifest.json": json.dumps(value).encode()})
         with pytest.raises(InvalidArgument, match="is not a list of images"):
-            archives.names(opened(path))
+            archives.images(opened(path))
     write_archive(path, {"etc/passwd": b""})
     with pytest.raises(InvalidArgument, match=r"neither manifest.json nor index.json; .*image import"):
-        archives.names(opened(path))
+        archives.images(opened(path))
 
 
 def test_a_list_of_lists_of_lists_is_reported(tmp_path: Path) -> None:
     """`image load` of such an archive: "the node daemon failed unexpectedly"."""
     write_archive(tmp_path / "tar", {"manifest.json": b"[" * 100_000})
     with pytest.raises(InvalidArgument, match="is not a list of images"):
-        archives.names(opened(tmp_path / "tar"))
+        archives.images(opened(tmp_path / "tar"))
 
 
 @pytest.mark.parametrize(("data", "reason"), [(b"", "it is empty"), (b"hello", "it is not a tar file")])

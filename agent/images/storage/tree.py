@@ -45,10 +45,15 @@ def parse(header: bytes, size: int) -> tarfile.TarInfo:
         raise ValueError(f"a header is damaged: {error}") from error
     if member is None or member.offset_data != len(header) or member.size != size:
         raise ValueError("a header does not fit its entry")
-    is_plain = member.type in _REGULAR_FILES or not size
+    require_plain(member, archive)
+    return member
+
+
+def require_plain(member: tarfile.TarInfo, archive: tarfile.TarFile) -> None:
+    """Raises ValueError if the member is sparse, has global headers, or has content although it is no file."""
+    is_plain = member.size == 0 or (member.size > 0 and member.type in _REGULAR_FILES)
     if not is_plain or member.sparse is not None or archive.pax_headers:
         raise ValueError(f"{member.name!r} has an unusual header")
-    return member
 
 
 def name_of(member: tarfile.TarInfo) -> bytes:

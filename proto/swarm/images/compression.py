@@ -1,0 +1,30 @@
+"""Recognizes compressed layers and archives by their first bytes."""
+
+from __future__ import annotations
+
+import bz2
+import gzip
+import lzma
+import sys
+import zlib
+from collections.abc import Callable, Mapping
+from typing import IO, Any
+
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
+
+DAMAGED = (EOFError, gzip.BadGzipFile, zlib.error, lzma.LZMAError, zstd.ZstdError)  # what reading may raise
+Formats = Mapping[bytes, Callable[[IO[bytes]], Any]]  # by their first bytes
+# These need little memory, whatever the file says. A file in xz can demand gigabytes, so no daemon reads one.
+BOUNDED: Formats = {b"\x1f\x8b\x08": gzip.open, b"\x28\xb5\x2f\xfd": zstd.open, b"BZh91AY&SY": bz2.open}
+EVERY: Formats = {**BOUNDED, b"\xfd7zXZ\x00": lzma.open}
+
+
+def uncompressed(stream: IO[bytes], formats: Formats) -> IO[bytes]:
+    """Reads a seekable stream from its start. Returns the stream itself if it has none of these formats."""
+    stream.seek(0)
+    beginning = stream.read(16)
+    stream.seek(0)
+    return next((opened(stream) for magic, opened in formats.items() if beginning.startswith(magic)), stream)
