@@ -735,7 +735,7 @@ async def test_buildah_reads_a_built_image_and_unpacks_the_same_files(node: Node
     os.setxattr(odd / "able", "security.capability", capability)
     first = "mkdir -p /d/old; touch /gone; ln /odd/able /hard; ln -s a//b /soft; mkfifo /pipe; chown 3000000 /pipe"
     await node.build(f"COPY odd /odd\nRUN {first}\nRUN rm -r /d /gone; mkdir -p /d/new\n")
-    await node.images.storage.buildah.run("overlay", ["push", TAG, f"docker-archive:{base}/image.tar:{TAG}"], TAG)
+    await node.images.storage.buildah.run("overlay", ["push", TAG, f"oci-archive:{base}/image.tar:{TAG}"], TAG)
     (base / "other").mkdir()
     other = Node(base / "other")
     await other.images.load(base / "image.tar")
