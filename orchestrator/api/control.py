@@ -20,7 +20,7 @@ from swarm.rpc.servers import RpcServer, current_peer
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import ControlStub, add_ControlServicer_to_server
 
-from orchestrator.api import generic, lists
+from orchestrator.api import generic, lists, related, views
 from orchestrator.api.age_keys import AgeKeyCalls
 from orchestrator.api.calls import WRITE_TIMEOUT, Context, require_written
 from orchestrator.api.cluster_calls import ClusterCalls
@@ -74,9 +74,13 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
         return found
 
     async def GetNode(self, request: control_pb2.GetRequest, context: Context) -> control_pb2.GetNodeResponse:
-        found = await self._shown(
-            request, lambda snapshot: control_pb2.GetNodeResponse(node=find_node(snapshot, request.reference))
-        )
+        def show(snapshot: Snapshot) -> control_pb2.GetNodeResponse:
+            response = control_pb2.GetNodeResponse(node=find_node(snapshot, request.reference))
+            if request.with_related:
+                related.attach(response, related.of_nodes(snapshot, views.members(self.consensus.status())))
+            return response
+
+        found = await self._shown(request, show)
         hide_private([found.node], current_peer())
         return found
 
@@ -128,7 +132,10 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
             task = find_task(snapshot, request.reference)
             revision = snapshot.revisions.get(task.revision_id)
             names = lists.names_of(snapshot, task, self.clock.wall())
-            return control_pb2.GetTaskResponse(task=task, revision=revision, names=names)
+            response = control_pb2.GetTaskResponse(task=task, revision=revision, names=names)
+            if request.with_related:
+                related.attach(response, related.of_tasks(snapshot, [task]))
+            return response
 
         return await self._shown(request, show)
 
@@ -153,6 +160,8 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
     async def GetNetwork(self, request: control_pb2.GetRequest, context: Context) -> control_pb2.GetNetworkResponse:
         def show(snapshot: Snapshot) -> control_pb2.GetNetworkResponse:
             network = find_network(snapshot, request.reference)
+            if request.brief:
+                return control_pb2.GetNetworkResponse(network=network)
             response = control_pb2.GetNetworkResponse(network=network, tasks=lists.tasks_on(snapshot, network))
             if seconds := networks.time_to_leave(snapshot, network):
                 response.leave_timeout.CopyFrom(duration(seconds))

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import heapq
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import Any
 
+from swarm.basics.names import STACK_LABEL
 from swarm.specs.https.routes import route_labels
 from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.syntax.fields import label_matches
 from swarm.v1 import control_pb2, types_pb2
 
+from orchestrator.api import related
 from orchestrator.api.listing import Predicate, fitting, matcher, matching, ordered_page, page
 from orchestrator.api.progress import summarize
 from orchestrator.api.views import members
@@ -76,18 +78,33 @@ def list_nodes(
         },
     )
     shown, token = page(found, lambda node: (node_name(node), node.id), request.page_size, request.page_token)
-    return control_pb2.ListNodesResponse(
+    response = control_pb2.ListNodesResponse(
         nodes=shown, next_page_token=token, leader_id=status.leader_id, members=members(status)
     )
+    if request.with_related:
+        related.attach(response, related.of_nodes(snapshot))
+    return response
 
 
 def list_services(snapshot: Snapshot, request: control_pb2.ListRequest) -> control_pb2.ListServicesResponse:
-    found = matching(snapshot.services, request.filters, SERVICE_FILTERS)
+    found = _services_matching(snapshot, request.filters)
     shown, token = page(found, by_name, request.page_size, request.page_token)
     counts = TaskCounts(snapshot)
-    return control_pb2.ListServicesResponse(
+    response = control_pb2.ListServicesResponse(
         services=[summarize(counts, service) for service in shown], next_page_token=token
     )
+    if request.with_related:
+        related.attach(response, related.of_services(snapshot, shown))
+    return response
+
+
+def _services_matching(snapshot: Snapshot, filters: Sequence[control_pb2.Filter]) -> list[types_pb2.Service]:
+    """If the filters name stacks, this looks at no other services."""
+    labels = {entry.value.partition("=")[::2] for entry in filters if entry.key == "label"}
+    services: Iterable[types_pb2.Service] = snapshot.services
+    if labels and all(key == STACK_LABEL and stack for key, stack in labels):
+        services = (service for _, stack in labels for service in snapshot.services.in_stack(stack))
+    return matching(services, filters, SERVICE_FILTERS)
 
 
 def list_networks(snapshot: Snapshot, request: control_pb2.ListRequest) -> control_pb2.ListNetworksResponse:
@@ -110,10 +127,9 @@ def list_tasks(snapshot: Snapshot, request: control_pb2.ListTasksRequest, now: f
     """Lists tasks by name, and the newest first within a slot. `now` is the wall-clock time.
 
     The filter `desired-state=running` also matches tasks whose desired state is READY."""
-    services = {service.id: service for service in snapshot.services}
 
     def of_service(task: types_pb2.Task, value: str) -> bool:
-        service = services.get(task.service_id)
+        service = snapshot.services.get(task.service_id)
         return value == task.service_name if service is None else value in (service.spec.name, service.id)
 
     def on_node(task: types_pb2.Task, value: str) -> bool:
@@ -143,6 +159,8 @@ def list_tasks(snapshot: Snapshot, request: control_pb2.ListTasksRequest, now: f
     for task in shown:  # the constructor would serialize and parse each one
         page.tasks.add().CopyFrom(task)
         names_of(snapshot, task, now, page.names.add()).is_kept = is_kept(task)
+    if request.with_related:
+        related.attach(page, related.of_tasks(snapshot, shown))
     return page
 
 
@@ -166,13 +184,29 @@ def _candidates(
     snapshot: Snapshot, request: control_pb2.ListTasksRequest, after: tuple[str, str]
 ) -> Iterable[types_pb2.Task]:
     """The tasks to filter, in order. If the request names nodes or services, only tasks that may belong to them."""
+    ids = _service_ids(snapshot, request)
     if nodes := {entry.value for entry in request.filters if entry.key == "node"}:
         nodes |= {node.id for name in nodes for node in snapshot.nodes.named(name)}
-        return _sorted_after((task for id_ in nodes for task in snapshot.tasks.on_node(id_)), after)
-    ids = set(snapshot.tasks.service_ids())
-    if wanted := {entry.value for entry in request.filters if entry.key == "service"}:
-        ids -= {service.id for service in snapshot.services if not {service.id, service.spec.name} & wanted}
-    return heapq.merge(*(_tasks_after(snapshot, id_, after) for id_ in ids), key=_task_key)
+        tasks = (task for id_ in nodes for task in snapshot.tasks.on_node(id_))
+        return _sorted_after((task for task in tasks if ids is None or task.service_id in ids), after)
+    each_service = (
+        _tasks_after(snapshot, id_, after) for id_ in (snapshot.tasks.service_ids() if ids is None else ids)
+    )
+    return heapq.merge(*each_service, key=_task_key)
+
+
+def _service_ids(snapshot: Snapshot, request: control_pb2.ListTasksRequest) -> set[str] | None:
+    """The services whose tasks may match the request. None if it does not restrict them."""
+    wanted = {entry.value for entry in request.filters if entry.key == "service"}
+    if request.service_labels:
+        labels = [control_pb2.Filter(key="label", value=label) for label in request.service_labels]
+        return {service.id for service in _services_matching(snapshot, labels)}
+    if not wanted:
+        return None
+    ids = {id_ for id_ in wanted if id_ in snapshot.services}
+    if ids != wanted:  # the tasks of a removed service still have its name
+        ids |= set(snapshot.tasks.service_ids()).difference(snapshot.services.ids())
+    return ids | {service.id for name in wanted for service in snapshot.services.all_named(name)}
 
 
 def _tasks_after(snapshot: Snapshot, service_id: str, after: tuple[str, str]) -> Iterator[types_pb2.Task]:

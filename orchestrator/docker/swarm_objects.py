@@ -151,12 +151,6 @@ def _desired_tasks(summary: control.ServiceSummary) -> int:
     return max(0, summary.desired - summary.completed) if mode.HasField("global_job") else summary.desired
 
 
-def previous_spec(spec: Json, revisions: control.ListRevisionsResponse) -> Json:
-    """The spec to which `docker service update --rollback` returns. Without one it is `spec`, the current one, because
-    Shepherd reads it after an update that changed nothing."""
-    return next((shown_spec(each.spec) for each in revisions.revisions if each.id == revisions.previous_id), spec)
-
-
 def with_prefix(address: str, of: types.Network | None) -> str:
     """Clients refuse addresses without the length of their network's prefix."""
     return f"{address}/{ipaddress.ip_network(of.subnet).prefixlen if of is not None and of.subnet else 32}"

@@ -78,7 +78,8 @@ async def _from_managers(call: Call) -> Json:
     managers = call.managers.control
     found = await managers.GetInfo(control.GetInfoRequest())
     cluster = await lookup.cluster(call.managers)
-    known: list[types.Node] = [node async for page in lookup.pages(managers.ListNodes, {}) for node in page.nodes]
+    pages = lookup.pages(managers.ListNodes, {"role": ["manager"]})
+    known: list[types.Node] = [node async for page in pages for node in page.nodes]
     return swarm_objects.described(found, cluster, known)
 
 

@@ -23,7 +23,7 @@ from swarm.v1.audit_pb2 import Actor
 from swarm.v1.node_pb2 import ResolveImageResponse
 from swarm.v1.traffic_pb2 import Traffic
 
-from orchestrator.api import lists, views
+from orchestrator.api import lists, related, views
 from orchestrator.api.calls import Context, require_written
 from orchestrator.api.credentials import check_service_login, own_auth
 from orchestrator.api.images.resolving import Hosts, OwnImage, find_own
@@ -135,7 +135,10 @@ class ServiceCalls(TrustCalls):
             summary = summarize(TaskCounts(snapshot), service)
             if has_safe_defaults(snapshot, service.spec):
                 summary.safe_order = effective_update(snapshot, service).order or types_pb2.UPDATE_ORDER_STOP_FIRST
-            return control_pb2.GetServiceResponse(summary=summary, notices=notices)
+            response = control_pb2.GetServiceResponse(summary=summary, notices=notices)
+            if request.with_related:
+                related.attach(response, related.of_service(snapshot, service))
+            return response
 
         return await self._shown(request, show)
 

@@ -77,7 +77,7 @@ async def port_users(
 def notices(snapshot: Snapshot, service: types_pb2.Service) -> Iterator[str]:
     """A sentence for each node that does not forward a published port of the service."""
     ports = {port_key(port) for port in service.published_ports or service.spec.ports}
-    for node in sorted(snapshot.nodes, key=node_name):
+    for node in sorted(snapshot.nodes.with_port_conflicts(), key=node_name):
         for conflict in node.description.port_conflicts:
             if _key(conflict) in ports:
                 yield (

@@ -191,6 +191,9 @@ class NodeTable(Table[Node]):
         """The nodes with standalone containers on overlay networks."""
         return self._find("attachments", True)
 
+    def with_port_conflicts(self) -> tuple[Node, ...]:
+        return self._find("port conflicts", True)
+
     def with_volume(self, name: str) -> tuple[Node, ...]:
         """The nodes that report a volume of this name."""
         return self._find("volume", name)
@@ -231,6 +234,8 @@ class NodeTable(Table[Node]):
             keys.append(("number", obj.number))
         if obj.attachments or obj.description.attachments:
             keys.append(("attachments", True))
+        if obj.description.port_conflicts:
+            keys.append(("port conflicts", True))
         keys += [("volume", name) for name in {used.name for used in obj.description.used_volumes}]
         repaired = {used.name.rpartition(".")[0] for used in obj.description.used_volumes if used.differing_files}
         keys += [("differing files", name) for name in repaired]
@@ -304,6 +309,10 @@ class ServiceTable(Table[Service]):
     def named(self, name: str) -> tuple[Service, ...]:
         """The service of that name. Returns one that is being removed only if there is no other."""
         return self._find("name", name) or self._find("removing", name)[:1]
+
+    def all_named(self, name: str) -> tuple[Service, ...]:
+        """With those that are being removed."""
+        return self._find("name", name) + self._find("removing", name)
 
     def named_in_any_case(self, name: str) -> tuple[Service, ...]:
         return self._find("lower name", name.lower())

@@ -95,12 +95,12 @@ async def _lines(managers: Managers, request: control.ServiceLogsRequest) -> Asy
 async def _service_of(managers: Managers, reference: str) -> types.Service:
     """A service, or a task's service. Raises NotFound."""
     try:
-        return (await lookup.service(managers, reference)).service
+        return (await lookup.service(managers, reference)).summary.service
     except NotFound as no_service:
         try:
             task = (await managers.control.GetTask(control.GetRequest(reference=reference))).task
         except NotFound:
             raise no_service from None
     with contextlib.suppress(NotFound):  # it is being removed
-        return (await lookup.service(managers, task.service_id)).service
+        return (await lookup.service(managers, task.service_id)).summary.service
     return types.Service(id=task.service_id)

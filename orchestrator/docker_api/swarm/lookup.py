@@ -1,10 +1,14 @@
-"""Reads the swarm's objects from the managers, with Docker's filters."""
+"""Reads the swarm's objects from the managers, with Docker's filters.
+
+A call costs more than all other work for most requests. So the managers send the objects to which a response refers with it
+(`Related`). If a response lacks them, further calls read them.
+"""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from swarm.basics.errors import NotFound
 from swarm.basics.packing import unpacked
@@ -14,10 +18,22 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker import swarm_objects
 from orchestrator.docker.parts import Json
+from orchestrator.docker.swarm_objects import Networks
 from orchestrator.docker_api.remote import Managers
 
 PAGE_SIZE = 1000
 MAX_PAGES = 10_000  # protects against a manager whose list never ends
+
+
+class Service(NamedTuple):
+    summary: control.ServiceSummary
+    networks: Networks  # at least its own
+
+
+class Task(NamedTuple):
+    task: types.Task
+    spec: types.ServiceSpec  # that it was made with
+    networks: Networks  # at least its own
 
 
 def messages(filters: Mapping[str, Iterable[str]]) -> list[control.Filter]:
@@ -42,19 +58,32 @@ async def cluster(managers: Managers) -> types.Cluster:
 
 
 async def nodes(managers: Managers, filters: Filters) -> list[Json]:
-    swarm = await cluster(managers)
-    return [
-        swarm_objects.node(node, page.members, swarm)
-        async for page in pages(managers.control.ListNodes, filters)
-        for node in page.nodes
-    ]
+    found: list[Json] = []
+    async for page in pages(managers.control.ListNodes, filters, request=control.ListRequest(with_related=True)):
+        swarm = page.related.cluster if page.HasField("related") else await cluster(managers)
+        found += [swarm_objects.node(node, page.members, swarm) for node in page.nodes]
+    return found
+
+
+async def shown_node(managers: Managers, reference: str) -> Json:
+    """Raises NotFound."""
+    found = await _get_node(managers, reference)
+    if found.HasField("related"):
+        return swarm_objects.node(found.node, found.related.members, found.related.cluster)
+    for each in await nodes(managers, {"id": [found.node.id]}):
+        return each
+    raise NotFound(f'node "{reference}" was removed')
 
 
 async def node(managers: Managers, reference: str) -> types.Node:
+    return (await _get_node(managers, reference)).node
+
+
+async def _get_node(managers: Managers, reference: str) -> control.GetNodeResponse:
     """`self` is the node of the manager that responds."""
     if reference == "self":
         reference = (await managers.control.GetInfo(control.GetInfoRequest())).node_id
-    return (await managers.control.GetNode(control.GetRequest(reference=reference))).node
+    return await managers.control.GetNode(control.GetRequest(reference=reference, with_related=True))
 
 
 async def networks(managers: Managers, filters: Filters | None = None) -> list[types.Network]:
@@ -74,13 +103,15 @@ async def networks(managers: Managers, filters: Filters | None = None) -> list[t
 
 async def network(managers: Managers, reference: str) -> types.Network:
     predefined = next((network for network in swarm_objects.predefined_networks() if network.id == reference), None)
-    return predefined or (await managers.control.GetNetwork(control.GetRequest(reference=reference))).network
+    return (
+        predefined or (await managers.control.GetNetwork(control.GetRequest(reference=reference, brief=True))).network
+    )
 
 
 async def has_services(managers: Managers, network_id: str) -> bool:
     """Whether a service that is not being removed uses the network."""
     found = await services(managers, {})
-    return network_id in (one.network for each in found for one in each.service.spec.task.networks)
+    return network_id in (one.network for each in found for one in each.summary.service.spec.task.networks)
 
 
 async def has_containers(managers: Managers, network_id: str) -> bool:
@@ -89,11 +120,12 @@ async def has_containers(managers: Managers, network_id: str) -> bool:
     return any(each.attachment.network_id == network_id for node in found for each in node.attachments)
 
 
-async def networks_by_id(managers: Managers) -> dict[str, types.Network]:
-    return {network.id: network for network in await networks(managers)}
+async def _networks_of(managers: Managers, response: Any) -> Networks:
+    found = response.related.networks if response.HasField("related") else await networks(managers)
+    return {network.id: network for network in found}
 
 
-async def services(managers: Managers, filters: Filters) -> list[control.ServiceSummary]:
+async def services(managers: Managers, filters: Filters) -> list[Service]:
     """`docker service ps` sends one reference both as a name and as an id, and wants the tasks that match either."""
     filters = dict(filters)
     if "container" not in filters.pop("runtime", ["container"]):  # the other runtime is for plugins
@@ -101,21 +133,43 @@ async def services(managers: Managers, filters: Filters) -> list[control.Service
     either = "name" in filters and "id" in filters
     groups = [{key: filters[key]} for key in ("name", "id")] if either else [filters]
     rest = {key: values for key, values in filters.items() if key not in ("name", "id")} if either else {}
-    found = {
-        summary.service.id: summary
-        for group in groups
-        async for page in pages(managers.control.ListServices, {**group, **rest})
-        for summary in page.services
-    }
-    return [summary for summary in found.values() if not summary.service.removing]  # in Docker they are gone
+    found: dict[str, Service] = {}
+    for group in groups:
+        request = control.ListRequest(with_related=True)
+        async for page in pages(managers.control.ListServices, {**group, **rest}, request=request):
+            used = await _networks_of(managers, page)
+            found |= {summary.service.id: Service(summary, used) for summary in page.services}
+    return [each for each in found.values() if not each.summary.service.removing]  # in Docker they are gone
 
 
-async def service(managers: Managers, reference: str) -> control.ServiceSummary:
+async def service(managers: Managers, reference: str) -> Service:
     """Raises NotFound."""
-    found = (await managers.control.GetService(control.GetRequest(reference=reference))).summary
-    if found.service.removing:
+    found = await _get_service(managers, reference)
+    return Service(found.summary, await _networks_of(managers, found))
+
+
+async def service_with_previous(managers: Managers, reference: str) -> tuple[Service, types.ServiceSpec | None]:
+    """With the spec to which `docker service update --rollback` returns. Raises NotFound."""
+    found = await _get_service(managers, reference)
+    own = found.summary.service
+    specs = await _specs_of(managers, found, [own.id])
+    return Service(found.summary, await _networks_of(managers, found)), specs.get(own.previous_revision_id)
+
+
+async def _get_service(managers: Managers, reference: str) -> control.GetServiceResponse:
+    found = await managers.control.GetService(control.GetRequest(reference=reference, with_related=True))
+    if found.summary.service.removing:
         raise NotFound(f'service "{reference}" was removed')
     return found
+
+
+async def _specs_of(managers: Managers, response: Any, service_ids: Iterable[str]) -> dict[str, types.ServiceSpec]:
+    """The specs of the earlier revisions to which the response refers, by id. They belong to these services."""
+    revisions = list(response.related.revisions)
+    for id_ in () if response.HasField("related") else service_ids:
+        with suppress(NotFound):  # it was removed meanwhile
+            revisions += (await managers.control.ListRevisions(control.GetRequest(reference=id_))).revisions
+    return {revision.id: revision.spec for revision in revisions}
 
 
 async def is_removing(managers: Managers, name: str) -> bool:
@@ -126,8 +180,8 @@ async def is_removing(managers: Managers, name: str) -> bool:
         return True
 
 
-async def tasks_with_specs(managers: Managers, filters: Filters) -> AsyncIterator[tuple[types.Task, types.ServiceSpec]]:
-    """With the spec that each task was made with. The labels of tasks are those of their service."""
+async def tasks(managers: Managers, filters: Filters) -> AsyncIterator[Task]:
+    """The labels of tasks are those of their service."""
     filters = dict(filters)
     only_current = filters.pop("_up-to-date", ["false"]) == ["true"]  # Docker's client waits until enough of these run
     desired = set(filters.pop("desired-state", ()))  # the managers' filter knows only their own desired states
@@ -135,36 +189,37 @@ async def tasks_with_specs(managers: Managers, filters: Filters) -> AsyncIterato
         desired.add("ready")
     if desired == {"running", "ready"}:
         filters["desired-state"] = ["running"]  # most tasks are history
-    found = await services(managers, {"label": filters.pop("label", [])})
-    known = {summary.service.id: summary.service for summary in found}
-    specs = _Specs(managers, known)
-    async for page in pages(managers.control.ListTasks, filters, request=control.ListTasksRequest()):
-        for task, names in zip(page.tasks, page.names, strict=True):
-            service = known.get(task.service_id)
-            if service is None or (desired and swarm_objects.desired_state(task) not in desired):
-                continue
-            if not only_current or names.is_kept or task.revision_id == service.revision_id:
-                yield task, await specs.of(task)
+    labels = list(filters.pop("label", ()))
+    request = control.ListTasksRequest(with_related=True, service_labels=labels)
+    async for page in pages(managers.control.ListTasks, filters, request=request):
+        known = await _services_of(managers, page, labels)
+        wanted = [
+            (task, service)
+            for task, names in zip(page.tasks, page.names, strict=True)
+            if (service := known.get(task.service_id))
+            and (not desired or swarm_objects.desired_state(task) in desired)
+            and (not only_current or names.is_kept or task.revision_id == service.revision_id)
+        ]
+        changed = {service.id for task, service in wanted if task.revision_id != service.revision_id}
+        specs, used = await _specs_of(managers, page, changed), await _networks_of(managers, page)
+        for task, service in wanted:
+            is_current = task.revision_id == service.revision_id
+            yield Task(task, service.spec if is_current else specs.get(task.revision_id, service.spec), used)
 
 
-class _Specs:
-    """The specs of tasks. Most tasks have the current spec of their service. For older tasks, this reads the
-    revisions of the service."""
+async def _services_of(
+    managers: Managers, page: control.ListTasksResponse, labels: list[str]
+) -> dict[str, types.Service]:
+    """By id. The page may have tasks of services without the `labels`, which this leaves out."""
+    if page.HasField("related"):
+        return {each.id: each for each in page.related.services if not each.removing}
+    return {each.summary.service.id: each.summary.service for each in await services(managers, {"label": labels})}
 
-    def __init__(self, managers: Managers, services: Mapping[str, types.Service]) -> None:
-        self._managers, self._services = managers, services
-        self._revisions: dict[str, dict[str, types.ServiceSpec]] = {}
 
-    async def of(self, task: types.Task) -> types.ServiceSpec:
-        service = self._services[task.service_id]
-        if task.revision_id == service.revision_id:
-            return service.spec
-        if service.id not in self._revisions:
-            self._revisions[service.id] = {}
-            with suppress(NotFound):  # it was removed meanwhile
-                response = await self._managers.control.ListRevisions(control.GetRequest(reference=service.id))
-                self._revisions[service.id] = {revision.id: revision.spec for revision in response.revisions}
-        return self._revisions[service.id].get(task.revision_id, service.spec)
+async def task(managers: Managers, reference: str) -> Task:
+    """Raises NotFound."""
+    found = await managers.control.GetTask(control.GetRequest(reference=reference, with_related=True))
+    return Task(found.task, found.revision.spec, await _networks_of(managers, found))
 
 
 async def files(managers: Managers, kind: str, filters: Filters) -> list[Any]:

@@ -46,15 +46,16 @@ def _warnings(spec: types.NetworkSpec) -> list[str]:
     return [*ignored(spec.without_effect), *overlay_warnings(spec.options)]
 
 
-async def repeated_warnings(call: Call, references: Iterable[str]) -> list[str]:
+async def repeated_warnings(call: Call, references: Iterable[str], known: Iterable[types.Network] = ()) -> list[str]:
     """`docker network create` drops its warnings, so containers and services get those of their networks.
 
-    Empty if no manager responds: the request itself has succeeded."""
+    The `known` networks need no call. Empty if no manager responds: the request itself has succeeded."""
     found = []
+    named = {reference: each for each in known for reference in (each.id, each.spec.name)}
     with suppress(SwarmError, TimeoutError):
         async with asyncio.timeout(WARNINGS_TIMEOUT):
             for reference in references:
-                spec = (await lookup.network(call.managers, reference)).spec
+                spec = (named.get(reference) or await lookup.network(call.managers, reference)).spec
                 found += [f"network {spec.name}: {warning}" for warning in _warnings(spec)]
     return found
 

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from swarm.v1 import control_pb2 as control
-from swarm.v1 import types_pb2 as types
 
-from orchestrator.docker import swarm_objects, swarm_specs
+from orchestrator.docker import swarm_specs
 from orchestrator.docker.parts import Json
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.router import Routes
@@ -22,10 +21,7 @@ async def nodes(call: Call) -> list[Json]:
 
 @routes.add("GET", "/nodes/{name}")
 async def node(call: Call) -> Json:
-    found = await lookup.node(call.managers, call.name)
-    if found.role != types.NODE_ROLE_MANAGER:  # `docker service ps` asks for thousands
-        return swarm_objects.node(found, cluster=await lookup.cluster(call.managers))
-    return (await lookup.nodes(call.managers, {"id": [found.id]}))[0]  # the list knows more of managers
+    return await lookup.shown_node(call.managers, call.name)
 
 
 @routes.add("POST", "/nodes/{name}/update")

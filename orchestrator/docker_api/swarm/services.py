@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Iterable
 from typing import Any
 
-from swarm.basics.errors import FailedPrecondition, NotFound
+from swarm.basics.errors import FailedPrecondition, NotFound, Unavailable
 from swarm.basics.ids import container_id
 from swarm.basics.names import STACK_LABEL
 from swarm.specs.https.closed import closing, newly_closed
@@ -24,6 +25,7 @@ from orchestrator.docker.parts import CONTAINER_SPEC, Json, mount_warnings
 from orchestrator.docker.service_spec import (
     ignored_settings,
     read_spec,
+    shown_spec,
     updated_spec,
     with_current_replicas,
     with_defaults,
@@ -40,8 +42,7 @@ routes = Routes()
 
 @routes.add("GET", "/services")
 async def services(call: Call) -> list[Json]:
-    networks = await lookup.networks_by_id(call.managers)
-    found = [swarm_objects.service(each, networks) for each in await lookup.services(call.managers, call.filters())]
+    found = [swarm_objects.service(*each) for each in await lookup.services(call.managers, call.filters())]
     if not call.flag("status"):
         for each in found:
             del each["ServiceStatus"]
@@ -50,11 +51,11 @@ async def services(call: Call) -> list[Json]:
 
 @routes.add("GET", "/services/{name}")
 async def service(call: Call) -> Json:
-    networks = await lookup.networks_by_id(call.managers)
-    found = swarm_objects.service(await lookup.service(call.managers, call.name), networks)
+    current, previous = await lookup.service_with_previous(call.managers, call.name)
+    found = swarm_objects.service(*current)
     del found["ServiceStatus"]
-    revisions = await call.managers.control.ListRevisions(control.GetRequest(reference=found["ID"]))
-    found["PreviousSpec"] = swarm_objects.previous_spec(found["Spec"], revisions)
+    # Shepherd reads it even after an update that changed nothing.
+    found["PreviousSpec"] = found["Spec"] if previous is None else shown_spec(previous)
     return {**found, "Spec": with_defaults(found["Spec"])} if call.flag("insertDefaults") else found
 
 
@@ -78,7 +79,7 @@ async def create(call: Call) -> Json:
 
 @routes.add("POST", "/services/{name}/update")
 async def update(call: Call) -> Json:
-    summary = await lookup.service(call.managers, call.name)
+    summary, networks = await lookup.service(call.managers, call.name)
     found = summary.service
     request = control.UpdateServiceRequest(reference=found.id, version=index(call), always_write=True)
     body, closed = Loose(), list[str]()
@@ -96,7 +97,7 @@ async def update(call: Call) -> Json:
         if login is not None:  # otherwise the service keeps its credentials, whatever `registryAuthFrom` says
             request.login.CopyFrom(login)
     response = await in_sequence(_allowing_local_image(call.managers.control.UpdateService, request))
-    return {"Warnings": [*response.warnings, *closed, *await _warnings(call, request.spec, body)]}
+    return {"Warnings": [*response.warnings, *closed, *await _warnings(call, request.spec, body, networks.values())]}
 
 
 async def _closed_while_moving(call: Call, old: types.ServiceSpec, new: types.ServiceSpec) -> list[Route]:
@@ -104,7 +105,7 @@ async def _closed_while_moving(call: Call, old: types.ServiceSpec, new: types.Se
     leaving = {prefix_of(route) for route in old.routes if guards_of(route)} - set(map(prefix_of, new.routes))
     if not leaving or STACK_LABEL not in old.labels:
         return []
-    specs = (each.service.spec for each in await lookup.services(call.managers, {}))
+    specs = (each.summary.service.spec for each in await lookup.services(call.managers, {}))
     others = [route for spec in specs if spec.name != old.name for route in spec.routes]
 
     def must_close(before: Route, after: Route) -> bool:
@@ -113,11 +114,11 @@ async def _closed_while_moving(call: Call, old: types.ServiceSpec, new: types.Se
     return closing(RouteTable([*others, *old.routes]), [*others, *new.routes], must_close)
 
 
-async def _warnings(call: Call, spec: types.ServiceSpec, body: Loose) -> list[str]:
+async def _warnings(call: Call, spec: types.ServiceSpec, body: Loose, known: Iterable[types.Network] = ()) -> list[str]:
     return [
         *ignored_settings(spec),
         *mount_warnings(taken(body, f"{CONTAINER_SPEC}.Mounts")),
-        *await repeated_warnings(call, (one.network for one in spec.task.networks)),
+        *await repeated_warnings(call, (one.network for one in spec.task.networks), known),
     ]
 
 
@@ -149,23 +150,20 @@ async def remove(call: Call) -> None:
 
 @routes.add("GET", "/tasks")
 async def tasks(call: Call) -> list[Json]:
-    networks = await lookup.networks_by_id(call.managers)
-    found = lookup.tasks_with_specs(call.managers, call.filters())
-    return [_task(call, task, spec, networks) async for task, spec in found]
+    return [_task(call, each) async for each in lookup.tasks(call.managers, call.filters())]
 
 
 @routes.add("GET", "/tasks/{name}")
 async def task(call: Call) -> Json:
-    found = await call.managers.control.GetTask(control.GetRequest(reference=call.name))
-    return _task(call, found.task, found.revision.spec, await lookup.networks_by_id(call.managers))
+    return _task(call, await lookup.task(call.managers, call.name))
 
 
-def _task(call: Call, each: types.Task, spec: types.ServiceSpec, networks: swarm_objects.Networks) -> Json:
+def _task(call: Call, each: lookup.Task) -> Json:
     """With the id that its container has in this API's list of containers."""
-    found = swarm_objects.task(each, spec, networks)
+    found = swarm_objects.task(*each)
     container = found["Status"].get("ContainerStatus", {})
     if call.host is not None and container.get("ContainerID"):
-        container["ContainerID"] = container_id(each.id)
+        container["ContainerID"] = container_id(each.task.id)
     return found
 
 
@@ -173,10 +171,13 @@ def _task(call: Call, each: types.Task, spec: types.ServiceSpec, networks: swarm
 async def distribution(call: Call) -> Json:
     """Clients write the digest and the platforms into the spec. If a registry does not respond, both are empty here, so that
     the managers ask again and warn."""
-    if call.host is not None and not (await state_of(call.host)).control_socket:
-        return images.distribution(await call.host.images.Resolve(node.ImageRequest(reference=as_typed(call.name))))
     request = control.CheckImagesRequest(images=[call.name])
-    response = await call.managers.control.CheckImages(request, timeout=RESOLVE_TIMEOUT)
+    try:
+        response = await call.managers.control.CheckImages(request, timeout=RESOLVE_TIMEOUT)
+    except Unavailable:
+        if call.host is None or (await state_of(call.host)).control_socket:
+            raise  # the host alone does not know the swarm's own images
+        return images.distribution(await call.host.images.Resolve(node.ImageRequest(reference=as_typed(call.name))))
     if response.missing:
         raise FailedPrecondition(response.missing[0])
     return images.distribution(response.found[0] if response.found else control.CheckImagesResponse.Image())

@@ -11,7 +11,6 @@ from contextlib import suppress
 from swarm.basics.errors import FailedPrecondition, NoSuchContainer, NotFound
 from swarm.http.messages import Document, HttpError
 from swarm.rules.task_containers import as_container
-from swarm.v1 import control_pb2 as control
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
@@ -42,10 +41,9 @@ _NODE_ONLY = {
 async def list_containers(call: Call) -> list[Json]:
     managers, filters, now = call.managers, call.filters((*FILTERS, "node")), time.time()
     nodes = {node.id: node async for page in lookup.pages(managers.control.ListNodes, {}) for node in page.nodes}
-    networks = await lookup.networks_by_id(managers)
     found = [
         _container(task, spec, nodes.get(task.node_id, types.Node()), networks)
-        async for task, spec in lookup.tasks_with_specs(managers, {})
+        async for task, spec, networks in lookup.tasks(managers, {})
         if task.status.container.container_id
     ]
     wanted = chosen(found, filters, all_=call.flag("all"), limit=call.number("limit"), now=now)
@@ -120,10 +118,9 @@ async def _find(call: Call) -> LocalContainer:
     managers = call.managers
     for reference in (call.name, call.name.rpartition(".")[2]):
         with suppress(NotFound):
-            response = await managers.control.GetTask(control.GetRequest(reference=reference))
-            task = response.task
+            task, spec, networks = await lookup.task(managers, reference)
             node = await lookup.node(managers, task.node_id) if task.node_id else types.Node()
-            found = _container(task, response.revision.spec, node, await lookup.networks_by_id(managers))
+            found = _container(task, spec, node, networks)
             # The end of `web.3` could also be a prefix of the id of another service's task.
             if reference == call.name or found.name.startswith(call.name):
                 return found
