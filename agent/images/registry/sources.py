@@ -10,6 +10,7 @@ import json
 import tomllib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -63,7 +64,7 @@ def sources_of(wanted: Reference, texts: Iterable[str]) -> list[Source]:
     try:
         registries: dict[str, Any] = {}
         for text in texts:  # within one file, the first entry for a prefix counts
-            registries |= {_prefix(entry): entry for entry in reversed(tomllib.loads(text).get("registry", []))}
+            registries |= {_prefix(entry): entry for entry in reversed(_registries_in(text))}
         name = wanted.pullable
         fitting = [prefix for prefix in registries if _rest(name, prefix) is not None]
         if not fitting:
@@ -77,6 +78,12 @@ def sources_of(wanted: Reference, texts: Iterable[str]) -> list[Source]:
         raise FailedPrecondition(
             f"image {wanted}: this host's configuration of registries is wrong: {error}"
         ) from error
+
+
+@lru_cache(maxsize=32)
+def _registries_in(text: str) -> Any:
+    """Callers must not change the result. Debian's long list of short names would slow each lookup."""
+    return tomllib.loads(text).get("registry", [])
 
 
 def _prefix(registry: dict[str, Any]) -> str:

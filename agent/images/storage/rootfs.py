@@ -35,7 +35,7 @@ from agent.images.storage.layers import Layers, Record
 log = logging.getLogger(__name__)
 
 COPY_TIMEOUT = 600.0
-_CHUNK_BYTES = 1 << 18
+_CHUNK_BYTES = 1 << 19
 VOLATILE = "volatile"  # skips syncing; a crash of the host destroys the overlay
 PLAIN = "index=off,redirect_dir=off,metacopy=off"  # so that `upper` contains all that differs from the image
 
@@ -220,8 +220,11 @@ async def archive_of(root: Path, subject: str) -> AsyncGenerator[bytes, None]:
     try:
         process.stdin.write(names.encode(errors="surrogateescape"))
         process.stdin.close()
-        while chunk := await process.stdout.read(_CHUNK_BYTES):
-            yield chunk
+        try:
+            while True:  # a pipe holds little, and each chunk becomes a message
+                yield await process.stdout.readexactly(_CHUNK_BYTES)
+        except asyncio.IncompleteReadError as end:
+            yield end.partial
         if await process.wait() > 1:  # 1: a file changed while it was read
             raise InternalError(f"the files of {subject} cannot be read completely")
     finally:
