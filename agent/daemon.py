@@ -15,6 +15,7 @@ import random
 import shutil
 import signal
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
@@ -50,7 +51,6 @@ from agent.exec.sessions import Sessions
 from agent.host import systemd
 from agent.host.layout import Directories, Owner
 from agent.images.build.interface import BuildingStore
-from agent.images.interface import StoredImage
 from agent.images.peers.peers import Peers
 from agent.logs.archive import LogArchive
 from agent.metrics import AgentMetrics
@@ -218,7 +218,7 @@ class Daemon:
         self._images = ImagesService(
             images,
             options.state,
-            self._containers_of,
+            self._image_users,
             image_event,
             self._standalone.build_network,
             node_id=lambda: self.membership.member.record.node_id if self.membership.member else "",
@@ -359,12 +359,11 @@ class Daemon:
             name = self._options.hostname
             self._engine.backends.events.emit("daemon", "repair", name, {"name": name, "reason": reason})
 
-    def _containers_of(self, image: StoredImage) -> int:
-        """The number of tasks and standalone containers that use the image."""
+    def _image_users(self) -> Counter[str]:
+        """The number of tasks and standalone containers, by the digest or the id of their image."""
         member = self.membership.member
-        digests = {image.digest, image.id} - {""}  # services pin the swarm's own images by their id
-        tasks = sum(map(member.tasks.using_image, digests)) if member is not None else 0
-        return tasks + sum(one.view.image_id == image.id for one in self._engine.all(Owner.STANDALONE))
+        standalone = Counter(one.view.image_id for one in self._engine.all(Owner.STANDALONE))
+        return standalone if member is None else standalone + member.tasks.by_image()
 
     def _running_tasks(self) -> dict[str, str]:
         """Their service ids, by task id."""

@@ -37,14 +37,14 @@ if TYPE_CHECKING:
 
 
 class ImagesService(ImagesServicer):
-    """`containers_of` returns how many containers use an image. `emit` gets the events of images: an action, an id or
-    reference, and a name. `network` provides the network that a build asks for. `node_id` is empty outside a swarm."""
+    """`users` counts the containers by the digest or the id of their image. `emit` gets the events of images: an action, an
+    id or reference, and a name. `network` provides the network that a build asks for. `node_id` is empty outside a swarm."""
 
     def __init__(
         self,
         images: BuildingStore,
         state: Path,
-        containers_of: Callable[[StoredImage], int],
+        users: Callable[[], Mapping[str, int]],
         emit: Callable[[str, str, str], Awaitable[None]] = lambda _action, _subject, _name: asyncio.sleep(0),
         network: Callable[[str], AbstractAsyncContextManager[Path | None]] = lambda _: nullcontext(),
         *,
@@ -55,7 +55,7 @@ class ImagesService(ImagesServicer):
         self._emit = emit
         self._images = images
         self._uploads = state / "uploads"
-        self._containers_of = containers_of
+        self._users = users
         self._network = network
 
     @cached_property
@@ -114,16 +114,14 @@ class ImagesService(ImagesServicer):
 
     async def List(self, request: node.ListImagesRequest, context: Any) -> node.ListImagesResponse:
         found = await self._images.images(nameless=request.nameless)
-        return node.ListImagesResponse(images=[self._counted(image) for image in found])
-
-    def _counted(self, image: StoredImage) -> node.ImageInfo:
-        return _information(image, self._containers_of(image))
+        users = self._users()
+        return node.ListImagesResponse(images=[_information(image, users) for image in found])
 
     async def Inspect(self, request: node.InspectImageRequest, context: Any) -> node.InspectImageResponse:
         if request.HasField("rights"):
             await self._images.teams.require_image(request.rights, request.reference)
         details = await self._images.inspect(request.reference)
-        image = self._counted(details.image)
+        image = _information(details.image, self._users())
         if details.built_here:
             image.digest = ""  # no registry has this digest, so a service pinned to it could run only here
         named_at = self._images.named_at(request.reference, image.id)
@@ -168,7 +166,7 @@ class ImagesService(ImagesServicer):
             for name in image.names:
                 await self._emit("untag", image.id, name)
             await self._emit("delete", image.id, image.id)
-        removed = [_information(image, 0) for image in pruned.images]
+        removed = [_information(image, {}) for image in pruned.images]
         reclaimed = pruned.reclaimed_bytes + sum(record.size_bytes for record in pruned.cache)
         return node.PruneImagesResponse(removed=removed, reclaimed_bytes=reclaimed)
 
@@ -288,14 +286,15 @@ def _cache_records(records: list[CacheRecord]) -> cache.BuildCacheRecords:
     )
 
 
-def _information(image: StoredImage, containers: int) -> node.ImageInfo:
+def _information(image: StoredImage, users: Mapping[str, int]) -> node.ImageInfo:
+    names = {image.digest, image.id} - {""}  # services pin the swarm's own images by their id
     return node.ImageInfo(
         id=image.id,
         names=image.names,
         digest=image.digest,
         size_bytes=image.size_bytes,
         created_at=timestamp(image.created_at),
-        containers=containers,
+        containers=sum(users.get(name, 0) for name in names),
         labels=image.labels,
     )
 

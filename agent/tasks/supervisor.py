@@ -364,11 +364,10 @@ class TaskSupervisor:
         ]
         return least_used(partners, siblings, self._backends.directories)
 
-    def using_image(self, digest: str) -> int:
-        """Number of unfinished tasks that use the image with this digest."""
-        return sum(
-            worker.status.container.image_digest == digest and not worker.machine.finished
-            for worker in self.workers.values()
+    def by_image(self) -> Counter[str]:
+        """Number of unfinished tasks, by the digest of their image."""
+        return Counter(
+            each.status.container.image_digest for each in self.workers.values() if not each.machine.finished
         )
 
     def by_state(self) -> Counter[str]:

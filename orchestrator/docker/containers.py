@@ -34,7 +34,7 @@ from orchestrator.docker.container_spec import (
     sent_document,
 )
 from orchestrator.docker.images import as_typed
-from orchestrator.docker.loose import Loose, taken
+from orchestrator.docker.loose import Loose
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker.times import human_duration, moment, when
 
@@ -120,6 +120,7 @@ def _image_config(each: containers.LocalContainer) -> Json:
 
 def listed(each: containers.LocalContainer, now: float, *, sizes: bool = False) -> Json:
     """As in `docker ps`."""
+    document = sent_document(each.spec)
     return {
         "Id": docker_id(each),
         "Names": [f"/{each.name}"],
@@ -133,8 +134,8 @@ def listed(each: containers.LocalContainer, now: float, *, sizes: bool = False) 
         "State": state_of(each),
         "Status": status_text(each, now),
         "HostConfig": {"NetworkMode": each.spec.network_mode or BRIDGE},
-        "NetworkSettings": {"Networks": _networks(each)},
-        "Mounts": _mounts(each),
+        "NetworkSettings": {"Networks": _networks(each, document)},
+        "Mounts": _mounts(each, document),
     }
 
 
@@ -211,6 +212,8 @@ def _created_at(reference: str, found: Sequence[containers.LocalContainer]) -> i
 
 
 def _is_wanted(each: containers.LocalContainer, filters: Filters, made: Mapping[str, int], now: float) -> bool:
+    if not filters:
+        return True
     labels, created = labels_of(each), each.created_at.ToNanoseconds()
     image = each.spec.task.container.image
 
@@ -282,9 +285,9 @@ def inspected(each: containers.LocalContainer, *, sizes: bool = False) -> Json:
         "HostConfig": _host_config(each, document),
         "GraphDriver": {"Data": {"MergedDir": each.rootfs} if each.rootfs else None, "Name": "overlay"},
         **({"SizeRw": each.rewritten_bytes, "SizeRootFs": each.root_bytes} if sizes else {}),
-        "Mounts": _mounts(each),
+        "Mounts": _mounts(each, document),
         "Config": _config(each, document),
-        "NetworkSettings": _network_settings(each),
+        "NetworkSettings": _network_settings(each, document),
     }
 
 
@@ -361,9 +364,9 @@ def _health(health: containers.LocalHealth) -> Json:
     }
 
 
-def _mounts(each: containers.LocalContainer) -> list[Json]:
+def _mounts(each: containers.LocalContainer, document: Loose) -> list[Json]:
     """As in Docker, this omits the mounts of `--tmpfs`."""
-    host = sent_document(each.spec).get("HostConfig") or Loose()
+    host = document.get("HostConfig") or Loose()
     modes, temporary = mount_syntax.modes(host.get("Binds") or ()), host.get("Tmpfs") or {}
     for one in each.spec.task.container.mounts:
         if (
@@ -387,8 +390,8 @@ def _mounts(each: containers.LocalContainer) -> list[Json]:
     ]
 
 
-def _network_settings(each: containers.LocalContainer) -> Json:
-    networks = _networks(each)
+def _network_settings(each: containers.LocalContainer, document: Loose) -> Json:
+    networks = _networks(each, document)
     bridge: Json = networks.get(BRIDGE, {})
     ports: Json = {f"{number}/{protocol}": None for number, protocol in sorted(_exposed(each))} if is_up(each) else {}
     for port in each.ports:
@@ -417,14 +420,14 @@ def _network_settings(each: containers.LocalContainer) -> Json:
     }
 
 
-def _networks(each: containers.LocalContainer) -> Json:
+def _networks(each: containers.LocalContainer, document: Loose) -> Json:
     """The networks of the container's last run, and those that it joins at its next start."""
     mode = each.spec.network_mode or BRIDGE
     asked = {one.network: one for one in each.spec.endpoints}
     wanted = [*([] if mode.startswith("container:") else [mode]), *asked]
     known = {name for one in each.endpoints for name in (one.network, one.network_id)}
     pending = [containers.LocalEndpoint(network=name) for name in dict.fromkeys(wanted) if name not in known]
-    sent = taken(sent_document(each.spec), "NetworkingConfig.EndpointsConfig") or {}
+    sent = (document.get("NetworkingConfig") or {}).get("EndpointsConfig") or {}
     return {
         one.network: {"DriverOpts": (sent.get(one.network) or Loose()).get("DriverOpts")}
         | _endpoint(one, asked.get(one.network) or asked.get(one.network_id) or containers.LocalEndpointSpec())

@@ -17,7 +17,12 @@ class Loose(dict[str, Any]):
     """A dict whose lookups ignore case. An exact match comes first, so labels stay apart."""
 
     def key(self, name: str) -> str:
-        return name if name in self else next((key for key in self if key.lower() == name.lower()), name)
+        if name not in self:
+            lower = name.lower()
+            for key in self:
+                if key.lower() == lower:
+                    return key
+        return name
 
     def __missing__(self, name: str) -> Any:
         found = self.key(name)
@@ -31,6 +36,13 @@ class Loose(dict[str, Any]):
     def pop(self, name: str, default: Any = None, /) -> Any:
         """Unlike `dict.pop`, it never raises KeyError."""
         return super().pop(self.key(name), default)
+
+
+def copied(value: Any) -> Any:
+    """A deep copy of JSON. `copy.deepcopy` takes several times as long."""
+    if isinstance(value, dict):
+        return type(value)({key: copied(each) for key, each in value.items()})
+    return list(map(copied, value)) if isinstance(value, list) else value
 
 
 def taken(document: dict[str, Any], path: str) -> Any:

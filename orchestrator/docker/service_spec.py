@@ -9,6 +9,7 @@ from __future__ import annotations
 import copy
 import json
 from collections.abc import Iterator
+from typing import Any
 
 from google.protobuf.message import Message
 from swarm.basics.errors import InvalidArgument
@@ -20,23 +21,25 @@ from swarm.specs.https.routes import route_labels, route_secrets, take_labels
 from swarm.specs.networking.ports import port_key
 from swarm.specs.scheduling.constraints import check_key
 from swarm.specs.scheduling.modes import mode_name
-from swarm.specs.syntax.setting import value_at
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import ServiceSummary
 
-from orchestrator.docker.loose import Loose, parse, put, taken
+from orchestrator.docker.loose import Loose, copied, parse, put, taken
 from orchestrator.docker.parts import CONTAINER_SPEC, NETWORKS, WITHOUT_EFFECT, Json, is_set, parsing, refuse_unknown
 from orchestrator.docker.table import FIELDS, MODES, SECOND, UPDATE_DEFAULTS, assign
 
 _TRANSLATED = tuple(field for field in FIELDS if field.path)
+_BY_PATH = {field.path: field for field in _TRANSLATED}
+_POSITIONS = {path: position for position, path in enumerate(_BY_PATH)}
+_PARENTS = {path[:end] for path in _BY_PATH for end, letter in enumerate(path) if letter == "."}
 
 
 def shown_spec(spec: types.ServiceSpec) -> Json:
     found: Json = {"Labels": {}, "TaskTemplate": _blank_task()}
-    for field in _TRANSLATED:
-        value = value_at(spec, field.path)
-        if value is not None and not (spec.hides_platforms and field.path == "task.placement.platforms"):
-            put(found, field.json, field.codec.show(value))
+    values = _set_values(spec)
+    for path in sorted(values, key=_POSITIONS.__getitem__):
+        if not (spec.hides_platforms and path == "task.placement.platforms"):
+            put(found, _BY_PATH[path].json, _BY_PATH[path].codec.show(values[path]))
     for path in WITHOUT_EFFECT.keys() & spec.without_effect:
         put(found, path, WITHOUT_EFFECT[path])
     found["Labels"] = {**found["Labels"], **route_labels(spec)}
@@ -55,6 +58,18 @@ def shown_spec(spec: types.ServiceSpec) -> Json:
         if config.ByteSize():
             found.setdefault(key, {})["Parallelism"] = 0 if config.all_at_once else config.parallelism or 1
             found[key].setdefault("MaxFailureRatio", 0)
+    return found
+
+
+def _set_values(message: Message, prefix: str = "") -> dict[str, Any]:
+    """The translated fields that are set, by their paths. Most fields are not, so this looks at no other."""
+    found = {}
+    for field, value in message.ListFields():
+        path = prefix + field.name
+        if path in _BY_PATH:
+            found[path] = value
+        if path in _PARENTS:
+            found |= _set_values(value, f"{path}.")
     return found
 
 
@@ -82,7 +97,7 @@ def with_current_replicas(summary: ServiceSummary) -> types.ServiceSpec:
 def read_spec(document: Loose) -> types.ServiceSpec:
     """Raises InvalidArgument for what the swarm cannot do."""
     with parsing("the service"):
-        rest, spec = copy.deepcopy(document), types.ServiceSpec()
+        rest, spec = copied(document), types.ServiceSpec()
     for field in _TRANSLATED:
         with parsing(field.json):
             value = taken(rest, field.json)
@@ -136,7 +151,7 @@ def keep_unchanged(new: Message, unchanged: Message, before: Message) -> None:
 
 def with_defaults(spec: Json) -> Json:
     """Adds Docker's defaults for settings that are not set."""
-    found = copy.deepcopy(spec)
+    found: Json = copied(spec)
     task = found["TaskTemplate"]
     task["ContainerSpec"].setdefault("StopGracePeriod", 10 * SECOND)
     task.setdefault("RestartPolicy", {"Condition": "any", "Delay": 5 * SECOND, "MaxAttempts": 0})

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import ipaddress
 from collections.abc import Iterable, Mapping
 
 from swarm.basics.names import PREDEFINED_NETWORKS, VXLAN_PORT
@@ -153,7 +152,7 @@ def _desired_tasks(summary: control.ServiceSummary) -> int:
 
 def with_prefix(address: str, of: types.Network | None) -> str:
     """Clients refuse addresses without the length of their network's prefix."""
-    return f"{address}/{ipaddress.ip_network(of.subnet).prefixlen if of is not None and of.subnet else 32}"
+    return f"{address}/{of.subnet.partition('/')[2] if of is not None and of.subnet else 32}"
 
 
 def task(each: types.Task, spec: types.ServiceSpec, networks: Networks) -> Json:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import grpc
+from google.protobuf import descriptor_pool
 from google.protobuf.message import Message
 from swarm.basics.errors import InvalidArgument, NotManager
 from swarm.identity.authorization import ActionTarget, authorize
@@ -49,15 +50,15 @@ class Service:
         check: Callable[[Any], Awaitable[None]] | None = None,
     ) -> None:
         """`check` raises SwarmError for requests that must not be sent."""
-        self._caller, self._prefix = caller, f"/swarm.v1.{make_stub.__name__.removesuffix('Stub')}/"
+        service = f"swarm.v1.{make_stub.__name__.removesuffix('Stub')}"
+        self._caller, self._prefix = caller, f"/{service}/"
+        self._methods = descriptor_pool.Default().FindServiceByName(service).methods_by_name
         self._make_stub = lru_cache(maxsize=1)(make_stub)  # a new stub costs more than a call
         self._check = check
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
         self._authorize(name)  # now, so that the client gets the refusal before a streamed response begins
-        method = self._method(name, self._caller.channel(self._caller.endpoints()[0]))
-        streams = (grpc.aio.UnaryStreamMultiCallable, grpc.aio.StreamStreamMultiCallable)
-        return partial(self._stream if isinstance(method, streams) else self._call, name)
+        return partial(self._stream if self._methods[name].server_streaming else self._call, name)
 
     def _authorize(self, name: str, request: Any = None) -> None:
         kind = getattr(request, "kind", "")
@@ -161,7 +162,8 @@ class ManagersHere(Managers):
     """The manager on this host, which forwards what only the leader can do. There may be none."""
 
     def __init__(self, socket: Path, node: Node) -> None:
-        super().__init__(lambda: [Endpoint(THIS_HOST, str(socket))])
+        endpoint = Endpoint(THIS_HOST, str(socket))
+        super().__init__(lambda: [endpoint])
         self._socket, self._node = socket, node
 
     async def check(self, request: Any) -> None:

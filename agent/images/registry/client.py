@@ -4,8 +4,8 @@ For an image with several platforms, the digest is that of the list of manifests
 own platform. `sources` says which servers to ask, so that mirrors are used as for pulls.
 
 A HEAD request gives the digest. Unlike a GET of the manifest, Docker Hub does not count it as a pull. The documents of a
-digest never change, so they are cached. The requests of one lookup share a connection and a token, because a far registry
-takes three round trips for each new connection.
+digest never change, so they are cached. The requests of one lookup share a token, and lookups in quick succession
+share their connections (`links`).
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ from swarm.v1.types_pb2 import LoginSpec, Platform
 from agent.images.messages import ImageNotFound, RegistryDenied, Unsupported, rate_limited, untrusted
 from agent.images.reference import PUBLIC_HOST, PUBLIC_REGISTRY, Reference
 from agent.images.registry.challenges import Challenge, parse_challenges
+from agent.images.registry.links import Link, Links
 from agent.images.registry.manifests import MANIFESTS, config_digest, layer_digests, platforms_of, variants_of
 from agent.images.registry.proxies import proxy_for
 from agent.images.registry.sources import Source, certificates_of
@@ -78,6 +79,7 @@ class Registries:
         self._timeouts = timeouts or Timeouts()
         self._slots = asyncio.Semaphore(MAX_CONCURRENT)
         self._documents = _Documents()
+        self._links = Links()
 
     async def look_up(
         self,
@@ -121,11 +123,7 @@ class Registries:
 
         async def ask(source: Source) -> tuple[str, list[Signature]]:
             login = await find_login(source.reference.registry)
-            async with (
-                contextlib.aclosing(http.Connections()) as connections,
-                self._within(self._timeouts.signatures, source),
-            ):
-                client = Client(source, login, tls, self._timeouts.idle, self._documents, connections=connections)
+            async with self._client(source, login, tls) as client, self._within(self._timeouts.signatures, source):
                 digest = source.reference.digest or await client.digest()
                 return digest, await find_signatures(client.read, digest)
 
@@ -142,8 +140,8 @@ class Registries:
         self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None
     ) -> AsyncIterator[tuple[Client, str]]:
         """Yields a client for the first source that has the image, and the image's digest."""
-        async with contextlib.aclosing(http.Connections()) as connections:
-            yield await self._first(sources, find_login, tls, connections)
+        async with contextlib.AsyncExitStack() as clients:
+            yield await self._first(sources, find_login, tls, clients)
 
     async def download_plugin(
         self, directory: Path, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None
@@ -165,8 +163,8 @@ class Registries:
     async def refuses(self, source: Source, login: LoginSpec | None) -> bool:
         """Whether the registry denies these credentials the image. False if it does not answer quickly."""
         try:
-            async with self._within(self._timeouts.access, source):
-                await Client(source, login, None, self._timeouts.idle, self._documents).digest()
+            async with self._client(source, login, None) as client, self._within(self._timeouts.access, source):
+                await client.digest()
         except SwarmError as error:
             return isinstance(error, PermissionDenied)
         return False
@@ -189,13 +187,13 @@ class Registries:
         return 0
 
     async def _first(
-        self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None, connections: http.Connections
+        self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None, clients: contextlib.AsyncExitStack
     ) -> tuple[Client, str]:
         """Returns a client for the first source that has the image, and the image's digest."""
 
         async def ask(source: Source, timeout: float) -> tuple[Client, str]:
             login = await find_login(source.reference.registry)
-            client = Client(source, login, tls, self._timeouts.idle, self._documents, connections=connections)
+            client = await clients.enter_async_context(self._client(source, login, tls))
             async with self._within(timeout, source):
                 return client, await client.digest()
 
@@ -204,6 +202,11 @@ class Registries:
             with contextlib.suppress(SwarmError):
                 return await ask(mirror, self._timeouts.mirror)
         return await ask(registry, self._timeouts.digest)
+
+    @contextlib.asynccontextmanager
+    async def _client(self, source: Source, login: LoginSpec | None, tls: TlsFiles | None) -> AsyncIterator[Client]:
+        async with self._links.to(source, tls) as link:
+            yield Client(source, login, tls, self._timeouts.idle, self._documents, link=link)
 
     @contextlib.asynccontextmanager
     async def _within(self, timeout: float, source: Source) -> AsyncIterator[None]:
@@ -240,9 +243,9 @@ class Client:
         idle_timeout: float,
         documents: _Documents,
         *,
-        connections: http.Connections | None = None,
+        link: Link,
     ) -> None:
-        self._documents, self._connections = documents, connections
+        self._documents, self._link = documents, link
         self._idle_timeout = idle_timeout
         self._reference = source.reference
         self._subject = f"image {source.reference}"
@@ -252,11 +255,7 @@ class Client:
         self._path = f"{host}/v2/{self._reference.path}"
         self._file: Path | None = None  # takes the registry's response during a download
         self.manifest_size = 0  # in bytes, once `digest` has asked
-        self._scheme = ""  # unknown before the first response
         self._authorization = ""  # what the registry accepted
-        self._contexts: dict[bool, ssl.SSLContext] = {}  # key: whether the server's certificate is accepted unchecked
-        # Trust only the cluster's CA until the registry shows another certificate, unless the host has some for it.
-        self._only_cluster = tls is not None and certificates_of(self._reference.registry) is None
         # A registry on this host may work without TLS.
         self._insecure = source.insecure or (tls is None and self._reference.is_loopback)
 
@@ -353,20 +352,20 @@ class Client:
 
     async def _send(self, method: str, path: str, authorization: str) -> http.Response:
         """Sends a request to the registry. The first one finds out whether an insecure registry speaks TLS."""
-        if self._scheme != "http":
+        if self._link.scheme != "http":
             try:
                 response = await self._follow(method, f"https://{self._path}/{path}", authorization)
             except (http.NotTls, Unavailable) as error:
-                if self._scheme or not self._insecure:
+                if self._link.scheme or not self._insecure:
                     if isinstance(error, http.NotTls):
                         advice = "mark it as insecure in /etc/containers/registries.conf on all hosts"
                         raise Unavailable(f"{self._subject}: the registry does not speak TLS; {advice}") from None
                     raise
             else:
-                self._scheme = "https"
+                self._link.scheme = "https"
                 return response
         response = await self._follow(method, f"http://{self._path}/{path}", authorization)
-        self._scheme = "http"
+        self._link.scheme = "http"
         return response
 
     async def _follow(self, method: str, url: str, authorization: str) -> http.Response:
@@ -397,7 +396,10 @@ class Client:
     ) -> http.Response:
         """Raises `http.NotTls` and SwarmErrors."""
         try:
-            tls = await asyncio.to_thread(self._ssl_context, unverified=self._is_insecure(url))
+            unverified = self._is_insecure(url)
+            tls = self._link.contexts.get(unverified) or await asyncio.to_thread(
+                self._ssl_context, unverified=unverified
+            )
             proxy = proxy_for(url, os.environ)
             return await http.fetch(
                 method,
@@ -409,15 +411,15 @@ class Client:
                 idle_timeout=DOWNLOAD_IDLE_TIMEOUT if file else self._idle_timeout,
                 tls=tls,
                 proxy=proxy,
-                connections=self._connections,
+                connections=self._link.connections,
             )
         except http.NotTls:
             raise
         except http.TooLarge:
             raise Unavailable(f"{self._subject}: the registry's response has more than {MAX_BODY >> 20} MiB") from None
         except (http.HttpError, OSError, ValueError) as error:  # ValueError: a malformed URL
-            if isinstance(error, http.BadCertificate) and self._only_cluster:
-                self._only_cluster, self._contexts = False, {}
+            if isinstance(error, http.BadCertificate) and self._link.only_cluster:
+                self._link.only_cluster, self._link.contexts = False, {}
                 return await self._fetch(method, url, headers, body, file=file)
             if isinstance(error, http.UnknownAuthority):
                 raise Unavailable(f"{self._subject}: {untrusted(self._reference.registry)}") from error
@@ -445,22 +447,20 @@ class Client:
         For the default registry, only the cluster's CA is loaded at first. Loading the host's CAs takes 5 MB and 20 ms
         per query.
         """
-        context = self._contexts.get(unverified)
-        if context is None:
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if unverified or self._only_cluster else client_context()
-            if unverified:
-                context.check_hostname = False
-                context.verify_mode = ssl.CERT_NONE
-            if self._tls is not None:
-                try:
-                    context.load_verify_locations(self._tls.ca)
-                    context.load_cert_chain(self._tls.certificate, self._tls.key)
-                except (OSError, ssl.SSLError) as error:
-                    raise InternalError(f"the node's certificate cannot be used for the registry: {error}") from error
-            if not self._only_cluster and (directory := certificates_of(self._reference.registry)) is not None:
-                _load_certificates(context, directory)
-            self._contexts[unverified] = context
-        return context
+        only_cluster = self._link.only_cluster
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if unverified or only_cluster else client_context()
+        if unverified:
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
+        if self._tls is not None:
+            try:
+                context.load_verify_locations(self._tls.ca)
+                context.load_cert_chain(self._tls.certificate, self._tls.key)
+            except (OSError, ssl.SSLError) as error:
+                raise InternalError(f"the node's certificate cannot be used for the registry: {error}") from error
+        if not only_cluster and (directory := certificates_of(self._reference.registry)) is not None:
+            _load_certificates(context, directory)
+        return self._link.contexts.setdefault(unverified, context)
 
     # ------------------------------------------------------------------------------------------------ authentication
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from typing import NamedTuple
+from functools import lru_cache
+from typing import TYPE_CHECKING, NamedTuple
 
+import grpc
 from swarm.basics.errors import DeadlineExceeded, SwarmError, Unavailable
 from swarm.specs.images.platforms import architecture_of
 from swarm.v1 import types_pb2 as types
@@ -17,6 +19,9 @@ from orchestrator.api.nodes.agents import AgentChannel, call_agent, call_agents
 from orchestrator.core.images import catalog
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
+
+if TYPE_CHECKING:
+    from swarm.v1.node_pb2_grpc import ImagesAsyncStub
 
 CALL_TIMEOUT = 30.0  # seconds
 SEARCH_TIMEOUT = 3.0  # seconds, if the request can go on without that node
@@ -89,11 +94,17 @@ async def remove_name(snapshot: Snapshot, image: types.Image, name: str, channel
     await call_agents(filter(None, map(snapshot.nodes.get, sorted(ids))), remove)
 
 
+@lru_cache(maxsize=8)
+def _images_at(channel: grpc.aio.Channel) -> ImagesAsyncStub:
+    """A new stub costs more than a call, and each look-up of a name asks all managers."""
+    return ImagesStub(channel)
+
+
 async def _inspect(
     node: types.Node, reference: str, channel: AgentChannel, timeout: float, rights: ImageRights | None = None
 ) -> InspectImageResponse:
     request = InspectImageRequest(reference=reference, rights=rights)
-    response: InspectImageResponse = await ImagesStub(channel(node)).Inspect(request, timeout=timeout)
+    response: InspectImageResponse = await _images_at(channel(node)).Inspect(request, timeout=timeout)
     return response
 
 

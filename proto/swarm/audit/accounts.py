@@ -10,6 +10,7 @@ import getpass
 import os
 import re
 import socket
+from functools import lru_cache
 from typing import NamedTuple
 from urllib.parse import quote, unquote
 
@@ -25,6 +26,7 @@ class Account(NamedTuple):
         return f"swarm-{self.origin}/{quote(self.name, errors='replace')}"
 
 
+@lru_cache(maxsize=64)  # each call brings one
 def account_in(user_agent: str) -> Account:
     found = _PRODUCT.match(user_agent)
     return Account(name, found[1]) if found and (name := unquote(found[2])).isprintable() else Account()

@@ -84,9 +84,11 @@ class Connections:
         self._pools: dict[object, httpcore.AsyncConnectionPool] = {}
 
     async def pool(self, tls: ssl.SSLContext | None, proxy: str, uds: str | None) -> httpcore.AsyncConnectionPool:
-        via = await _proxy(proxy) if proxy else None
-        new = httpcore.AsyncConnectionPool(tls, via, uds=uds, network_backend=_Network())
-        return self._pools.setdefault((tls, proxy, uds), new)
+        key = tls, proxy, uds
+        if key not in self._pools:
+            via = await _proxy(proxy) if proxy else None
+            self._pools.setdefault(key, httpcore.AsyncConnectionPool(tls, via, uds=uds, network_backend=_Network()))
+        return self._pools[key]
 
     async def aclose(self) -> None:
         for pool in self._pools.values():

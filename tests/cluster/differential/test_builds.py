@@ -52,7 +52,7 @@ class Node:
         state, tls = self.directory / "state", Authority().issue(self.directory / "certificates")
         self.images = BuildahImages(state, self.directory / "run", tls, self.registry)
         self._server = RpcServer()
-        add_ImagesServicer_to_server(ImagesService(self.images, state, lambda _: 0), self._server.server)
+        add_ImagesServicer_to_server(ImagesService(self.images, state, dict), self._server.server)
         self._server.listen_unix(self.directory / NODE_SOCKET)
         await self._server.start()
 

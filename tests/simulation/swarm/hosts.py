@@ -207,7 +207,7 @@ class Host:
         )
 
     def _add_services(self, parts, server):
-        images = ImagesService(self.images, self.options.state, lambda image: 0)
+        images = ImagesService(self.images, self.options.state, dict)
         volumes = NodeVolumesService(parts.volumes, parts.freezer, parts.clock, self.member.session.volume_users)
         node_pb2_grpc.add_ImagesServicer_to_server(images, server.server)
         node_pb2_grpc.add_NodeAgentServicer_to_server(NodeAgentService(parts.engine), server.server)

@@ -42,7 +42,7 @@ async def images(tmp_path: Path) -> AsyncIterator[BuildahImages]:
 
 
 def service(images: BuildahImages) -> ImagesService:
-    return ImagesService(images, images.directory.parent, lambda _: 0)
+    return ImagesService(images, images.directory.parent, dict)
 
 
 async def upload(images: BuildahImages, image: SmallImage, *layers: bytes, rights: ImageRights | None = SHOP) -> str:

@@ -66,7 +66,7 @@ def tar_of(*members: tuple[str, bytes | str], more: dict[str, str] | None = None
 def service(tmp_path: Path) -> tuple[ImagesService, FakeImages]:
     images = FakeImages()
     images.contexts = KeptContexts(tmp_path / "contexts")
-    return ImagesService(images, tmp_path, lambda image: 2 if image.digest else 0), images
+    return ImagesService(images, tmp_path, lambda: {images.image.digest: 1, images.image.id: 1, "": 5}), images
 
 
 async def build(serve: ImagesService, context: bytes, *logins: LoginSpec, **options: Any) -> BuildResult:

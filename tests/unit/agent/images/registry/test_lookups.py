@@ -8,9 +8,10 @@ import hashlib
 import json
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, NamedTuple
+from unittest.mock import AsyncMock
 
 import pytest
 from swarm.basics.errors import NotFound, PermissionDenied, Unavailable
@@ -19,6 +20,7 @@ from swarm.specs.images.platforms import show_platforms
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.images.reference import parse
+from agent.images.registry import links
 from agent.images.registry.client import Found, Registries, Timeouts
 from agent.images.registry.sources import Source
 from agent.images.store import BuildahImages
@@ -130,6 +132,42 @@ async def test_an_index_names_its_platforms_and_is_read_once() -> None:
             found = await look_up(f"{hub.address}/web:1", registries=registries)
             assert (found.digest, show_platforms(found.platforms)) == (digest_of(INDEX), "linux/amd64, linux/arm64")
         assert [asked.method for asked in hub.asked] == ["HEAD", "GET", "HEAD"], "a GET counts as a pull on Docker Hub"
+
+
+async def test_lookups_in_a_row_share_a_connection_but_no_answer_and_no_login(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(links, "LIFETIME", 3600)
+    pushed: list[Any] = []
+
+    def answer(asked: Asked) -> Reply:
+        if asked.authorization != basic("u", "p"):
+            return Reply(401, headers=(("WWW-Authenticate", 'Basic realm="x"'),))
+        return Reply(body=pushed[-1], headers=(("Docker-Content-Digest", digest_of(pushed[-1])),))
+
+    with site(answer) as hub:
+        registries, logins = Registries(GENEROUS), {hub.address: ("u", "p")}
+        for version, name in enumerate(("web:1", "web:1", "db:1")):
+            pushed.append({**INDEX, "version": version})
+            found = await look_up(f"{hub.address}/{name}", logins=logins, registries=registries)
+            assert found.digest == digest_of(pushed[-1])
+        with pytest.raises(PermissionDenied):
+            await look_up(f"{hub.address}/web:1", registries=registries)
+        assert len(hub.connections) == 1
+
+
+@pytest.mark.parametrize("is_in_use", [False, True])
+async def test_a_link_ends_after_its_lifetime(monkeypatch: pytest.MonkeyPatch, is_in_use: bool) -> None:
+    monkeypatch.setattr(links, "LIFETIME", 0)
+    kept, source = links.Links(), Source(parse("registry.test/web:1"))
+    async with kept.to(source, None) as first:
+        monkeypatch.setattr(first.connections, "aclose", closed := AsyncMock())
+    async with AsyncExitStack() as stack:
+        if is_in_use:
+            assert await stack.enter_async_context(kept.to(source, None)) is first
+        assert first.expiry is not None
+        await first.expiry
+        assert closed.await_count == (not is_in_use)
+    async with kept.to(source, None) as second:
+        assert second is not first and closed.await_count == 1
 
 
 async def test_a_redirect_keeps_the_accepted_formats_and_not_the_login() -> None:
@@ -289,7 +327,7 @@ async def test_the_ports_of_an_image_cost_one_connection_and_one_token_and_are_r
         for lookups in (1, 2):
             found = await images.resolve(f"{hub.address}/web:1", with_config=True)
             assert (found.config, show_platforms(found.platforms)) == (config["config"], "linux/arm64")
-            assert len(hub.connections) == sum("/token" in asked.path for asked in hub.asked) == lookups
+            assert len(hub.connections) <= sum("/token" in asked.path for asked in hub.asked) == lookups
             assert sum(asked.method == "GET" and "/v2/" in asked.path for asked in hub.asked) == 3
 
 
