@@ -45,6 +45,11 @@ def copied(value: Any) -> Any:
     return list(map(copied, value)) if isinstance(value, list) else value
 
 
+def keys_in(document: dict[str, Any]) -> set[str]:
+    """The keys of the nested objects, in lower case."""
+    return set(map(str.lower, document)).union(*(keys_in(each) for each in document.values() if isinstance(each, dict)))
+
+
 def taken(document: dict[str, Any], path: str) -> Any:
     """Removes a value from nested objects and returns it; None if it is not there."""
     *parents, last = path.split(".")

@@ -24,13 +24,14 @@ from swarm.specs.scheduling.modes import mode_name
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import ServiceSummary
 
-from orchestrator.docker.loose import Loose, copied, parse, put, taken
+from orchestrator.docker.loose import Loose, copied, keys_in, parse, put, taken
 from orchestrator.docker.parts import CONTAINER_SPEC, NETWORKS, WITHOUT_EFFECT, Json, is_set, parsing, refuse_unknown
 from orchestrator.docker.table import FIELDS, MODES, SECOND, UPDATE_DEFAULTS, assign
 
 _TRANSLATED = tuple(field for field in FIELDS if field.path)
 _BY_PATH = {field.path: field for field in _TRANSLATED}
 _POSITIONS = {path: position for position, path in enumerate(_BY_PATH)}
+_WITH_KEYS = [(field.json.rpartition(".")[2].lower(), field) for field in _TRANSLATED]
 _PARENTS = {path[:end] for path in _BY_PATH for end, letter in enumerate(path) if letter == "."}
 
 
@@ -97,8 +98,8 @@ def with_current_replicas(summary: ServiceSummary) -> types.ServiceSpec:
 def read_spec(document: Loose) -> types.ServiceSpec:
     """Raises InvalidArgument for what the swarm cannot do."""
     with parsing("the service"):
-        rest, spec = copied(document), types.ServiceSpec()
-    for field in _TRANSLATED:
+        rest, spec, keys = copied(document), types.ServiceSpec(), keys_in(document)
+    for field in (field for key, field in _WITH_KEYS if key in keys):  # most are missing
         with parsing(field.json):
             value = taken(rest, field.json)
             if is_set(value):
