@@ -1,5 +1,6 @@
 """`./dev bench [--vs-docker] [--vs-nomad] [--runs N] [--sizes 1,10,30]`: the scenarios, alternating between the subjects.
 
+`./dev bench --everyday [GROUP…] [--percent N]` times everyday operations beside Docker 26: see `tests.bench.everyday`.
 `./dev bench --raft [--runs N]` measures the replicated log alone: see `tests.bench.raft`.
 `./dev bench --failover [--trials N]` measures how long a lost leader costs writes: see `tests.bench.failover`.
 `./dev bench --scale [--hosts N --tasks M]` measures large swarms with simulated hosts: see `tests.bench.scale`.
@@ -63,6 +64,7 @@ from tests.bench import (
     webhooks,
 )
 from tests.bench.docker_swarm import DockerSwarm
+from tests.bench.everyday import table as everyday
 from tests.bench.gaps import table as gaps
 from tests.bench.ours import Ours, Released, usable
 from tests.bench.reporting import report, say
@@ -134,6 +136,8 @@ def main() -> None:
     parser.add_argument("--autoscaling", action="store_true", help="only how soon replicas follow a tripled load")
     parser.add_argument("--hosts-fail", nargs="*", choices=hosts_fail.PARTS, help="only hosts that half work or die")
     parser.add_argument("--gaps", nargs="*", choices=list(gaps.PARTS), help="only gaps in the network, and dead hosts")
+    parser.add_argument("--everyday", nargs="*", choices=list(everyday.GROUPS), help="only everyday operations")
+    parser.add_argument("--percent", type=int, default=100, help="with --everyday: the size of the large inputs")
     options = parser.parse_args()
     if options.vs_nomad and (
         options.engine or options.streams or options.same_client or options.loop or options.builds
@@ -148,6 +152,8 @@ def main() -> None:
             files=options.files or 30_000, megabytes=options.megabytes or 300, vs_docker=options.vs_docker,
             with_git=options.git,
         )  # fmt: skip
+    elif options.everyday is not None:
+        everyday.main(options.everyday, options.percent)
     elif options.production:
         production.main(options.megabytes or 100, options.runs)
     elif options.ageing:

@@ -32,7 +32,7 @@ REGISTRY = "198.51.100.1:5000"
 PREFIX = f"bdk{os.getpid()}"  # of namespaces; other tests may run on this machine
 
 
-class _UnixConnection(http.client.HTTPConnection):
+class UnixConnection(http.client.HTTPConnection):
     def __init__(self, path: Path) -> None:
         super().__init__("localhost", timeout=5)
         self._path = str(path)
@@ -140,7 +140,7 @@ class DockerSwarm:
         return self._directory / str(i) / "data"
 
     def _get(self, i: int, path: str) -> Any:
-        connection = _UnixConnection(self._directory / str(i) / "docker.sock")
+        connection = UnixConnection(self._directory / str(i) / "docker.sock")
         try:
             connection.request("GET", f"/v1.41{path}")
             answer = connection.getresponse()
