@@ -26,6 +26,7 @@ import os
 import random
 import signal
 import socket
+from collections.abc import Coroutine
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -106,11 +107,18 @@ class Container:
         for listener in self._listeners:
             listener.close()
 
-    async def _answer_datagram(self, query: bytes, client: Any) -> None:
+    def _answer_datagram(self, query: bytes, client: Any) -> Coroutine[Any, Any, None] | None:
         may_wait = self._outstanding < self._limits.container_outstanding
         reply = self._resolver.answer(self.description, query, stream=False, may_wait=may_wait)
         if reply is None:
-            reply = await self._ask_upstream(query)
+            return self._answer_later(query, client)
+        self._send(reply, client)
+        return None
+
+    async def _answer_later(self, query: bytes, client: Any) -> None:
+        self._send(await self._ask_upstream(query), client)
+
+    def _send(self, reply: bytes, client: Any) -> None:
         if reply:
             with contextlib.suppress(OSError):  # the container may be gone by now
                 self._datagrams.sendto(reply, client)

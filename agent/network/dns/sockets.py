@@ -16,7 +16,7 @@ from typing import Any
 DATAGRAM_BYTES = 65535  # the largest datagram
 
 ServeStream = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
-ServeDatagram = Callable[[bytes, Any], Coroutine[Any, Any, None]]
+ServeDatagram = Callable[[bytes, Any], Coroutine[Any, Any, None] | None]
 
 log = logging.getLogger("swarm.resolver")
 
@@ -51,7 +51,7 @@ class Listener:
 
 
 class Clients:
-    """Runs one task for each connection or datagram. A task that fails is logged, and the others continue."""
+    """Runs a task for each connection, and for each datagram that must wait. If one fails, the others continue."""
 
     def __init__(self, retry_delay: float) -> None:
         self._retry_delay = retry_delay
@@ -72,8 +72,13 @@ class Clients:
         return Listener(sock, accept, self._retry_delay)
 
     def serve_datagrams(self, sock: socket.socket, serve: ServeDatagram) -> Listener:
-        """Calls `serve` with each datagram and its sender's address."""
-        return Listener(sock, lambda: self._start(serve(*sock.recvfrom(DATAGRAM_BYTES))), self._retry_delay)
+        """Calls `serve` with each datagram and its sender's address. It answers at once, or returns the work for a task."""
+
+        def accept() -> None:
+            if work := serve(*sock.recvfrom(DATAGRAM_BYTES)):
+                self._start(work)
+
+        return Listener(sock, accept, self._retry_delay)
 
     def cancel(self) -> None:
         for task in self._tasks:

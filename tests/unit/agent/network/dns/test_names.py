@@ -12,16 +12,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from swarm.v1 import types_pb2 as types
 
+from agent.network.dns.messages import MAX_QUERY_BYTES, is_plain_question
 from agent.network.dns.records import hosts_file, network_records, resolv_conf
 from agent.network.dns.responses import (
     MAX_ADDRESSES,
-    MAX_QUERY_BYTES,
     MAX_UDP_ADDRESSES,
     NetworkNames,
     answer,
     as_alias,
     failure,
-    is_plain_question,
     lookup,
     lookup_address,
 )

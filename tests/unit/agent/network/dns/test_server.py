@@ -224,7 +224,7 @@ def test_a_question_about_a_large_service_waits_for_its_tasks_but_not_for_ever(
         assert len(addresses(client)) == (2 if whole else 1)
 
 
-def test_a_question_that_crashes_its_task_does_not_end_the_listener(
+def test_a_question_that_crashes_does_not_end_the_listener(
     resolver: LocalResolver, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def answer(container: object, query: bytes, **_: object) -> bytes:
