@@ -202,7 +202,7 @@ def traffic(inputs: Inputs) -> Iterator[Step]:
 
 
 def _balanced_service(turn: Turn) -> None:
-    """Docker balances only with IPVS. If the kernel lacks it, Docker's task gets its connections directly, which is less work."""
+    """Docker balances only with IPVS. Without it, Docker's task gets its connections directly, which is less work."""
     balances = turn.side.lab is not None or Path("/proc/net/ip_vs").exists()
     port, endpoint = ("ingress", "vip") if balances else ("host", "dnsrr")
     ways = f"--endpoint-mode {endpoint} -p mode={port},published={SERVICE_PORT},target={PORT}"

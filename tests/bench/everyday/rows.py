@@ -1,7 +1,8 @@
 """Measures one operation on both sides, in alternating rounds, and compares the work that they did.
 
 A group is a generator of steps, which only describe what to run. Both sides run each step, so they always have the same
-objects. In commands, `$n` is the number of the round, `$side` the side's name, `$out` its directory, and `$in` that of the inputs.
+objects. In commands, `$n` is the number of the round, `$side` the side's name, `$out` its directory,
+and `$in` that of the inputs.
 """
 
 from __future__ import annotations
@@ -143,10 +144,11 @@ class Row:
         first = self.rounds - self.rounds // 3 * is_ours_too
         for table, numbers in ((DOCKER, range(first)), (SWARMCTL, range(first, self.rounds))):
             if numbers:
-                yield alternate(Result(name, table, self.aim), ours, docker, self.on, numbers, self._timer(table))
+                yield alternate(Result(name, table, self.aim), ours, docker, numbers, self._timer(table))
 
     def _timer(self, table: str) -> Callable[[Turn], Run]:
         def measure(turn: Turn) -> Run:
+            turn = turn.on(self.on)
             client = (table == SWARMCTL and turn.host.swarmctl) or turn.host.docker
             if self.before:
                 turn.do(self.before)
@@ -174,7 +176,7 @@ class Figure:
     aim: float = 1
 
     def run(self, ours: Side, docker: Side) -> Iterator[Result]:
-        yield alternate(Result(self.name, aim=self.aim), ours, docker, MANAGER, range(self.rounds), self.measure)
+        yield alternate(Result(self.name, aim=self.aim), ours, docker, range(self.rounds), self.measure)
 
 
 def timed(turn: Turn, work: Callable[[], object]) -> Run:
@@ -183,15 +185,13 @@ def timed(turn: Turn, work: Callable[[], object]) -> Run:
     return Run(time.monotonic() - start, turn.side.cpu() - cpu, done)
 
 
-def alternate(
-    result: Result, ours: Side, docker: Side, host: int, numbers: range, measure: Callable[[Turn], Run]
-) -> Result:
+def alternate(result: Result, ours: Side, docker: Side, numbers: range, measure: Callable[[Turn], Run]) -> Result:
     """Fills in the result. The sides take turns at going first, because the first may leave work in the background."""
     for number in numbers:
         works = {}
         for side, runs in [(ours, result.ours), (docker, result.theirs)][:: -1 if number % 2 else 1]:
             try:
-                runs.append(measure(Turn(side, side.hosts[host], number)))
+                runs.append(measure(Turn(side, side.hosts[MANAGER], number)))
                 works[side.name] = runs[-1].work
             except (Missed, OSError, ValueError) as error:
                 result.failures.append(f"{side.name}: {error}")

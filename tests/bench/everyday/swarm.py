@@ -83,7 +83,7 @@ def long_lists(inputs: Inputs) -> Iterator[Step]:
 
 
 def _lists(inputs: Inputs, *, count: int, aim_of_deploy: float) -> Iterator[Step]:
-    """So many images and services. A tenth of the services have a task on each node. The manager has two thirds as many containers."""
+    """`count` images and services, and two thirds as many containers. On each node, a tenth of the services have a task."""
     on_node, containers = max(1, count // 10), max(2, count * 2 // 3)
     images = [f"tiny{number}:1" for number in range(count)]
     standalone = " ".join(f"c{number}" for number in range(containers - on_node))
@@ -101,7 +101,7 @@ def _lists(inputs: Inputs, *, count: int, aim_of_deploy: float) -> Iterator[Step
     yield Row("image ls", of_images)
     yield Row("ps -a", of_containers, read=lambda output: output.count(" c"))
     yield Row(f"inspect {standalone}", f"{containers - on_node} containers", read=objects)
-    yield Row("system df", f"{of_containers}, {of_images}", shown_by="system df --format {{.TotalCount}}", read=str, has_counterpart=False)  # fmt: skip
+    yield Row("system df --format {{.TotalCount}}", f"{of_containers}, {of_images}", read=str, has_counterpart=False)
     yield Row("stats --no-stream", f"{on_node} running", ONCE)
     yield Row("service ls", of_services)
     yield Row("service ps listed_s0", f"1 task among {of_services}")
