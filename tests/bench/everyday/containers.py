@@ -55,9 +55,9 @@ def lifecycle(inputs: Inputs) -> Iterator[Step]:
 
 
 def execs(inputs: Inputs) -> Iterator[Step]:
-    yield Prepare(f"{RUN} --name c {BASE}")
-    yield Row("exec c cat /name", read=str)
-    yield Row("exec c cat /name", f"{inputs.sized(20)} at once", FEW, at_once=inputs.sized(20), read=str)
+    yield Prepare(f"{RUN} --name one {BASE}")
+    yield Row("exec one cat /name", read=str)
+    yield Row("exec one cat /name", f"{inputs.sized(20)} at once", FEW, at_once=inputs.sized(20), read=str)
 
 
 def files(inputs: Inputs) -> Iterator[Step]:
@@ -138,15 +138,15 @@ def host(inputs: Inputs) -> Iterator[Step]:
     yield Row("network create -d bridge net-$n", "a bridge", shown_by=bridges)
     yield Row("network inspect net-$n", read=objects)
     yield Row(bridges)
-    yield Prepare(f"{RUN} --name c {BASE}")
-    attached = "inspect -f '{{len .NetworkSettings.Networks}}' c"
-    yield Row("network connect net-$n c", shown_by=attached, read=str)
-    yield Row("network disconnect net-$n c", shown_by=attached, read=str)
+    yield Prepare(f"{RUN} --name one {BASE}")
+    attached = "inspect -f '{{len .NetworkSettings.Networks}}' one"
+    yield Row("network connect net-$n one", shown_by=attached, read=str)
+    yield Row("network disconnect net-$n one", shown_by=attached, read=str)
     yield Row("network rm net-$n", "a bridge", shown_by=bridges)
     yield Row("network prune -f", before="network create net-$n", shown_by=bridges)
     yield Row("volume prune -af", before="volume create v$n", shown_by="volume ls -q")
     yield Row("container prune -f", before=f"create {BASE}", shown_by="ps -aq")
-    yield Row("image prune -af", before="commit c unused:$n", shown_by="image ls -q")
+    yield Row("image prune -af", before="commit one unused:$n", shown_by="image ls -q")
     yield Row("system prune -f", before=f"create {BASE}", shown_by="ps -aq", has_counterpart=False)
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from dnslib import EDNS0, RR, A, DNSRecord
 
-from agent.network.dns.protocol import RESOLVER_ADDRESS, RESOLVER_PORT
+from agent.network.dns.protocol import RESOLVER_ADDRESS
 from agent.network.kernel.namespaces import enter
 from tests.bench.everyday.inputs import BASE, REGISTRY, Inputs
 from tests.bench.everyday.rows import (
@@ -34,6 +34,7 @@ from tests.bench.everyday.sides import MANAGER, WORKER
 from tests.bench.subject import Missed
 
 TIMEOUT = 10.0
+DNS_PORT = 53
 PORT, CONTAINER_PORT, SERVICE_PORT = 80, 8080, 8081
 OUTSIDE = "outside.test"  # the name that the manager's host answers as an upstream server
 _OVERLAY = "network create -d overlay --attachable net"
@@ -114,7 +115,7 @@ def _resolver(turn: Turn, name: str) -> Iterator[tuple[socket.socket, bytes]]:
     query.add_ar(EDNS0(udp_len=1232))
     with _socket(_namespace(turn, "client"), socket.SOCK_DGRAM) as client:
         client.settimeout(TIMEOUT)
-        client.connect((RESOLVER_ADDRESS, RESOLVER_PORT))
+        client.connect((RESOLVER_ADDRESS, DNS_PORT))
         yield client, bytes(query.pack())
 
 
@@ -140,7 +141,7 @@ def _queries(name: str, count: int, at_once: int, turn: Turn) -> Run:
         return addresses
 
     upstream = _socket(turn.host.namespace, socket.SOCK_DGRAM)
-    with _resolver(turn, name) as (client, query), _serving(upstream, (turn.host.address, 53), _upstream()):
+    with _resolver(turn, name) as (client, query), _serving(upstream, (turn.host.address, DNS_PORT), _upstream()):
         return _each(timed(turn, ask), count)
 
 

@@ -23,7 +23,7 @@ from tests.bench.subject import Missed, wait
 from tests.docker_comparison import our_flags
 
 # Rounds. If `swarmctl` has the command, it replaces Docker's client on our side in the last third of them.
-MANY, FEW, ONCE = 9, 3, 1
+MANY, FEW, ONCE = 6, 3, 1
 DOCKER, SWARMCTL, GROWTH = "docker", "swarmctl", "growth"  # the tables
 RUN, SERVICE = "run -d --stop-signal KILL", "service create -d --stop-signal KILL"
 _WITH_SUBCOMMANDS = frozenset(

@@ -99,7 +99,7 @@ def _lists(inputs: Inputs, *, count: int, aim_of_deploy: float) -> Iterator[Step
     yield Prepare(f"create --name c$n {BASE}", containers - on_node)
     yield wait_for(running(2 * on_node, "listed"))
     yield Row("image ls", of_images)
-    yield Row("ps -a", of_containers, read=lambda output: output.count(" c"))
+    yield Row("ps -a", of_containers, read=lambda output: output.count("Created"))  # `swarmctl` lists no tasks
     yield Row(f"inspect {standalone}", f"{containers - on_node} containers", read=objects)
     yield Row("system df --format {{.TotalCount}}", f"{of_containers}, {of_images}", read=str, has_counterpart=False)
     yield Row("stats --no-stream", f"{on_node} running", ONCE)
