@@ -14,7 +14,13 @@ from tests.bench.subject import Missed
 from tests.support import docker26
 
 # Short forms, unless they are the same word below `container` or `image`.
-SHORT = {"ps": "container ls", "images": "image ls", "rmi": "image rm", "info": "system info", "events": "system events"}
+SHORT = {
+    "ps": "container ls",
+    "images": "image ls",
+    "rmi": "image rm",
+    "info": "system info",
+    "events": "system events",
+}
 
 
 def commands(docker: docker26.Client, *group: str) -> list[str]:
