@@ -67,7 +67,8 @@ class Engine:
 
         Raises NoSuchContainer, or InvalidArgument if several ids have the prefix."""
         for owner in (Owner.STANDALONE, Owner.TASK) if tasks else (Owner.STANDALONE,):
-            for matches in _matches(reference, [container for container in self.all(owner) if container.is_listed]):
+            for found in _matches(reference, self._table):
+                matches = [container for container in found if container.owner is owner and container.is_listed]
                 if len(matches) > 1:
                     raise InvalidArgument(f"Multiple IDs found with provided prefix: {reference}")
                 if matches:
@@ -89,8 +90,9 @@ class Engine:
             await container.remove()
 
 
-def _matches(reference: str, among: list[Container]) -> Iterator[list[Container]]:
+def _matches(reference: str, table: dict[str, Container]) -> Iterator[list[Container]]:
     """Yields the containers that match by id, then by name, then by id prefix. So the best kind of match comes first."""
-    yield [container for container in among if container.id == reference]
-    yield [container for container in among if container.view.name == reference.removeprefix("/")]
+    among, name = table.values(), reference.removeprefix("/")
+    yield [table[reference]] if reference in table else []
+    yield [container for container in among if container.view.name == name]
     yield [one for one in among if reference and (one.id.startswith(reference) or one.docker_id.startswith(reference))]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Mapping
 from operator import attrgetter
@@ -25,6 +26,7 @@ EXITED = containers.LOCAL_CONTAINER_STATE_EXITED
 UP = (RUNNING, PAUSED)
 
 KEPT = 256  # past events that a new watcher can ask for, as in Docker
+BATCH_BYTES = 1 << 20
 MAX_WAITING = 10_000  # events that one watcher may be behind
 _DRIVERS = {HOST_NETWORK: "host", NO_NETWORK: "null"}
 _HEALTH = {types.HEALTH_STATE_HEALTHY: "healthy", types.HEALTH_STATE_UNHEALTHY: "unhealthy"}
@@ -71,6 +73,19 @@ def network_attributes(network_id: str, name: str) -> dict[str, str]:
     return {"name": name, "type": "overlay" if is_id(network_id) else _DRIVERS.get(name, "bridge")}
 
 
+def _batched(events: list[LocalEvent]) -> Iterator[LocalEvent]:
+    """A message of a stream costs much more than an event in it."""
+    message, size = LocalEvent(), 0
+    for event in events:
+        if message.batch and size + event.ByteSize() > BATCH_BYTES:
+            yield message
+            message, size = LocalEvent(), 0
+        message.batch.append(event)
+        size += event.ByteSize()
+    if message.batch:
+        yield message
+
+
 class EventFeed:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -86,18 +101,18 @@ class EventFeed:
             if queue.qsize() <= MAX_WAITING:  # one more than the limit shows that some are missing
                 queue.put_nowait(event)
 
-    async def watch(self, since: int | None, until: int | None) -> AsyncIterator[LocalEvent]:
+    async def watch(self, since: int | None, until: int | None, *, batches: bool = False) -> AsyncIterator[LocalEvent]:
         """The events from `since` to `until` (nanoseconds since the epoch). Without them: the new ones, forever.
 
         The first event is empty and comes at once. Raises ResourceExhausted if the watcher is too slow."""
         queue: asyncio.Queue[LocalEvent] = asyncio.Queue()
-        past = [event for event in self._past if since is not None and event.at.ToNanoseconds() >= since]
+        last = math.inf if until is None else until
+        past = [] if since is None else [each for each in self._past if since <= each.at.ToNanoseconds() <= last]
         self._watchers.add(queue)
         try:
             yield LocalEvent()
-            for event in past:
-                if until is None or event.at.ToNanoseconds() <= until:
-                    yield event
+            for event in _batched(past) if batches else past:
+                yield event
             while True:
                 left = None if until is None else until / 1e9 - self._clock.wall()
                 if left is not None and left <= 0:

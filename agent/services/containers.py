@@ -105,7 +105,7 @@ class NodeContainersService(NodeContainersServicer):
     ) -> AsyncIterator[containers.LocalEvent]:
         since = request.since.ToNanoseconds() if request.HasField("since") else None
         until = request.until.ToNanoseconds() if request.HasField("until") else None
-        async for event in self._engine.backends.events.watch(since, until):
+        async for event in self._engine.backends.events.watch(since, until, batches=request.batches):
             yield event
 
     async def ReportEvent(self, request: containers.LocalEvent, context: Any) -> containers.ReportEventResponse:

@@ -10,7 +10,7 @@ from swarm.basics.clock import seconds_of
 from swarm.v1 import overview_pb2
 from swarm.v1.types_pb2 import Event
 
-from orchestrator.api.listing import MAX_PAGE_BYTES, Predicate, matching
+from orchestrator.api.listing import MAX_PAGE_BYTES, Predicate, matcher
 from orchestrator.core.store import kinds
 from orchestrator.core.store.history import History
 
@@ -26,13 +26,13 @@ async def list_events(
     The first response comes at once, even if it has no events. Then the client knows where to resume after a lost
     connection."""
     position = history.newest if request.only_new and not request.after else request.after
-    matching((), request.filters, _predicates())  # refuses unknown filters at once
+    matches = matcher(request.filters, _predicates())
     with history.updates() as updates:
         first = True
         while True:
             updates.clear()
             found = history.after(position)
-            for response in _responses(found, request, position, is_seen):
+            for response in _responses(found, request, position, lambda event: matches(event) and is_seen(event)):
                 position = response.index
                 if response.events or first:
                     yield response
@@ -48,7 +48,7 @@ async def list_events(
 
 
 def _responses(
-    found: Iterable[bytes], request: overview_pb2.ListEventsRequest, position: int, is_seen: Callable[[Event], bool]
+    found: Iterable[bytes], request: overview_pb2.ListEventsRequest, position: int, is_wanted: Callable[[Event], bool]
 ) -> Iterator[overview_pb2.ListEventsResponse]:
     """Splits the events into responses. The events of one entry stay together."""
     response, size = overview_pb2.ListEventsResponse(index=position), 0
@@ -58,7 +58,7 @@ def _responses(
             yield response
             response, size = overview_pb2.ListEventsResponse(), 0
         response.index = event.index
-        if is_in_time(event.at, request) and is_seen(event) and matching((event,), request.filters, _predicates()):
+        if is_in_time(event.at, request) and is_wanted(event):
             response.events.append(event)
             size += len(data)
     yield response

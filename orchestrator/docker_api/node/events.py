@@ -38,12 +38,11 @@ async def events(call: Call) -> Document:
 
 
 async def _own(call: Call, filters: dict[str, list[str]]) -> AsyncGenerator[bytes, None]:
-    request = containers.LocalEventsRequest(since=call.time("since"), until=call.time("until"))
-    async for event in call.node.containers.Events(request):
-        if not event.type:
-            yield b""
-        elif is_wanted(event, filters):
-            yield line_of(shown_event(event))
+    request = containers.LocalEventsRequest(since=call.time("since"), until=call.time("until"), batches=True)
+    async for message in call.node.containers.Events(request):
+        found = [message] if message.type else message.batch
+        if (wanted := [event for event in found if is_wanted(event, filters)]) or not found:
+            yield b"".join(line_of(shown_event(event)) for event in wanted)
 
 
 async def merged(sources: list[AsyncGenerator[bytes, None]]) -> AsyncGenerator[bytes, None]:
