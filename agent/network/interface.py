@@ -51,6 +51,10 @@ class DataPlane(Protocol):
         """
         ...
 
+    def after_clean_up(self, callback: Callable[[], None]) -> None:
+        """Calls back when no flow leads to a backend that the applied views have withdrawn. That may be at once."""
+        ...
+
     def mesh_status(self) -> types.MeshStatus:
         """This node's part in the encrypted mesh. The message is shared: never modify it."""
         ...

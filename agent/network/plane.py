@@ -2,6 +2,7 @@
 
 `apply` programs one view at a time. It updates the overlay devices, the host's table, the containers' tables and
 last the resolver, so that no name resolves to an unreachable address. `overlay.plane` programs the host's part.
+`flows` cleans up after withdrawn backends in the background.
 
 `attach` builds containers in parallel from the newest view. If a newer view arrives during the build, `attach` updates
 the container's tables before it returns.
@@ -43,6 +44,8 @@ from agent.network.container.rules import Rules
 from agent.network.container.sandboxes import Sandboxes, as_swarm_error
 from agent.network.dns.client import ResolverClient
 from agent.network.dns.records import hosts_file, network_records, resolv_conf, searched_by_resolver
+from agent.network.flows import FlowCleaner
+from agent.network.holders import AddressHolders
 from agent.network.host import devices, routes, verification
 from agent.network.host.forwarding import IPV4, Forwarding
 from agent.network.host.rules import publishers
@@ -89,7 +92,10 @@ class LinuxDataPlane:
         self.attachments = SwarmAttachments(self._containers.standalone_wirings)
         self._forwarding = Forwarding(run_dir, self._tools.contexts)
         self.ipv6 = RelayClient(run_dir, state_dir / "logs" / "ipv6.log", on_all=ipv6_ports)
-        self.bridges = BridgePlane(self._tools, self._containers, self._resolver, self._forwarding, self.ipv6)
+        self._flows = FlowCleaner(self._threads, self._containers, self._supervisor, self._apply_held_back)
+        self.bridges = BridgePlane(
+            self._tools, self._containers, self._resolver, self._forwarding, self.ipv6, flows=self._flows
+        )
         self._mesh = MeshPlane(run_dir, self._tools, clock or SystemClock())
         self._applying = asyncio.Lock()
         self._changing_bridges = asyncio.Lock()  # held while bridges change: no container may choose one then
@@ -102,7 +108,9 @@ class LinuxDataPlane:
 
     def _forget_views(self) -> None:
         """Resets all state that came from the views of a membership."""
-        self._overlay_plane = OverlayPlane(self._tools, self._containers, self.bridges, self._mesh)
+        self._overlay_plane = OverlayPlane(self._tools, self._containers, self.bridges, self._mesh, self._flows)
+        self._holders = AddressHolders(self._flows.is_pending)
+        self._holds_back = False  # whether the last view was programmed without some endpoints
         self._view: NetworkView | None = None
         self._applied: NetworkView | None = None
         self._has_raised_limits = False
@@ -178,6 +186,7 @@ class LinuxDataPlane:
 
     async def stop(self) -> None:
         """See `DataPlane`."""
+        await self._flows.stop()
         await self._stop_watching()
         try:
             with as_swarm_error("the connection to the resolver cannot be closed"):
@@ -224,9 +233,20 @@ class LinuxDataPlane:
             if newest is None or newest is self._applied:
                 return
             self._applied = None
+            admitted = self._holders.admit(newest)
             with as_swarm_error("the networks of this host cannot be programmed"):
-                await self._program_view(newest)
-            self._applied = newest
+                await self._program_view(admitted)
+            self._applied, self._holds_back = admitted, admitted is not newest
+            if self._holds_back:
+                self._flows.schedule()
+
+    async def _apply_held_back(self) -> None:
+        if self._holds_back:
+            await self._apply_newest()
+
+    def after_clean_up(self, callback: Callable[[], None]) -> None:
+        """See `DataPlane`."""
+        self._flows.after_clean_up(callback)
 
     async def _program_view(self, view: NetworkView) -> None:
         async with self._changing_bridges:
@@ -238,7 +258,8 @@ class LinuxDataPlane:
             self._has_raised_limits = True
             await self._threads.run(raise_limits)
         errors = await self._containers.program(list(self._containers.attached), self._rules_of)
-        await self._overlay_plane.flush_flows()
+        self._overlay_plane.withdraw_from_virtual_ips()
+        self._holders.programmed()
         await self._resolver.set_networks(network_records(view))
         if errors:
             raise errors[0]
@@ -371,6 +392,8 @@ class LinuxDataPlane:
         """See `DataPlane`. Returns the existing network if the container is already attached."""
         host_resolv_conf = text_or_empty(self._resolv_conf_path)
         if task_id not in self._containers.attached:
+            await self._released(attachments)
+        if task_id not in self._containers.attached:
             if task_id in self._containers.building:
                 raise FailedPrecondition(f"{subject(task_id, owner)} is being attached already")
             self._overlay_plane.check_key(attachment.network_id for attachment in attachments)
@@ -404,6 +427,9 @@ class LinuxDataPlane:
             hosts=hosts_file(hostname, addresses, extra_hosts),
             addresses=addresses,
         )
+
+    async def _released(self, attachments: Iterable[types.NetworkAttachment]) -> None:
+        await self._flows.released(attachment.address.partition("/")[0] for attachment in attachments)
 
     async def _build(self, wiring: Wiring, sysctls: dict[str, str]) -> None:
         task_id = wiring.task_id
@@ -475,6 +501,7 @@ class LinuxDataPlane:
 
     async def connect(self, container_id: str, attachment: types.NetworkAttachment, endpoint: LocalEndpoint) -> None:
         """Connects a standalone container, which may be running, to one more network. Cleans up after a failure."""
+        await self._released([attachment])
         await self.bridges.provide({attachment.network_id})
 
         def extended(wiring: Wiring) -> Wiring:

@@ -1,8 +1,8 @@
 """Applies the newest network view, and reports which index is applied.
 
 One loop applies views and skips those that a newer one replaced. An index is applied when the data plane has
-programmed everything up to it. That is immediate if nothing changed for the data plane. Other nodes stop their tasks only after
-this acknowledgement.
+programmed everything up to it, and has cleaned up the flows to the tasks that it withdrew. The next view does not wait for
+that clean-up. Other nodes stop their tasks only after this acknowledgement.
 
 Applying a view touches every container on the node, and each task status of a starting service makes a new view. So
 in a burst the loop pauses between views, and works a fifth of the time. The first few changes are applied at once.
@@ -16,6 +16,7 @@ import contextlib
 import logging
 import random
 from collections.abc import Callable
+from functools import partial
 
 from swarm.basics.errors import SwarmError
 from swarm.concurrency.cancellation import raise_if_cancelled
@@ -131,7 +132,10 @@ class NetworkApplier:
         self._hurry.clear()
 
     def _mark_applied(self, index: int) -> None:
-        if index > self.applied_index:
+        self._data_plane.after_clean_up(partial(self._acknowledge, self._history, index))
+
+    def _acknowledge(self, history: int, index: int) -> None:
+        if history == self._history and index > self.applied_index:
             self.applied_index = index
             self._on_applied(index)
             self._attempted.beat()

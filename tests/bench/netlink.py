@@ -192,7 +192,8 @@ def connections() -> None:
             return [flow.get_nested("CTA_TUPLE_REPLY", "CTA_TUPLE_IP", "CTA_IP_V4_SRC") for flow in table.dump()]
 
     compare("list 1,000 TCP sockets", lambda _: tcp_sockets.list_tcp(), sockets_with_pyroute2)
-    compare("search 500 conntrack entries", lambda _: conntrack.flush({"10.9.9.9"}), flows_with_pyroute2)
+    gone = {conntrack.Backend("10.9.9.9", protocol) for protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP)}
+    compare("search 500 conntrack entries", lambda _: conntrack.flush(gone), flows_with_pyroute2)
 
 
 if __name__ == "__main__":

@@ -16,10 +16,10 @@ from agent.network.bridge.rules import bridge_records, bridge_table, bridge_tabl
 from agent.network.container.interfaces import Tools
 from agent.network.container.sandboxes import Sandboxes, as_swarm_error
 from agent.network.dns.client import ResolverClient
+from agent.network.flows import FlowCleaner
 from agent.network.host.devices import bridge_works
 from agent.network.host.forwarding import Forwarding
 from agent.network.ipv6.client import CONTAINERS, RelayClient
-from agent.network.kernel import conntrack
 from agent.network.tables import HostTables
 from agent.network.wiring import BridgeNetwork, OpenPort
 
@@ -28,8 +28,16 @@ class BridgePlane:
     """`networks` has the bridge networks of this host by id."""
 
     def __init__(
-        self, tools: Tools, containers: Sandboxes, resolver: ResolverClient, forwarding: Forwarding, ipv6: RelayClient
+        self,
+        tools: Tools,
+        containers: Sandboxes,
+        resolver: ResolverClient,
+        forwarding: Forwarding,
+        ipv6: RelayClient,
+        *,
+        flows: FlowCleaner,
     ) -> None:
+        self._flows = flows
         self.ipv6 = ipv6
         self.networks: dict[str, BridgeNetwork] = {}
         self._tools = tools
@@ -67,20 +75,18 @@ class BridgePlane:
             with as_swarm_error("the bridge networks of this host cannot be programmed"):
                 await self._tables.program(*filter(None, tables))
             published = {port: wiring.host_port_address for wiring in wirings for port in wiring.ports}
-            await self._flush_flows(published, rewritten=rewritten)
+            self._withdraw(published, rewritten=rewritten)
             await self.ipv6.publish(
                 CONTAINERS, ((port.protocol, port.number, port.address) for port, to in published.items() if to)
             )
             await self._resolver.set_bridge_networks(bridge_records(self.networks.values(), wirings))
 
-    async def _flush_flows(self, published: dict[OpenPort, str], *, rewritten: bool) -> None:
+    def _withdraw(self, published: dict[OpenPort, str], *, rewritten: bool) -> None:
         """UDP clients that keep sending must reach the port's next container, not the next user of the old address."""
         before, self._published = self._published, published
-        gone = set(before.values()) - set(published.values())
+        gone = {(to, port.protocol) for port, to in before.items() if to and published.get(port) != to}
         opened = {port.number for port in published if port.protocol == "udp" and (rewritten or port not in before)}
-        if gone or opened:
-            with as_swarm_error("the conntrack entries of a container cannot be removed"):
-                await self._tools.threads.run(conntrack.flush, gone, opened)
+        self._flows.withdraw_from_ports(gone, opened)
 
     async def repair(self) -> None:
         """Programs everything again, if anything was programmed."""

@@ -32,6 +32,7 @@ from swarm.basics.names import MARK_MASK, MARK_PREFIX
 from swarm.specs.networking.ports import PortKey, mapping_key
 from swarm.v1.dispatcher_pb2 import NodePeer
 
+from agent.network.container import calls
 from agent.network.dns.protocol import RESOLVER_ADDRESS, RESOLVER_PORT
 from agent.network.incremental import Incremental
 from agent.network.kernel import nft_messages
@@ -189,7 +190,7 @@ def task_tables(
     balancers = _balancers(
         {address: _dnat(backends, start) for address, backends in _backends(wiring, virtual_ips).items()}, mappings
     )
-    chains = dict(balancers.chains)
+    chains = {**balancers.chains, **calls.CHAINS}
     chains["output_nat"] = Chain(
         (
             *(
@@ -208,7 +209,7 @@ def task_tables(
         refusals.append(f'oifname "{ingress.name}" ct direction original ct state new reject')
         chains |= _ingress_chains(ingress, wiring.primary, macs)
     chains["output_filter"] = Chain(tuple(refusals), "type filter hook output priority 0; policy accept;")
-    table = replace(balancers, chains=chains)
+    table = replace(balancers, sets={**balancers.sets, **calls.SETS}, chains=chains)
     return (table,) if ingress is None else (table, _egress_table(ingress, macs))
 
 

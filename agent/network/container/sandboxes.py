@@ -17,11 +17,11 @@ from pathlib import Path
 from swarm.basics.errors import InternalError
 
 from agent.host.layout import Owner
-from agent.network.container import connections, interfaces
+from agent.network.container import calls, connections, interfaces
 from agent.network.container.interfaces import Tools
 from agent.network.container.rules import Rules, rebalancing
 from agent.network.host import devices, verification
-from agent.network.kernel import conntrack, namespaces
+from agent.network.kernel import namespaces
 from agent.network.kernel.namespaces import NamespaceThreads
 from agent.network.kernel.ruleset import Table, difference, replacement
 from agent.network.kernel.tcp_sockets import TcpSocket, list_tcp, list_with_activity
@@ -39,6 +39,7 @@ class Sandbox:
     inode: int
     rules: Rules | None = None
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    calls_known_at: float = 0.0  # the event loop's time from which its record of `calls` is complete
 
     def tables(self) -> tuple[Table, ...]:
         return self.rules.tables() if self.rules is not None else ()
@@ -212,6 +213,8 @@ class Sandboxes:
             rules = rules_of(attached.wiring)
             before = {table.identity: table for table in attached.tables()}
             commands = "".join(difference(before.get(table.identity), table) for table in rules.tables())
+            if not before:  # the record begins again
+                attached.calls_known_at = asyncio.get_running_loop().time() + calls.FLOW_LIFETIME
             if commands:
                 attached.rules = None
                 await self._threads.run(interfaces.program, self._tools, self.namespace(container_id), commands)
@@ -252,19 +255,6 @@ class Sandboxes:
             with as_swarm_error(f"{self.subject(container_id)}: its network namespace cannot be removed"):
                 await self._threads.run(namespaces.delete, path)
         self._standalone_ids.discard(container_id)
-
-    async def flush_flows(self, withdrawn: Mapping[str, set[str]]) -> None:
-        """Removes the conntrack entries of the containers' flows to backends. `withdrawn`: the backends by network."""
-        now = asyncio.get_running_loop().time
-        began = now()
-        for container_id in list(self.attached):
-            async with self._locked(container_id) as attached:
-                path = self.namespace(container_id)
-                if attached is None or not path.exists():  # it is being detached
-                    continue
-                gone = set().union(*(withdrawn.get(one.network_id, set()) for one in attached.wiring.interfaces))
-                if gone:
-                    await self._threads.run(_flush_inside, self._threads, path, gone, now() - began)
 
     @contextlib.asynccontextmanager
     async def _locked(self, container_id: str) -> AsyncIterator[Sandbox | None]:
@@ -344,11 +334,6 @@ def _read(record: Path, owner: Owner) -> Wiring | None:
 def _changed_parts(tools: Tools, namespace: Path, table: Table) -> list[str]:
     with tools.threads.inside(namespace), tools.contexts.open() as nft:
         return verification.differing_parts(nft, table)
-
-
-def _flush_inside(threads: NamespaceThreads, path: Path, backends: set[str], waited: float) -> None:
-    with threads.inside(path):
-        conntrack.flush(backends, waited=waited)
 
 
 def _list_inside(threads: NamespaceThreads, path: Path, listing: Callable[[], list[TcpSocket]]) -> list[TcpSocket]:

@@ -1,7 +1,7 @@
 """Removes stale conntrack entries.
 
-Run `flush` on a thread inside the right namespace. It removes the conntrack entries of withdrawn backends. Otherwise
-conntrack would send the client's next UDP datagram or connection attempt to the old backend again.
+Run the functions on a thread inside the right namespace. They remove the conntrack entries of withdrawn backends.
+Otherwise conntrack would send the client's next UDP datagram or connection attempt to the old backend again.
 
 Message layouts: linux/netfilter/nfnetlink_conntrack.h.
 """
@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import socket
 import struct
-import time
 from collections.abc import Iterable, Set
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 from agent.network.kernel.netlink import (
     GONE,
@@ -29,31 +29,52 @@ from agent.network.kernel.netlink import (
 _CT_DELETE, _CT_GET = 0x102, 0x101  # subsystem 1, messages 2 and 1
 _NFGENMSG = struct.pack("=BBH", socket.AF_INET, 0, 0)
 CTA_TUPLE_ORIG, CTA_TUPLE_REPLY, CTA_STATUS, CTA_ZONE, CTA_FILTER, CTA_STATUS_MASK = 1, 2, 3, 18, 25, 26
-CTA_FILTER_ORIG_FLAGS, FILTER_PROTO_NUM = 1, 8
+CTA_FILTER_ORIG_FLAGS, CTA_FILTER_REPLY_FLAGS = 1, 2
+FILTER_IP_SRC, FILTER_PROTO_NUM, FILTER_DST_PORT = 1, 8, 32
 IPS_SEEN_REPLY, IPS_CONFIRMED, IPS_SRC_NAT, IPS_DST_NAT = 2, 8, 16, 32
 CTA_TUPLE_IP, CTA_TUPLE_PROTO = 1, 2
-CTA_IP_SRC, CTA_IP_DST = 1, 2
+CTA_IP_SRC = 1
 CTA_PROTO_NUM, CTA_PROTO_DST_PORT = 1, 3
 
 MANY_FLOWS = 600  # reading this many entries costs about as much as a further listing
-HANDSHAKE_TIME = 0.3  # seconds in which a live backend answers a connection attempt, also from another continent
-
-_Flow = dict[int, bytes]  # the attributes of a conntrack entry
 
 
-def flush(backends: Set[str], opened: Set[int] = frozenset(), waited: float = 0.0) -> None:
-    """Removes conntrack entries that lead to `backends`: all UDP, and TCP without a reply.
+class Backend(NamedTuple):
+    """An address that flows of one IP protocol are translated to."""
 
-    `opened`: UDP ports that lead to a container from now on. Flows that were there before would never reach it.
-    `waited`: seconds since the rules stopped leading to the backends."""
-    udp = _Selector(socket.IPPROTO_UDP, having=0 if opened else IPS_DST_NAT)
-    unanswered = _Selector(socket.IPPROTO_TCP, having=IPS_DST_NAT, lacking=IPS_SEEN_REPLY)
-    stale = [flow for flow in _flows(udp, unanswered) if _is_stale(flow, backends, opened)]
-    _remove(filter(udp.matches, stale))
-    if any(map(unanswered.matches, stale)):
-        # The reply may be on its way. If it came between the listing and the removal, the connection would be reset.
-        time.sleep(max(0.0, HANDSHAKE_TIME - waited))
-        _remove(flow for flow in _flows(unanswered) if _is_stale(flow, backends, opened))
+    address: str
+    protocol: int
+
+
+class Flow(NamedTuple):
+    """A conntrack entry. Only IPv4 entries are listed."""
+
+    key: bytes  # the attributes that name it in a request
+    protocol: int
+    port: int  # that the client called
+    status: int
+    answering: str  # the source of the replies
+
+
+def flush(backends: Set[Backend], opened: Set[int] = frozenset()) -> set[Flow]:
+    """Removes the UDP flows that lead to `backends`, and returns the TCP connection attempts that those have not answered.
+
+    `opened`: UDP ports that lead to a container from now on. Flows that were there before would never reach it."""
+    udp, tcp = socket.IPPROTO_UDP, socket.IPPROTO_TCP
+    selectors = [_Selector(udp, lacking=IPS_DST_NAT, port=port) for port in opened]
+    selectors += [_Selector(udp, IPS_DST_NAT, answering=one.address) for one in backends if one.protocol == udp]
+    if any(one.protocol == tcp for one in backends):
+        selectors.append(_ATTEMPTS)  # they are few, so one listing serves all backends
+    flows = _flows(*selectors)
+    _remove(flow for flow in flows if flow.protocol == udp)
+    return {flow for flow in flows if flow.protocol == tcp and (flow.answering, tcp) in backends}
+
+
+def flush_attempts(attempts: Set[Flow]) -> None:
+    """Removes those that are still unanswered. Give the replies time to arrive first: a connection is reset if its reply
+    comes between the listing and the removal."""
+    keys = {flow.key for flow in attempts}
+    _remove(flow for flow in _flows(_ATTEMPTS) if flow.key in keys)
 
 
 def flush_masqueraded(protocol: int) -> None:
@@ -63,27 +84,45 @@ def flush_masqueraded(protocol: int) -> None:
 
 @dataclass(frozen=True)
 class _Selector:
-    """Selects the entries of an IP protocol that have some status bits and lack others."""
+    """Selects the entries of an IP protocol that have some status bits and lack others. See `Flow` for the rest."""
 
     protocol: int
-    having: int
+    having: int = 0
     lacking: int = 0
+    port: int = 0  # 0: any
+    answering: str = ""  # empty: any
 
-    def matches(self, flow: _Flow) -> bool:
-        status = int.from_bytes(flow[CTA_STATUS], "big") & (self.having | self.lacking)
-        return status == self.having and _tuple(flow[CTA_TUPLE_ORIG])[0] == self.protocol
+    def matches(self, flow: Flow) -> bool:
+        return (
+            flow.protocol == self.protocol
+            and flow.status & (self.having | self.lacking) == self.having
+            and self.port in (0, flow.port)
+            and self.answering in ("", flow.answering)
+        )
 
     def encode(self) -> bytes:
         having = self.having | IPS_CONFIRMED  # all listed entries have it, and the kernel refuses an empty mask
+        called, reply = attribute(CTA_PROTO_NUM, bytes([self.protocol])), b""
+        flags = u32(CTA_FILTER_ORIG_FLAGS, FILTER_PROTO_NUM | (FILTER_DST_PORT if self.port else 0))
+        if self.port:
+            called += attribute(CTA_PROTO_DST_PORT, self.port.to_bytes(2, "big"))
+        if self.answering:
+            flags += u32(CTA_FILTER_REPLY_FLAGS, FILTER_IP_SRC)
+            source = attribute(CTA_IP_SRC, socket.inet_aton(self.answering))
+            reply = nested(CTA_TUPLE_REPLY, nested(CTA_TUPLE_IP, source))
         return (
-            nested(CTA_TUPLE_ORIG, nested(CTA_TUPLE_PROTO, attribute(CTA_PROTO_NUM, bytes([self.protocol]))))
-            + nested(CTA_FILTER, u32(CTA_FILTER_ORIG_FLAGS, FILTER_PROTO_NUM))
+            nested(CTA_TUPLE_ORIG, nested(CTA_TUPLE_PROTO, called))
+            + reply
+            + nested(CTA_FILTER, flags)
             + attribute(CTA_STATUS, having.to_bytes(4, "big"))
             + attribute(CTA_STATUS_MASK, (having | self.lacking).to_bytes(4, "big"))
         )
 
 
-def _flows(*selectors: _Selector) -> list[_Flow]:
+_ATTEMPTS = _Selector(socket.IPPROTO_TCP, having=IPS_DST_NAT, lacking=IPS_SEEN_REPLY)
+
+
+def _flows(*selectors: _Selector) -> list[Flow]:
     """The entries that match a selector.
 
     Reading all entries of a busy host would take seconds, so the kernel selects them. But each listing walks the table of
@@ -92,31 +131,16 @@ def _flows(*selectors: _Selector) -> list[_Flow]:
     count = _count_flows()
     if not count:
         return []
-    filters = [b""] if count < MANY_FLOWS else [selector.encode() for selector in selectors]
+    filters = [b""] if count < MANY_FLOWS * (len(selectors) - 1) else [selector.encode() for selector in selectors]
     with NetlinkSocket(NETLINK_NETFILTER) as netlink:
-        flows = [attributes(body[4:]) for one in filters for body in netlink.dump(_CT_GET, _NFGENMSG + one)]
-    return [flow for flow in flows if any(selector.matches(flow) for selector in selectors)]
+        flows = (_decode_flow(body) for one in filters for body in netlink.dump(_CT_GET, _NFGENMSG + one))
+        return [flow for flow in flows if any(selector.matches(flow) for selector in selectors)]
 
 
-def _remove(flows: Iterable[_Flow]) -> None:
-    requests = []
-    for flow in flows:
-        payload = _NFGENMSG + nested(CTA_TUPLE_ORIG, flow[CTA_TUPLE_ORIG])
-        if CTA_ZONE in flow:
-            payload += attribute(CTA_ZONE, flow[CTA_ZONE])
-        requests.append(Request(_CT_DELETE, 0, payload, "remove a conntrack entry", GONE))
-    if requests:
+def _remove(flows: Iterable[Flow]) -> None:
+    if requests := [Request(_CT_DELETE, 0, _NFGENMSG + flow.key, "remove a conntrack entry", GONE) for flow in flows]:
         with NetlinkSocket(NETLINK_NETFILTER) as netlink:
             netlink.execute(requests)
-
-
-def _is_stale(flow: _Flow, backends: Set[str], opened: Set[int]) -> bool:
-    protocol, _, asked = _tuple(flow.get(CTA_TUPLE_ORIG, b""))
-    _, answering, _ = _tuple(flow.get(CTA_TUPLE_REPLY, b""))
-    if answering == asked:  # nothing translates this flow
-        ports = attributes(attributes(flow.get(CTA_TUPLE_ORIG, b"")).get(CTA_TUPLE_PROTO, b""))
-        return protocol == socket.IPPROTO_UDP and int.from_bytes(ports.get(CTA_PROTO_DST_PORT, b""), "big") in opened
-    return answering in backends
 
 
 def _count_flows() -> int:
@@ -126,12 +150,15 @@ def _count_flows() -> int:
         return MANY_FLOWS
 
 
-def _tuple(data: bytes) -> tuple[int, str, str]:
-    """(protocol, source, destination) of one direction of a flow."""
-    parts = attributes(data)
-    addresses = attributes(parts.get(CTA_TUPLE_IP, b""))
-    source, destination = addresses.get(CTA_IP_SRC, b""), addresses.get(CTA_IP_DST, b"")
-    protocol = attributes(parts.get(CTA_TUPLE_PROTO, b"")).get(CTA_PROTO_NUM, b"\0")
-    if len(source) != 4 or len(destination) != 4:
-        return 0, "", ""
-    return protocol[0], socket.inet_ntoa(source), socket.inet_ntoa(destination)
+def _decode_flow(body: bytes) -> Flow:
+    parts = attributes(body[4:])
+    zone = attribute(CTA_ZONE, parts[CTA_ZONE]) if CTA_ZONE in parts else b""
+    called = attributes(attributes(parts[CTA_TUPLE_ORIG])[CTA_TUPLE_PROTO])
+    replying = attributes(attributes(parts[CTA_TUPLE_REPLY])[CTA_TUPLE_IP])
+    return Flow(
+        key=nested(CTA_TUPLE_ORIG, parts[CTA_TUPLE_ORIG]) + zone,
+        protocol=called[CTA_PROTO_NUM][0],
+        port=int.from_bytes(called.get(CTA_PROTO_DST_PORT, b""), "big"),
+        status=int.from_bytes(parts[CTA_STATUS], "big"),
+        answering=socket.inet_ntoa(replying[CTA_IP_SRC]),
+    )

@@ -15,12 +15,12 @@ from agent.network.container import interfaces
 from agent.network.container.interfaces import Tools
 from agent.network.container.rules import Backends, BridgeMacs, Mappings, Rules, balancing, port_mappings, withdrawn
 from agent.network.container.sandboxes import Sandboxes
+from agent.network.flows import FlowCleaner
 from agent.network.host import devices, verification
 from agent.network.host.egress import confined_table, read_refused
 from agent.network.host.port_claims import PortClaims
 from agent.network.host.rules import PublishedPort, host_table, published_ports
 from agent.network.ipv6.client import SERVICES
-from agent.network.kernel import conntrack
 from agent.network.kernel.ruleset import Table
 from agent.network.mesh.plane import MeshPlane
 from agent.network.overlay import traffic
@@ -35,7 +35,10 @@ class OverlayPlane:
 
     It lives as long as one membership. `overlays` has the networks that are set up here, by id."""
 
-    def __init__(self, tools: Tools, containers: Sandboxes, bridges: BridgePlane, mesh: MeshPlane) -> None:
+    def __init__(
+        self, tools: Tools, containers: Sandboxes, bridges: BridgePlane, mesh: MeshPlane, flows: FlowCleaner
+    ) -> None:
+        self._flows = flows
         self._mesh = mesh
         self._tools = tools
         self._threads = tools.threads
@@ -48,7 +51,9 @@ class OverlayPlane:
         self._bridge_macs = BridgeMacs()
         self._macs: Mapping[int, str] = {}
         self._tunnels = Tunnels()
-        self._port_backends: set[tuple[str, str]] = set()  # published ports, each with one of its backends
+        self._port_backends: set[tuple[str, str, str]] = (
+            set()
+        )  # the key and protocol of a published port, and a backend
         self._withdrawn: dict[str, set[str]] = {}  # by network: backends whose flows must still be flushed
         self._open_udp: set[str] = set()  # published UDP ports that have a backend and no untranslated flows
         self._host: HostState | None = None  # None: unknown, read the kernel
@@ -138,29 +143,23 @@ class OverlayPlane:
         if not self._host_table.known:  # the kernel may have had no rules for a while
             self._open_udp = set()
         await self._host_table.program(table)
-        await self._flush_port_flows(ports)
+        self._withdraw_from_ports(ports)
         await self._bridges.ipv6.publish(
             SERVICES, ((one.protocol, one.number, one.address6 or one.address) for one in ports)
         )
 
-    async def _flush_port_flows(self, ports: Collection[PublishedPort]) -> None:
-        """Removes the conntrack entries for withdrawn backends of published ports, and for UDP ports that have just opened.
-
-        Conntrack sends all packets of a flow the same way as the first. So these flows would never reach a backend."""
-        backends = {(port.key, address) for port in ports for address in port.backends}
+    def _withdraw_from_ports(self, ports: Collection[PublishedPort]) -> None:
+        """Tells the cleaner which backends the published ports lost, and which UDP ports have just opened."""
+        backends = {(port.key, port.protocol, address) for port in ports for address in port.backends}
         open_udp = {port.key: port.number for port in ports if port.protocol == "udp" and port.backends}
-        gone = {address for _, address in self._port_backends - backends}
-        opened = {number for key, number in open_udp.items() if key not in self._open_udp}
-        self._port_backends |= backends  # in case the next step fails
-        if gone or opened:
-            await self._threads.run(conntrack.flush, gone, opened)
+        gone = {(address, protocol) for _, protocol, address in self._port_backends - backends}
+        self._flows.withdraw_from_ports(gone, {number for key, number in open_udp.items() if key not in self._open_udp})
         self._port_backends, self._open_udp = backends, set(open_udp)
 
-    async def flush_flows(self) -> None:
-        """Removes the conntrack entries of the containers' flows to backends that were withdrawn since the last call."""
-        if self._withdrawn:
-            await self._containers.flush_flows(self._withdrawn)
-            self._withdrawn = {}
+    def withdraw_from_virtual_ips(self) -> None:
+        """Tells the cleaner which backends the virtual IPs lost since the last call. The containers' rules come first."""
+        self._flows.withdraw_from_virtual_ips(self._withdrawn)
+        self._withdrawn = {}
 
     async def called_services(self, view: NetworkView) -> set[str]:
         """The large services that got packets from this host since the last call."""

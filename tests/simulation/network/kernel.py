@@ -20,7 +20,7 @@ from swarm.basics.errors import InternalError, Unavailable
 from agent.network import plane
 from agent.network.bridge import devices as bridge_devices
 from agent.network.bridge import plane as bridge_plane
-from agent.network.container import interfaces, rules, sandboxes
+from agent.network.container import calls, interfaces, rules, sandboxes
 from agent.network.host import devices, port_claims, verification
 from agent.network.kernel import conntrack, iproute, namespaces
 from agent.network.kernel.ruleset import Table, difference, replacement
@@ -137,7 +137,8 @@ class Kernel:
             namespaces: {"is_namespace": Path.exists, "delete": self.delete_namespace},
             bridge_devices: {"provide": lambda network, _: self.standalone_bridges.add(network.bridge)},
             bridge_plane: {"bridge_works": lambda name, _: name in self.standalone_bridges},
-            conntrack: {"flush": lambda *_, **__: self.may_fail()},
+            conntrack: {"flush": lambda *_: self.may_fail() or set()},
+            calls: {"called": set},
             port_claims: {"find_programs": lambda _: {}},
             port_claims.PortClaims: {"_programmed": lambda _: {}},
             **self.mesh.fakes(),

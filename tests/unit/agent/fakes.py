@@ -402,6 +402,9 @@ class FakeDataPlane:
     async def port_users(self, ports: Collection[object]) -> dict[object, str]:
         return {}
 
+    def after_clean_up(self, callback: Callable[[], None]) -> None:
+        callback()
+
     def mesh_status(self) -> types.MeshStatus:
         return types.MeshStatus()
 

@@ -14,7 +14,7 @@ from swarm.basics.errors import InternalError
 from swarm.v1 import types_pb2 as types
 
 from agent.network import plane as plane_module
-from agent.network.container import interfaces, sandboxes
+from agent.network.container import interfaces
 from agent.network.dns.client import ResolverClient
 from agent.network.host import devices, verification
 from agent.network.kernel import namespaces
@@ -22,7 +22,7 @@ from agent.network.kernel.ruleset import Table
 from agent.network.overlay_plan import HostChanges, HostState
 from agent.network.plane import LinuxDataPlane
 from agent.network.wiring import Wiring
-from tests.unit.agent.network.cluster import BACKEND, endpoint, overlay, service, view
+from tests.unit.agent.network.cluster import BACKEND, overlay, view
 
 ATTACHMENT = types.NetworkAttachment(network_id=BACKEND.id, address="10.0.16.5/20", mac="02:42:0a:00:10:05")
 
@@ -96,39 +96,6 @@ async def test_a_network_that_cannot_be_removed_gives_one_sentence(
     monkeypatch.setattr(namespaces, "delete", refused)
     with pytest.raises(InternalError, match="t1: its network namespace cannot be removed: Too many open files"):
         await plane.detach("t1")
-
-
-@pytest.mark.root
-async def test_flows_are_forgotten_while_a_task_is_being_detached(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A service lost a task while a container of the host was removed: "the networks could not be brought up to date", and
-    names and ports of the whole host waited for the next attempt."""
-    plane = plane_on(Kernel(), tmp_path, monkeypatch)
-    loop, going = asyncio.get_running_loop(), threading.Event()
-    detaching: list[Any] = []
-
-    def delete(path: Path) -> None:
-        going.set()
-        time.sleep(0.2)  # the file is no namespace any more, but still there
-        path.unlink()
-
-    def forget(threads: Any, path: Path, *_: object) -> None:
-        if path.name == "t1":
-            raise OSError(errno.EINVAL, "setns: Invalid argument")
-        detaching.append(asyncio.run_coroutine_threadsafe(plane.detach("t1"), loop))
-        assert going.wait(10)
-
-    web = service(BACKEND, "web", "10.0.16.9")
-    await plane.apply(view(overlay(BACKEND, web, endpoint(BACKEND, "t2", "n2", "10.0.16.7"))))
-    for task_id in ("t0", "t1"):
-        await plane.attach(task_id, (ATTACHMENT,), hostname=task_id)
-    monkeypatch.setattr(namespaces, "delete", delete)
-    monkeypatch.setattr(interfaces, "remove_ports", lambda _: None)
-    monkeypatch.setattr(sandboxes, "_flush_inside", forget)
-    await plane.apply(view(overlay(BACKEND, web)))
-    await asyncio.wrap_future(detaching[0])
-    assert await plane.attached() == {"t0"}
 
 
 @pytest.mark.virtual_time

@@ -6,6 +6,7 @@ import asyncio
 import errno
 import os
 import random
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
@@ -250,6 +251,23 @@ async def test_only_a_withdrawal_shortens_the_pause_between_views(
     await assigned.receive(assignments(2, change))
     assert await assigned.networks.reached(2, 60)
     assert now() - began == pytest.approx(pause + 0.1, abs=0.02)
+    running.cancel()
+
+
+async def test_only_the_acknowledgement_waits_for_the_clean_up_of_flows() -> None:
+    plane, applied, cleaned = FakeDataPlane(), list[int](), asyncio.Queue[Callable[[], None]]()
+    plane.after_clean_up = cleaned.put_nowait  # type: ignore[method-assign,assignment]
+    applier = NetworkApplier(plane, random.Random(1), applied.append)
+    running, mirror, callbacks = asyncio.create_task(applier.run()), Mirror(), []
+    for index in (1, 2):
+        mirror.receive(assignments(index, NETWORK, endpoint(f"t{index}"), complete=True))
+        applier.submit(mirror.revision, mirror.index, lambda: mirror.network_view(ME))
+        callbacks.append(await cleaned.get())
+    assert not applied
+    callbacks[0]()
+    applier.restart()
+    callbacks[1]()
+    assert applied == [1], "the second index belongs to the history before"
     running.cancel()
 
 

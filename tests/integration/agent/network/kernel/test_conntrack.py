@@ -36,10 +36,17 @@ def backend(request, namespace):
     nft(RULES)
     with socket.create_server((BACKEND, 80)) as server:
         server.settimeout(WAIT)
-        for _ in range(2 * conntrack.MANY_FLOWS if request.param == "busy" else 0):
+        for _ in range(3 * conntrack.MANY_FLOWS if request.param == "busy" else 0):
             with socket.create_connection((VIP, 80), WAIT), server.accept()[0]:
                 pass
         yield server
+
+
+def flush(*addresses, opened=frozenset()):
+    protocols = socket.IPPROTO_TCP, socket.IPPROTO_UDP
+    backends = {conntrack.Backend(address, protocol) for address in addresses for protocol in protocols}
+    if attempts := conntrack.flush(backends, opened):
+        conntrack.flush_attempts(attempts)
 
 
 def destinations(protocol, *conditions):
@@ -67,10 +74,10 @@ def test_udp_flows_and_unanswered_attempts_leave_only_a_withdrawn_backend(backen
             for address in ((VIP, 53), ("127.0.0.3", 53), ("127.0.0.4", 54)):
                 client.sendto(b"?", address)
         nft("flush chain ip test balancer")
-        conntrack.flush({"127.0.0.8"}, opened={54})
+        flush("127.0.0.8", opened={54})
         assert destinations("udp") == {VIP, "127.0.0.3"}
         assert destinations("tcp", "--dport", "81", "--reply-src", BACKEND) == {VIP}
-        conntrack.flush({BACKEND})
+        flush(BACKEND)
         assert destinations("udp") == {"127.0.0.3"}
         assert destinations("tcp", "--dport", "81", "--reply-src", BACKEND) == set()
         assert destinations("tcp", "--state", "ESTABLISHED") == {VIP}
@@ -89,7 +96,7 @@ def test_a_handshake_that_finishes_during_the_flush_keeps_its_connection(backend
         client.connect_ex((VIP, 80))
         nft("flush chain ip test balancer")
         after_each_listing(monkeypatch, finish_handshake)
-        conntrack.flush({BACKEND})
+        flush(BACKEND)
         client.settimeout(WAIT)
         client.sendall(b"request")
         with backend.accept()[0] as served:
@@ -103,12 +110,14 @@ def test_a_flush_does_not_read_the_connections_of_a_busy_host(backend, monkeypat
     with socket.socket(type=socket.SOCK_DGRAM) as client:
         client.sendto(b"translated", (VIP, 53))
         client.sendto(b"direct", ("127.0.0.3", 53))
+        nft("insert rule ip test balancer udp dport 55 dnat to 127.0.0.5")
+        client.sendto(b"to another backend", (VIP, 55))
     listed = []
     after_each_listing(monkeypatch, listed.extend)
-    conntrack.flush({BACKEND})
-    conntrack.flush({BACKEND})
+    flush(BACKEND)
+    flush(BACKEND, opened={54})
     conntrack.flush_masqueraded(socket.IPPROTO_GRE)
-    assert len(listed) == 1, "the translated UDP flow, which the first flush removes"
+    assert len(listed) == 1, "the UDP flow to the backend, which the first flush removes"
 
 
 def test_only_masqueraded_flows_of_the_protocol_are_flushed(backend):
