@@ -20,18 +20,20 @@ from datetime import datetime
 from functools import lru_cache
 from itertools import accumulate, dropwhile, takewhile
 from pathlib import Path
-from typing import Any, BinaryIO, NamedTuple
+from typing import BinaryIO, NamedTuple
+from weakref import WeakKeyDictionary
 
-from swarm.basics.errors import ResourceExhausted
 from swarm.concurrency.cancellation import cancel_and_wait
 
-from agent.host.inotify import DirectoryWatch
+from agent.host.inotify import SharedWatch
 from agent.logs.files import NumberedFile, files_with_output
 
 CHUNK = 64 * 1024
 MAX_LINE = 256 * 1024  # bytes; longer lines are returned in pieces
 # How many unread files a reader keeps open, and how many bytes. Rotation may have deleted them.
 FILES_AHEAD, BYTES_AHEAD = 64, 64 << 20
+
+_watches: WeakKeyDictionary[asyncio.AbstractEventLoop, SharedWatch] = WeakKeyDictionary()  # all followers share one
 
 
 class LogLine(NamedTuple):
@@ -198,8 +200,7 @@ async def read(
     the newest ones. `exited` is set when the container has exited.
 
     With `follow` it also yields new lines. It stops when `exited` is set and all lines are read, when the log's
-    directory is removed, or at the first line after `until_ns`. Raises ResourceExhausted if the host lacks inotify
-    watches or file descriptors.
+    directory is removed, or at the first line after `until_ns`.
     """
     async for lines in _follow(path, tail, since_ns, until_ns, follow=follow, exited=exited):
         wanted, over = lines, False
@@ -225,15 +226,8 @@ async def _follow(
 ) -> AsyncIterator[list[LogLine]]:
     """Yields the lines of the tail and all later ones. May skip those before `since_ns` and after `until_ns`."""
     is_complete = exited is not None and exited.is_set()
-    try:
-        watch = DirectoryWatch(path.parent) if follow and not is_complete else None
-    except FileNotFoundError:
-        return
-    except OSError as error:
-        raise ResourceExhausted(
-            f"the log {path} cannot be followed: {error.strerror}; raise fs.inotify.max_user_instances on the host"
-        ) from error
-    with watch or contextlib.nullcontext(), LogFile(path) as file:
+    watch = _watches.setdefault(asyncio.get_running_loop(), SharedWatch())
+    with watch, LogFile(path) as file:
         if tail is not None:
             newest, later = await file.tail(tail, until_ns, is_complete)
             yield newest
@@ -241,19 +235,18 @@ async def _follow(
                 return
         elif since_ns is not None:
             file.skip_to_time(since_ns)
+        waits = follow and not is_complete
         while True:
-            over = exited is not None and exited.is_set()  # checked before reading, so that no last line is missed
-            while (lines := file.next_lines()) is not None:
-                yield lines
-                await asyncio.sleep(0)  # lets other tasks run while a long log is read
-            if watch is None or over or not path.parent.is_dir():
-                if over:
-                    yield file.unfinished()
-                return
-            try:
-                await _next_change(watch, exited)
-            except OSError as error:
-                raise ResourceExhausted(f"the log {path} cannot be followed any longer: {error.strerror}") from error
+            with watch.once(path.parent, writes=True) if waits else contextlib.nullcontext() as changed:
+                over = exited is not None and exited.is_set()  # checked before reading, so that no last line is missed
+                while (lines := file.next_lines()) is not None:
+                    yield lines
+                    await asyncio.sleep(0)  # lets other tasks run while a long log is read
+                if changed is None or over or not path.parent.is_dir():
+                    if over:
+                        yield file.unfinished()
+                    return
+                await _first_of(changed, exited)
 
 
 class Position(NamedTuple):
@@ -437,14 +430,9 @@ class LogFile:
         return list(newest), False
 
 
-async def _next_change(watch: DirectoryWatch, exited: asyncio.Event | None) -> None:
-    """Waits until the directory changes or the container exits. Raises OSError if the watch fails."""
-    waits: list[asyncio.Future[Any]] = [asyncio.ensure_future(watch.changed())]
-    if exited is not None:
-        waits.append(asyncio.ensure_future(exited.wait()))
+async def _first_of(*events: asyncio.Event | None) -> None:
+    waits = [asyncio.ensure_future(event.wait()) for event in events if event is not None]
     try:
-        done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-        for wait in done:
-            wait.result()  # raises if the watch failed
+        await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
     finally:
         await cancel_and_wait(*waits)

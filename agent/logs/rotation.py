@@ -94,6 +94,10 @@ class Rotation:
 
     async def run(self, control: Path, watch: SharedWatch) -> None:
         """Rotates until it is cancelled. `control` is the monitor's control pipe."""
+        with watch:
+            await self._rotate(control, watch)
+
+    async def _rotate(self, control: Path, watch: SharedWatch) -> None:
         asked_for = 0  # inode of the file that the monitor was asked to close
         small = self.size < self.monitor_limit  # the monitor closes larger files by itself
         while True:

@@ -282,8 +282,6 @@ class OciRuntime(Observation):
             await rotation.finish()
         finally:
             self._rotating.remove(container_id)
-            if not self._rotating:
-                self._log_watch.close()
 
     def _record_exit(self, container_id: str, code: int) -> None:
         files = self._files(container_id)

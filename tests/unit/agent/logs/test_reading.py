@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.basics.errors import ResourceExhausted
 
 from agent.host import inotify
 from agent.logs import reading
@@ -189,19 +187,33 @@ async def test_following_waits_for_a_log_that_comes_later_and_ends_with_its_dire
     assert [line async for line in lines] == []
 
 
-async def test_following_ends_where_the_watch_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """swarmd had no descriptor left: each followed log kept a CPU busy without waiting."""
-    (tmp_path / "log").write_text("")
-    waits = 0
+@pytest.mark.parametrize("has_instances_left", [True, False])
+async def test_followers_share_one_inotify_instance_or_poll(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_instances_left: bool
+) -> None:
+    opened: list[int] = []
+    init = inotify.libc.inotify_init1
 
-    async def refused(_: int) -> None:
-        nonlocal waits
-        waits += 1
-        assert waits < 100
-        raise OSError(errno.EMFILE, "Too many open files")
+    def counted(flags: int) -> int:
+        opened.append(init(flags) if has_instances_left else -1)
+        return opened[-1]
 
-    monkeypatch.setattr(inotify, "readable", refused)
-    with pytest.raises(ResourceExhausted, match="cannot be followed any longer: Too many open files"):
-        async with asyncio.timeout(20):
-            await collect(tmp_path / "log", follow=True)
-    assert waits == 1
+    monkeypatch.setattr(inotify.libc, "inotify_init1", counted)
+    monkeypatch.setattr(inotify, "POLL_PERIOD", 0.01)
+    logs = [tmp_path / name / "log" for name in "abc"]
+    for log in logs:
+        log.parent.mkdir()
+    exited = asyncio.Event()
+    leaving, *followers = (reading.read(log, follow=True, exited=exited) for log in (logs[0], *logs, *logs))
+    async with asyncio.timeout(20):
+        for text, readers in (("one", (leaving, *followers)), ("two", followers)):
+            batches = asyncio.gather(*map(anext, readers))
+            await idle()
+            for log in logs:
+                with log.open("a") as file:
+                    file.write(record(1, text))
+            assert [line.line for batch in await batches for line in batch] == [text.encode()] * len(readers)
+            await leaving.aclose()
+        exited.set()
+        assert [batch for follower in followers async for batch in follower] == []
+    assert len(opened) == 1 or not has_instances_left

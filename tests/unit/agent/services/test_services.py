@@ -335,7 +335,6 @@ async def test_following_ends_with_the_tasks(tmp_path: Path) -> None:
             await anext(reader)
 
 
-@pytest.mark.virtual_time
 async def test_a_reader_that_goes_while_much_is_written_leaves_nothing_behind(tmp_path: Path) -> None:
     """`service logs --follow` of a container that writes faster than it is read was ended with Ctrl-C: swarmd kept the call,
     with the lines that waited, until its own end."""
@@ -343,22 +342,9 @@ async def test_a_reader_that_goes_while_much_is_written_leaves_nothing_behind(tm
     write(log.path, *((second, f"line {second}") for second in range(10)))
     following_lines = one_by_one(following([log], 0, None, queue_size=1))
     assert (await anext(following_lines)).text == b"line 0"
-    await asyncio.sleep(0.05)  # the queue is full again
+    await idle()  # the queue is full again
     async with asyncio.timeout(20):
         await following_lines.aclose()
-
-
-async def test_a_log_that_cannot_be_followed_says_why(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`service logs --follow` of more tasks of one host than it may watch directories: an internal error, instead of which
-    setting is to be raised."""
-
-    def refused(_: Path) -> None:
-        raise OSError(errno.EMFILE, "Too many open files")
-
-    monkeypatch.setattr("agent.logs.reading.DirectoryWatch", refused)
-    log = log_of(tmp_path, "a")
-    with pytest.raises(ResourceExhausted, match="max_user_instances"):
-        await collected(one_by_one(following([log, log], 0, None)))
 
 
 async def test_following_ends_only_when_a_stopped_task_shows_its_exit(
