@@ -11,6 +11,7 @@ from typing import Any
 
 import typer
 from swarm.basics import names
+from swarm.images.limits import MAX_ARCHIVE_BYTES
 from swarm.monitoring import table
 from swarm.monitoring.exposition import Metric
 from swarm.rpc import bounds
@@ -29,7 +30,6 @@ from agent.images import archives as image_archives
 from agent.images import contexts
 from agent.logs import reading
 from agent.runtime.spec import access
-from agent.services import archives
 from orchestrator.cli.flags import text_files
 from orchestrator.cli.main import app
 from orchestrator.cli.startup.lazy import walk
@@ -121,7 +121,7 @@ LIMITS = {
     ),
     "Images": (
         ("the swarm's own images; names of each", f"{publishing.MAX_IMAGES:,}; {publishing.MAX_NAMES:,}"),
-        ("archive for `image load` and `image import`", _size(archives.MAX_ARCHIVE_BYTES)),
+        ("archive for `image load` and `image import`", _size(MAX_ARCHIVE_BYTES)),
         ("files in an archive for `image load`", image_archives.MAX_MEMBERS),
         ("build context", f"{contexts.MAX_MEMBERS:,} files, {_size(contexts.MAX_CONTEXT_BYTES)}"),
         ("levels of directories in a build context", contexts.MAX_DEPTH),

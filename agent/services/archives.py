@@ -8,11 +8,11 @@ from contextlib import asynccontextmanager, suppress
 from io import FileIO
 from pathlib import Path
 
-from swarm.basics.errors import ResourceExhausted, SwarmError
+from swarm.basics.errors import SwarmError
+from swarm.images.limits import MAX_ARCHIVE_BYTES, check_archive_size
 
 from agent.host.disk import check_room, disk_error
 
-MAX_ARCHIVE_BYTES = 16 << 30
 DISCARD_TIMEOUT = 10.0  # seconds
 
 
@@ -30,7 +30,7 @@ async def drain_on_error(requests: AsyncIterator[object]) -> AsyncIterator[None]
         raise
 
 
-async def receive(pieces: AsyncIterator[bytes], path: Path, limit: int) -> int:
+async def receive(pieces: AsyncIterator[bytes], path: Path, limit: int = MAX_ARCHIVE_BYTES) -> int:
     """Writes the pieces to `path` and returns their total size in bytes.
 
     Raises ResourceExhausted if they exceed `limit` or the disk is full.
@@ -39,8 +39,7 @@ async def receive(pieces: AsyncIterator[bytes], path: Path, limit: int) -> int:
     with path.open("wb", buffering=0) as stream:  # unbuffered, so that closing the file cannot fail on a full disk
         async for piece in pieces:
             total += len(piece)
-            if total > limit:
-                raise ResourceExhausted(f"the archive is larger than the {limit >> 20} MiB that are allowed")
+            check_archive_size(total, limit)
             check_room(path.parent, len(piece))
             await asyncio.to_thread(_write, stream, piece)
     return total

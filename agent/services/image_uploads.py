@@ -14,6 +14,7 @@ from pathlib import Path
 
 from swarm.basics.errors import InvalidArgument, NotFound, ResourceExhausted
 from swarm.concurrency.cancellation import run_shielded
+from swarm.images.limits import MAX_ARCHIVE_BYTES
 from swarm.rpc.frames import decompressed
 from swarm.rpc.streams import first_of
 from swarm.specs.images.uploads import parse_configuration
@@ -22,7 +23,7 @@ from swarm.v1.image_uploads_pb2 import FindLayersRequest, UploadRequest
 from agent.host.disk import check_room, disk_error
 from agent.images.build.interface import BuildingStore
 from agent.images.storage.partial import PartialImages
-from agent.services.archives import MAX_ARCHIVE_BYTES, drain_on_error
+from agent.services.archives import drain_on_error
 
 
 def kept_bytes(partial: PartialImages, request: FindLayersRequest, diff_ids: Collection[str]) -> dict[str, int]:

@@ -195,7 +195,7 @@ class ImagesService(ImagesServicer):
 
                 await pack_busybox(archive)
             else:
-                await archives.receive(_pieces(requests, "archive"), archive, archives.MAX_ARCHIVE_BYTES)
+                await archives.receive(_pieces(requests, "archive"), archive)
             yield node.ImageProgress(line=f"importing {options.reference}")
             async with self._images.holding():
                 changes = list(options.changes)
@@ -212,7 +212,7 @@ class ImagesService(ImagesServicer):
     async def Load(self, requests: AsyncIterator[node.ImageChunk], context: Any) -> AsyncIterator[node.ImageProgress]:
         async with archives.drain_on_error(requests), scratch(self._uploads) as directory:
             archive = directory / "images.tar"
-            await archives.receive(_pieces(requests, "data"), archive, archives.MAX_ARCHIVE_BYTES)
+            await archives.receive(_pieces(requests, "data"), archive)
             for reference in await self._images.load(archive):
                 await self._emit("load", await self._id_of(reference), reference)
                 yield node.ImageProgress(line=f"loaded {reference}", reference=reference)

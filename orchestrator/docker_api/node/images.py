@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.http.messages import Document
+from swarm.images.limits import check_archive_size
 from swarm.rules.filters import is_true
 from swarm.specs.images.platforms import check_image_platform, is_platform
 from swarm.v1 import node_pb2 as node
@@ -235,9 +236,15 @@ def new_name(call: Call) -> str:
     return name if ":" in name.rpartition("/")[2] else f"{name}:latest"
 
 
+def _check_size(call: Call) -> None:
+    """The node counts the bytes of a body without a length."""
+    check_archive_size(int(call.request.headers.get("content-length") or 0))
+
+
 async def _imported(call: Call) -> AsyncGenerator[bytes, None]:
     if call.query["fromSrc"] != "-":
         raise InvalidArgument("this host fetches no files; download the archive and send it with the request")
+    _check_size(call)
     options = node.ImportRequest.Options(
         reference=new_name(call),
         changes=call.query.every("changes"),
@@ -256,6 +263,7 @@ async def _imported(call: Call) -> AsyncGenerator[bytes, None]:
 
 @routes.add("POST", "/images/load")
 async def load(call: Call) -> Document:
+    _check_size(call)
     registry = await default_registry(call)
 
     async def requests() -> AsyncIterator[node.ImageChunk]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -15,6 +16,7 @@ from typing import Annotated, Any, BinaryIO
 
 import typer
 from swarm.basics.errors import InvalidArgument, NotFound
+from swarm.images.limits import check_archive_size
 from swarm.specs.images.registries import PUBLIC_REGISTRY
 from swarm.v1 import node_pb2 as node
 
@@ -229,7 +231,7 @@ def import_(
     cluster = reachable_cluster(client) if push is None else None
     pushed = bool(cluster.spec.default_registry if cluster else push)
     auth = registry_auth(client, reference, None) if pushed else ""
-    with opened(archive) as stream, output.live_line(quiet=quiet) as progress:
+    with _upload(archive) as stream, output.live_line(quiet=quiet) as progress:
 
         def requests() -> Iterator[node.ImportRequest]:
             yield node.ImportRequest(
@@ -256,7 +258,7 @@ def load(
     """Load images from an archive."""
     client = session(context)
     caller, loaded = client.images(), []
-    with opened(archive) as stream, output.live_line(quiet=quiet) as progress:
+    with _upload(archive) as stream, output.live_line(quiet=quiet) as progress:
         requests = (node.ImageChunk(data=chunk) for chunk in counted(chunks(stream), "Sending", progress))
         for response in caller.send_stream(lambda stub: stub.Load, requests, timeout=TRANSFER_TIMEOUT):
             name = response.reference or response.image_id
@@ -296,6 +298,15 @@ def opened(path: str) -> Iterator[BinaryIO]:
     except OSError as error:
         raise InvalidArgument(f"{path} cannot be read: {(error.strerror or str(error)).lower()}") from error
     with stream:
+        yield stream
+
+
+@contextlib.contextmanager
+def _upload(path: str) -> Iterator[BinaryIO]:
+    """Like `opened`, but refuses a file that the node would refuse only after it has got most of it."""
+    with opened(path) as stream:
+        with contextlib.suppress(OSError):  # a stream without a descriptor
+            check_archive_size(os.fstat(stream.fileno()).st_size)
         yield stream
 
 

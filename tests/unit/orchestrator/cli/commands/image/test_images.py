@@ -83,6 +83,16 @@ def test_import_load_save(script: Script, swarmctl: Run, tmp_path: Path) -> None
     assert swarmctl("image", "load", "-i", str(tmp_path / "none")).code == 2
 
 
+def test_an_oversized_archive_is_refused_before_it_is_sent(script: Script, swarmctl: Run, tmp_path: Path) -> None:
+    archive = tmp_path / "sparse.tar"
+    with archive.open("wb") as file:
+        file.truncate(17 << 30)
+    script.answers["GetCluster"] = WITH_REGISTRY
+    for words in (("load", "-i", str(archive)), ("import", str(archive), "base")):
+        assert "larger than the 16384 MiB" in swarmctl("image", *words).err
+    assert not script.asked("Load") and not script.asked("Import")
+
+
 def test_a_save_to_a_device_leaves_the_device_there(script: Script, swarmctl: Run, tmp_path: Path) -> None:
     """`--output /dev/stdout` put a file in its place, for all programs of the host."""
     script.answers["Save"] = [node.ImageChunk(data=b"one")]
