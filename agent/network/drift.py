@@ -1,6 +1,6 @@
 """Restores the host's network after another program changed it: a firewall reload, a deleted interface, a sysctl.
 
-Once a second the watch reads the kernel's notifications and a few sysctls. Only if they show a change does it call the
+Once a second the watch reads the kernel's notifications and a few files in /proc. Only if they show a change does it call the
 keepers, which compare the kernel with what they programmed and repair it. All that one round repaired is one report.
 """
 
@@ -21,6 +21,7 @@ from swarm.concurrency.timers import sleep_about
 from agent.host.disk import text_or_empty
 from agent.network.host.devices import BRIDGE_FILTER
 from agent.network.host.notifications import Change, Notifications
+from agent.network.layout import LEGACY_TABLES
 
 log = logging.getLogger(__name__)
 
@@ -32,10 +33,8 @@ FULL_INTERVAL = 300.0  # seconds after which the keepers run anyway, because the
 # After this many repairs or failures within the window, another program is undoing them. The watch then pauses after each.
 BURST, WINDOW, PAUSE = 10, 300.0, 30.0
 MAX_REPORT = 500  # characters
-_SYSCTLS = [
-    Path("/proc/sys", *name.split("."))
-    for name in ("net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding", BRIDGE_FILTER)
-]
+_SYSCTLS = "net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding", BRIDGE_FILTER
+_POLLED = LEGACY_TABLES, *(Path("/proc/sys", *name.split(".")) for name in _SYSCTLS)
 
 
 class HostChanges:
@@ -43,7 +42,7 @@ class HostChanges:
 
     def __init__(self) -> None:
         self._notifications: Notifications | None = None
-        self._sysctls = _read_sysctls()
+        self._polled = _read_polled()
         try:
             self._notifications = Notifications()
         except OSError as error:
@@ -51,21 +50,21 @@ class HostChanges:
 
     def are_possible(self) -> bool:
         """Whether `take` may find any. This is quick, so the event loop can ask."""
-        return self._sysctls != _read_sysctls() or bool(self._notifications and self._notifications.are_waiting())
+        return self._polled != _read_polled() or bool(self._notifications and self._notifications.are_waiting())
 
     def take(self) -> Change:
         """What was changed since the last call."""
-        before, self._sysctls = self._sysctls, _read_sysctls()
+        before, self._polled = self._polled, _read_polled()
         found = self._notifications.take() if self._notifications else Change.NONE
-        return found if before == self._sysctls else found | Change.OURS
+        return found if before == self._polled else Change.ANY
 
     def close(self) -> None:
         if self._notifications:
             self._notifications.close()
 
 
-def _read_sysctls() -> list[str]:
-    return list(map(text_or_empty, _SYSCTLS))
+def _read_polled() -> list[str]:
+    return list(map(text_or_empty, _POLLED))
 
 
 async def watch_host(

@@ -27,8 +27,10 @@ STANDALONE_TABLE = "swarm_local"  # in the host's namespace
 FORWARDING_TABLE = "swarm_forwarding"  # the same
 FIREWALL_TABLE = "swarm_firewall"  # the same
 VRRP_TABLE = "swarm_vrrp"  # the same
+UNTRACKED_TABLE = "swarm_untracked"  # the same
 HANDOVER_TABLE = "swarm_handover"  # the same
 BUILD_TABLE_PREFIX = "swarm_build_"  # the same
+LEGACY_TABLES = Path("/proc/net/ip_tables_names")  # lists those of iptables-legacy, which nftables does not see
 COPY_SUFFIX = "_expected"  # of the copy with which a table is compared
 
 VXLAN_OVERHEAD = 50  # bytes: IPv4 20, UDP 8, VXLAN 8, inner Ethernet 14 (the outer one does not count)

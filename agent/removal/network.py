@@ -42,7 +42,7 @@ def _remove_own(run_directory: Path) -> list[str]:
 
         verification.remove_copies(contexts)
         delete(layout.TABLE, layout.STANDALONE_TABLE, rf"{layout.BUILD_TABLE_PREFIX}\d+")
-        delete(layout.HANDOVER_TABLE, layout.VRRP_TABLE)
+        delete(layout.HANDOVER_TABLE, layout.VRRP_TABLE, layout.UNTRACKED_TABLE)
         Forwarding(run_directory, contexts).release()
         if delete(layout.FORWARDING_TABLE):
             return ["IP forwarding stays on until the next boot, because another program has a bridge or NAT rules."]

@@ -6,20 +6,27 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import closing
 
-from swarm.host.firewalls import FORWARD, INPUT, LIST_RULESET, BaseChain, Packet, base_chains
+from swarm.host.firewalls import FORWARD, INPUT, LIST_RULESET, BaseChain, Packet, base_chains, has_rules
 from swarm.host.process import run
 
+from agent.host.disk import text_or_empty
 from agent.network.firewall import firewalld, openings
 from agent.network.firewall.table import EMPTY, Access
 from agent.network.host import verification
 from agent.network.kernel.nft import Nft
 from agent.network.kernel.ruleset import Table, removal
+from agent.network.layout import LEGACY_TABLES
 
 
 async def foreign_chains(hooks: Sequence[str] = (INPUT, FORWARD)) -> list[BaseChain]:
     """Runs the program, because the library would load the extensions of iptables into this process."""
     listing = await run(LIST_RULESET)
     return await asyncio.to_thread(base_chains, listing.text, hooks)
+
+
+async def has_foreign_rules() -> bool:
+    """Whether another program has rules for IP packets, at any hook."""
+    return bool(text_or_empty(LEGACY_TABLES)) or await asyncio.to_thread(has_rules, (await run(LIST_RULESET)).text)
 
 
 async def open_chains(chains: Sequence[BaseChain], packets: Sequence[Packet], access: Access) -> list[str]:

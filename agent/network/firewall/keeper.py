@@ -17,6 +17,7 @@ from pathlib import Path
 from google.protobuf.message import DecodeError
 from swarm.basics.errors import SwarmError
 from swarm.basics.names import MONITORING_PORT, VXLAN_PORT
+from swarm.concurrency.cancellation import run_shielded
 from swarm.host.durable import write_atomically
 from swarm.host.firewalls import PREROUTING, BaseChain
 from swarm.v1.types_pb2 import FirewallSettings, HostProblem
@@ -25,6 +26,7 @@ from agent.network.container.sandboxes import as_swarm_error
 from agent.network.firewall import firewalld, host, openings, problems
 from agent.network.firewall.addresses import Addresses
 from agent.network.firewall.table import Access, firewall_table
+from agent.network.firewall.untracked import UntrackedTunnels
 from agent.network.firewall.vrrp import VrrpFilter
 from agent.network.host import devices
 from agent.network.ipv6.listeners import LOOPBACK, Listener
@@ -65,6 +67,7 @@ class Firewall:
         self._removed_at: dict[str, float] = {}  # by address
         self._stored = _load(self._path)
         self._vrrp = VrrpFilter(state_dir)
+        self._untracked = UntrackedTunnels()
         self._settings = self._stored or FirewallSettings(vrrp=self._vrrp.is_on)
         self._members: Callable[[], Members] | None = None
         self._public: object = None  # what decided the open ports, as last applied
@@ -103,6 +106,14 @@ class Firewall:
                 await self._changed.wait()
         finally:
             self._members = None
+            await run_shielded(self._track_tunnels())
+
+    async def _track_tunnels(self) -> None:
+        """From now on, nobody would notice a new firewall."""
+        async with self._updating:
+            self._applied = None
+            with contextlib.suppress(SwarmError, OSError):
+                await self._untracked.remove()
 
     async def restore(self) -> list[str]:
         """Repairs what other programs changed, and returns a sentence for each repair. Raises SwarmError."""
@@ -150,6 +161,7 @@ class Firewall:
         if public != self._public:
             self._chains = None
         uplinks = await asyncio.to_thread(devices.uplinks, known.local_address or known.address)
+        await self._untracked.update(access, ruleset_changed=self._chains is None)
         repairs = []
         if settings.vrrp:
             repairs += await self._vrrp.turn_on(verify=verify)

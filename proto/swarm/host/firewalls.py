@@ -186,6 +186,16 @@ def base_chains(ruleset: str, hooks: Sequence[str] = (INPUT, FORWARD)) -> list[B
     return found
 
 
+def has_rules(ruleset: str) -> bool:
+    """Whether another program has a rule for IP packets, or a chain that drops them all."""
+    return any(
+        _RULE.search(body) or "policy drop;" in body
+        for _, table, text in _TABLE.findall(ruleset)
+        if table.partition("_")[0] != NFT_TABLE
+        for _, body in _CHAIN.findall(text)
+    )
+
+
 def _rules(body: str) -> Iterator[Rule]:
     for position, (line, handle) in enumerate(_RULE.findall(body)):
         text = " ".join(_STATEMENT.sub("", _COMMENT.sub("", line)).split())

@@ -11,12 +11,14 @@ from pathlib import Path
 import pytest
 from swarm.basics.errors import FailedPrecondition
 from swarm.concurrency.cancellation import cancel_and_wait
-from swarm.host.firewalls import BaseChain, base_chains
+from swarm.host.firewalls import BaseChain, base_chains, has_rules
 from swarm.v1.types_pb2 import FirewallSettings
 
 from agent.network.firewall import firewalld, host, keeper
 from agent.network.firewall.addresses import Addresses
 from agent.network.firewall.keeper import Firewall, Members
+from agent.network.layout import UNTRACKED_TABLE
+from tests.simulation.network.kernel import after_commands
 from tests.support.waiting import until
 from tests.unit.agent.network.firewall.rulesets import docker
 
@@ -29,11 +31,15 @@ class Kernel:
 
     def __init__(self) -> None:
         self.commands = ""
+        self.untracked: dict = {}
         self.ruleset = ""
         self.has_nft = True
 
     async def run_nft(self, commands: str) -> str:
-        self.commands += commands
+        if UNTRACKED_TABLE in commands:
+            self.untracked = after_commands(self.untracked, commands)
+        else:
+            self.commands += commands
         return ""
 
     async def has_table(self) -> bool:
@@ -45,6 +51,10 @@ class Kernel:
     async def remove_rules(self) -> None:
         self.commands = ""
 
+    async def has_foreign_rules(self) -> bool:
+        await self.foreign_chains()
+        return has_rules(self.ruleset)
+
     async def foreign_chains(self) -> list[BaseChain]:
         if not self.has_nft:
             raise FailedPrecondition("nft is not installed")
@@ -54,7 +64,7 @@ class Kernel:
 @pytest.fixture
 def kernel(monkeypatch: pytest.MonkeyPatch) -> Kernel:
     fake = Kernel()
-    for name in ("run_nft", "has_table", "differs", "remove_rules", "foreign_chains"):
+    for name in ("run_nft", "has_table", "differs", "remove_rules", "foreign_chains", "has_foreign_rules"):
         monkeypatch.setattr(host, name, getattr(fake, name))
     monkeypatch.setattr("agent.network.kernel.conntrack.flush_masqueraded", lambda _: None)
     monkeypatch.setattr(keeper, "MIN_INTERVAL", 0.0)
@@ -90,6 +100,25 @@ async def test_after_a_reboot_the_rules_return_without_a_manager(kernel: Kernel,
     assert "udp dport 7789" in before
     async with running(tmp_path, members=lambda: replace(MEMBERS, complete=False)):
         assert kernel.commands == before
+
+
+@pytest.mark.parametrize("settings", [None, ON])
+async def test_tunnels_are_untracked_only_while_no_other_firewall_is_seen(
+    kernel: Kernel, tmp_path: Path, settings: FirewallSettings | None
+) -> None:
+    chain = "table {} {{ # handle 1\n\tchain c {{ # handle 1\n\t\ttype {}; policy {};\n{}\t}}\n}}\n".format
+    rule = "\t\tmasquerade # handle 2\n"
+    async with running(tmp_path, settings) as firewall:
+        for kernel.ruleset, is_untracked in (
+            (chain("inet filter", "filter hook input priority 0", "accept", ""), True),
+            (chain("inet filter", "filter hook output priority 0", "drop", ""), False),
+            (chain("ip swarm", "nat hook postrouting priority 0", "accept", rule), True),
+            (chain("ip nat", "nat hook postrouting priority 0", "accept", rule), False),
+            ("", True),
+        ):
+            assert await firewall.restore() == []
+            assert bool(kernel.untracked) == is_untracked
+    assert not kernel.untracked
 
 
 async def test_a_restarted_agent_keeps_the_table_until_it_knows_the_members(kernel: Kernel, tmp_path: Path) -> None:
