@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -39,11 +39,17 @@ def raise_limits(memory_bytes: int = 0, proc: Path = PROC) -> None:
                 _path(proc, name).write_text(str(value))
 
 
-def tables(proc: Path = PROC) -> Iterator[Table]:
-    """Those that this host can read."""
+def tracked_connections(proc: Path = PROC) -> int:
+    """Those of the calling thread's network namespace. Each has its own count, and the same limit. Raises OSError."""
+    return _read(proc, "net.netfilter.nf_conntrack_count")
+
+
+def tables(proc: Path = PROC, containers: Mapping[str, int] | None = None) -> Iterator[Table]:
+    """Those that this host can read. `containers`: their `tracked_connections`, by what messages call them."""
     with suppress(OSError):
-        used = _read(proc, "net.netfilter.nf_conntrack_count")
-        yield Table("connections", "tracked connections", CONNECTIONS, used, _read(proc, CONNECTIONS))
+        counts = {"": tracked_connections(proc), **{f" in {name}": count for name, count in (containers or {}).items()}}
+        where = max(counts, key=counts.__getitem__)
+        yield Table("connections", f"tracked connections{where}", CONNECTIONS, counts[where], _read(proc, CONNECTIONS))
     with suppress(OSError):
         used = int((proc / "loadavg").read_text().split()[3].partition("/")[2])
         limit, sysctl = min((_read(proc, name), name) for name in ("kernel.pid_max", "kernel.threads-max"))

@@ -16,8 +16,6 @@ import socket
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
-from typing import TypeVar
 
 from swarm.basics.errors import SwarmError, Unavailable
 from swarm.concurrency.cancellation import cancel_and_wait, raise_if_cancelled
@@ -31,8 +29,6 @@ from agent.network.kernel.conntrack import Backend
 from agent.network.kernel.namespaces import NamespaceThreads
 
 log = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 HANDSHAKE_TIME = 0.3  # seconds in which a live backend answers a connection attempt, also from another continent
 RETRY_DELAY = 0.5  # seconds
@@ -163,15 +159,15 @@ class FlowCleaner:
             of_host = await self._threads.run(conntrack.flush, work.of_ports, work.opened)
         of_containers = {}
         for container_id, backends in (await self._callers(work.of_networks)).items():
-            # One job for each, so that the others who need a thread or this container wait for one search at most.
-            of_containers |= await self._inside({container_id: partial(conntrack.flush, backends)})
+            # One job for each, so that other jobs wait for one search at most.
+            of_containers |= await self._containers.inside({container_id: partial(conntrack.flush, backends)})
         if of_host or any(of_containers.values()):
             await asyncio.sleep(HANDSHAKE_TIME)
         if of_host:
             await self._threads.run(conntrack.flush_attempts, of_host)
         for container_id, attempts in of_containers.items():
             if attempts:
-                await self._inside({container_id: partial(conntrack.flush_attempts, attempts)})
+                await self._containers.inside({container_id: partial(conntrack.flush_attempts, attempts)})
 
     async def _callers(self, withdrawn: Mapping[str, set[Backend]]) -> dict[str, set[Backend]]:
         """The containers that may have flows to withdrawn backends, each with these backends."""
@@ -179,26 +175,11 @@ class FlowCleaner:
         for container_id, wiring in self._containers.wirings().items():
             if backends := [one for each in wiring.interfaces for one in withdrawn.get(each.network_id, ())]:
                 reachable[container_id] = backends
-        called = await self._inside({id_: partial(calls.called, backends) for id_, backends in reachable.items()})
+        called = await self._containers.inside(
+            {id_: partial(calls.called, backends) for id_, backends in reachable.items()}
+        )
         now = asyncio.get_running_loop().time()
         for container_id in called.keys() & self._containers.attached.keys():
             if now < self._containers.attached[container_id].calls_known_at:
                 called[container_id] = set(reachable[container_id])
         return {container_id: backends for container_id, backends in called.items() if backends}
-
-    async def _inside(self, jobs: Mapping[str, Callable[[], T]]) -> dict[str, T]:
-        """Runs a job in the namespace of each container, by its id. Leaves out those that are detached meanwhile."""
-        attached, results = self._containers.attached, {}
-
-        def run_all(paths: Mapping[str, Path]) -> None:
-            for container_id, path in paths.items():
-                try:
-                    with self._threads.inside(path):
-                        results[container_id] = jobs[container_id]()
-                except OSError:
-                    if container_id in attached and path.exists():
-                        raise
-
-        if jobs:
-            await self._threads.run(run_all, {id_: self._containers.namespace(id_) for id_ in jobs})
-        return results

@@ -132,6 +132,10 @@ class DataPlane(Protocol):
         """Counts the TCP connections that others made to the task, except idle ones. Draining waits for them."""
         ...
 
+    async def tracked_connections(self) -> dict[str, int]:
+        """Counts the conntrack entries of each container, by what messages call it. Raises SwarmError."""
+        ...
+
     async def called(self, task_id: str) -> Counter[str]:
         """Counts the task's open TCP connections by their remote address. For a virtual IP, this is the virtual IP."""
         ...

@@ -33,7 +33,7 @@ from swarm.v1.containers_pb2 import LocalEndpoint
 
 from agent.host import processes
 from agent.host.disk import text_or_empty
-from agent.host.kernel_limits import raise_limits
+from agent.host.kernel_limits import raise_limits, tracked_connections
 from agent.host.layout import Owner
 from agent.network.attachments import SwarmAttachments
 from agent.network.bridge import devices as bridge_devices
@@ -552,6 +552,12 @@ class LinuxDataPlane:
     async def connections(self, task_id: str) -> int:
         """See `DataPlane`. Returns 0 if the task is not attached."""
         return await self._containers.connections_in_use(task_id)
+
+    async def tracked_connections(self) -> dict[str, int]:
+        """See `DataPlane`."""
+        with as_swarm_error("the tracked connections of the containers cannot be counted"):
+            counts = await self._containers.inside(dict.fromkeys(self._containers.attached, tracked_connections))
+        return {self._containers.subject(container_id): count for container_id, count in counts.items()}
 
     async def called(self, task_id: str) -> Counter[str]:
         """See `DataPlane`."""

@@ -91,6 +91,7 @@ log = logging.getLogger(__name__)
 PORT_CHECK_INTERVAL = 10.0  # seconds between two checks of published ports that processes of this host use
 CLOCK_CHECK_INTERVAL = 300.0  # seconds
 HOST_CHECK_INTERVAL = 2.0  # seconds between two checks of the host's disks and memory
+CONNECTIONS_CHECK_INTERVAL = 10.0  # seconds between two visits to all containers
 CORES_PER_START = 2  # a start keeps one core busy (the OCI runtime), and the agent's own thread another
 
 
@@ -126,6 +127,7 @@ class Member:
             lambda: self.record.managers, lambda: bool(self.session.connected_to), self.tls, self.clock
         )
         self.data_plane = parts.data_plane
+        self._tracked_connections: dict[str, int] = {}  # of the containers
         self.firewall = parts.firewall
         self._addresses = PeerAddresses(lambda peer: peer.address)
         self._data_paths = PeerAddresses(lambda peer: peer.data_path_address)
@@ -496,8 +498,12 @@ class Member:
     async def _watch_host(self) -> None:
         """Opens a new session to report it if the host's problems have changed."""
         seen: object = None
-        name, cdi = self._options.hostname, self._parts.engine.backends.cdi
+        name, cdi, count_at = self._options.hostname, self._parts.engine.backends.cdi, 0.0
         while True:
+            if self.clock.monotonic() >= count_at:
+                count_at = self.clock.monotonic() + CONNECTIONS_CHECK_INTERVAL
+                with contextlib.suppress(SwarmError):  # the other checks must go on
+                    self._tracked_connections = await self.data_plane.tracked_connections()
             routing = self._routing
             await self._read_routes()
             if routing != self._routing:
@@ -558,7 +564,7 @@ class Member:
         found = [*disk_problems(self._options.state, known), *memory_problems(known=known), *self._routing.problems]
         found += [*manager_problems(self.role.manager), *self.firewall.problems, *self.versions.problems]
         found += self._own_addresses.problems if self._own_addresses else ()
-        found += kernel_table_problems(kernel_limits.tables(), known)
+        found += kernel_table_problems(kernel_limits.tables(containers=self._tracked_connections), known)
         if self.role.renewal.failed is not None:
             with contextlib.suppress(SwarmError):
                 found += certificate_problems(self.tls.read().peer, self.clock.wall())

@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import TypeVar
 
 from swarm.basics.errors import InternalError
 
@@ -22,11 +23,12 @@ from agent.network.container.interfaces import Tools
 from agent.network.container.rules import Rules, rebalancing
 from agent.network.host import devices, verification
 from agent.network.kernel import namespaces
-from agent.network.kernel.namespaces import NamespaceThreads
 from agent.network.kernel.ruleset import Table, difference, replacement
 from agent.network.kernel.tcp_sockets import TcpSocket, list_tcp, list_with_activity
 from agent.network.layout import is_port, rotation, subject
 from agent.network.wiring import Interface, Wiring
+
+T = TypeVar("T")
 
 REBALANCE_BATCH = 64  # containers whose virtual IPs change in one job; each takes a file descriptor
 
@@ -297,6 +299,23 @@ class Sandboxes:
                         found.append(f"the nftables table {table.identity} of {self.subject(container_id)} was changed")
         return found
 
+    async def inside(self, jobs: Mapping[str, Callable[[], T]]) -> dict[str, T]:
+        """Runs a job in the namespace of each container, by its id. Leaves out those that are detached meanwhile."""
+        results = {}
+
+        def run_all(paths: Mapping[str, Path]) -> None:
+            for container_id, path in paths.items():
+                try:
+                    with self._threads.inside(path):
+                        results[container_id] = jobs[container_id]()
+                except OSError:
+                    if container_id in self.attached and path.exists():
+                        raise
+
+        if jobs:
+            await self._threads.run(run_all, {id_: self.namespace(id_) for id_ in jobs})
+        return results
+
     async def connections_in_use(self, container_id: str) -> int:
         if (attached := self.attached.get(container_id)) is None:
             return 0
@@ -307,7 +326,7 @@ class Sandboxes:
 
     async def _sockets(self, container_id: str, listing: Callable[[], list[TcpSocket]]) -> list[TcpSocket]:
         with as_swarm_error(f"{self.subject(container_id)}: its connections cannot be counted"):
-            return await self._threads.run(_list_inside, self._threads, self.namespace(container_id), listing)
+            return (await self.inside({container_id: listing})).get(container_id, [])
 
 
 def _adopted(paths: SandboxPaths) -> dict[str, Sandbox]:
@@ -334,11 +353,6 @@ def _read(record: Path, owner: Owner) -> Wiring | None:
 def _changed_parts(tools: Tools, namespace: Path, table: Table) -> list[str]:
     with tools.threads.inside(namespace), tools.contexts.open() as nft:
         return verification.differing_parts(nft, table)
-
-
-def _list_inside(threads: NamespaceThreads, path: Path, listing: Callable[[], list[TcpSocket]]) -> list[TcpSocket]:
-    with threads.inside(path):
-        return listing()
 
 
 @contextlib.contextmanager

@@ -414,6 +414,9 @@ class FakeDataPlane:
     async def refused_destinations(self) -> set[tuple[str, str]]:
         return set()
 
+    async def tracked_connections(self) -> dict[str, int]:
+        return {}
+
     async def used_services(self) -> set[str]:
         await asyncio.sleep(0.5)
         return set()
