@@ -34,7 +34,7 @@ from swarm.v1.dispatcher_pb2 import NodePeer
 
 from agent.network.container import calls
 from agent.network.dns.protocol import RESOLVER_ADDRESS, RESOLVER_PORT
-from agent.network.incremental import Incremental
+from agent.network.incremental import Incremental, changed_keys
 from agent.network.kernel import nft_messages
 from agent.network.kernel.ruleset import MISSED, Chain, Dnat, ElementSet, Table, balanced
 from agent.network.layout import TABLE, node_mark, node_zone, rotation
@@ -71,6 +71,32 @@ class Rules:
     def _mapped(self) -> Mapping[str, object]:
         backends = self.backends() if self.mappings else {}
         return {address: (ports, backends[address]) for address, ports in self.mappings.items() if address in backends}
+
+
+class BackendChanges:
+    """Finds the virtual IPs that differ between two `Rules` of a container.
+
+    The containers of a network share its `Backends`, so this compares each pair once. Use one instance for one view."""
+
+    def __init__(self) -> None:
+        # By the ids of a pair. The entry keeps the pair alive, so that no other object gets these ids.
+        self._compared: dict[tuple[int, int], tuple[list[str], object]] = {}
+
+    def __call__(self, old: Rules, new: Rules) -> tuple[Backends, Backends]:
+        """The backends of these virtual IPs, before and after. Both rules must have the same wiring."""
+        befores, afters = (_networks(rules.wiring, rules.virtual_ips) for rules in (old, new))
+        changed = [address for pair in zip(befores, afters, strict=True) for address in self._changed(*pair)]
+        before, after = (
+            {address: network[address] for network in networks for address in changed if address in network}
+            for networks in (befores, afters)
+        )
+        return before, after
+
+    def _changed(self, old: Backends, new: Backends) -> list[str]:
+        key = id(old), id(new)
+        if key not in self._compared:
+            self._compared[key] = list(changed_keys(old, new)), (old, new)
+        return self._compared[key][0]
 
 
 def _dnat(backends: tuple[str, ...], start: int) -> Dnat | None:
@@ -112,11 +138,14 @@ def _change(address: str, old: _Entries, new: _Entries) -> bytes:
     return nft_messages.difference(_balancers(dict(old)), _balancers(dict(new)), map_id)
 
 
+def _networks(wiring: Wiring, virtual_ips: Mapping[str, Backends]) -> list[Backends]:
+    return [virtual_ips.get(one.network_id, {}) for one in wiring.interfaces if not one.ingress]
+
+
 def _backends(wiring: Wiring, virtual_ips: Mapping[str, Backends]) -> Backends:
     found: dict[str, tuple[str, ...]] = {}
-    for interface in wiring.interfaces:
-        if not interface.ingress:
-            found.update(virtual_ips.get(interface.network_id, {}))
+    for network in _networks(wiring, virtual_ips):
+        found.update(network)
     return found
 
 

@@ -20,7 +20,7 @@ from swarm.basics.errors import InternalError
 from agent.host.layout import Owner
 from agent.network.container import calls, connections, interfaces
 from agent.network.container.interfaces import Tools
-from agent.network.container.rules import Rules, rebalancing
+from agent.network.container.rules import BackendChanges, Rules, rebalancing
 from agent.network.host import devices, verification
 from agent.network.kernel import namespaces
 from agent.network.kernel.ruleset import Table, difference, replacement
@@ -185,6 +185,7 @@ class Sandboxes:
     async def _rebalance(self, container_ids: list[str], rules_of: RulesOf) -> list[str]:
         """Updates the containers in which only virtual IPs change. Returns the others."""
         rest: list[str] = []
+        changes = BackendChanges()
         transactions: dict[Path, bytes] = {}
         changing: dict[Path, tuple[Sandbox, Rules]] = {}
         async with contextlib.AsyncExitStack() as locks:
@@ -195,7 +196,7 @@ class Sandboxes:
                 old, new = attached.rules, rules_of(attached.wiring)
                 if old is None or not old.differs_only_in_backends(new):
                     rest.append(container_id)
-                elif messages := rebalancing(old.backends(), new.backends(), rotation(container_id)):
+                elif messages := rebalancing(*changes(old, new), rotation(container_id)):
                     path = self.namespace(container_id)
                     transactions[path], changing[path], attached.rules = messages, (attached, new), None
                 else:

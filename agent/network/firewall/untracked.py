@@ -6,6 +6,7 @@ Our own rules need no state for these flows. But another firewall may accept onl
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 
 from swarm.basics.errors import SwarmError
@@ -47,22 +48,28 @@ class UntrackedTunnels:
     def __init__(self) -> None:
         self._is_allowed = False
         self._table: Table | None = None  # None: absent or unknown
+        self._may_exist = True  # an earlier process may have left it
 
     async def update(self, access: Access, *, ruleset_changed: bool) -> None:
-        """The first call needs `ruleset_changed`. Raises SwarmError."""
+        """Writes only what differs, because a write may count as a change of the ruleset. Raises SwarmError."""
         before, self._table = self._table, None
         if ruleset_changed:
-            self._is_allowed, before = False, None
+            self._is_allowed = False
             with contextlib.suppress(SwarmError):  # a host may lack the program `nft`
                 self._is_allowed = not await host.has_foreign_rules()
-            if not self._is_allowed:
-                await self.remove()
-        if self._is_allowed:
-            table = untracked_table(access)
-            await host.run_nft(difference(before, table))
-            self._table = table
+        if not self._is_allowed:
+            await self.remove()
+            return
+        if ruleset_changed and before is not None and await asyncio.to_thread(host.differs, before):
+            before = None
+        table, self._may_exist = untracked_table(access), True
+        if commands := difference(before, table):
+            await host.run_nft(commands)
+        self._table = table
 
     async def remove(self) -> None:
         """Raises SwarmError."""
-        self._table = None
-        await host.run_nft(removal(_EMPTY))
+        if self._may_exist:
+            self._table = None
+            await host.run_nft(removal(_EMPTY))
+            self._may_exist = False
