@@ -157,7 +157,7 @@ class FlowCleaner:
         of_host = set()
         if work.of_ports or work.opened:
             of_host = await self._threads.run(conntrack.flush, work.of_ports, work.opened)
-        of_containers = {}
+        of_containers: dict[str, set[conntrack.Flow]] = {}
         for container_id, backends in (await self._callers(work.of_networks)).items():
             # One job for each, so that other jobs wait for one search at most.
             of_containers |= await self._containers.inside({container_id: partial(conntrack.flush, backends)})
