@@ -278,6 +278,12 @@ async def test_stats_have_two_cpu_samples(api: Any) -> None:
     assert used["precpu_stats"]["online_cpus"] == 0
 
 
+@pytest.mark.parametrize("path", ["/images/load", "/images/create"])
+async def test_an_archive_that_announces_too_many_bytes_is_refused(api: Any, path: str) -> None:
+    answer = await ask(api, "POST", path, headers={"content-length": str(17 << 30)}, fromSrc="-")
+    assert "larger than the 16384 MiB" in answer.json["message"]
+
+
 async def test_pulls(api: Any) -> None:
     lines = await streamed(api, "POST", "/images/create", fromImage="docker.io/library/alpine", tag="latest")
     assert [line["status"] for line in lines] == [
