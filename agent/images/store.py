@@ -477,15 +477,18 @@ class BuildahImages:
     async def images(self, *, nameless: bool = False) -> list[StoredImage]:
         """See `ImageStore`."""
         layers, filesystems = await self.storage.open()
-        records, users = layers.records(), filesystems.image_users()
+        records = layers.records()
+        users = (
+            {} if all(record.names for record in records) else filesystems.image_users()
+        )  # a file for each container
         # An image that has only hidden names was removed.
         wanted = [record for record in records if record.visible_names or (not record.names and users.get(record.id))]
         if not nameless:
             return layers.stored(wanted)
         others = [*pruning.nameless(records, layers.parents()), *await _nameless_results(layers, records)]
         wanted = list(dict.fromkeys([*wanted, *others]))
-        stored = zip(wanted, layers.stored(wanted), strict=True)
-        return [replace(image, labels=layers.labels(record)) for record, image in stored]
+        stored, labels = zip(wanted, layers.stored(wanted), strict=True), layers.listed_labels(wanted)
+        return [replace(image, labels=labels.get(record.id, {})) for record, image in stored]
 
     async def inspect(self, reference: str) -> ImageDetails:
         """See `ImageStore`."""

@@ -98,6 +98,7 @@ class Layers:
         self.images = Listing(self.image_list, lambda entry: _record(entry, pins.names(self.directory_of(entry["id"]))))
         self.layers = Listing(self.layer_list, _layer)
         self.suspects: set[str] = set()  # the ids of layers that could not be read; the next pull checks them
+        self._listed_labels: dict[str, dict[str, str]] = {}
 
     @property
     def _images_directory(self) -> Path:
@@ -226,6 +227,14 @@ class Layers:
             return self._configuration(record.id).labels
         except InternalError:
             return {}
+
+    def listed_labels(self, records: Iterable[Record]) -> Mapping[str, dict[str, str]]:
+        """Returns the labels of the undamaged ones. An id is the digest of the configuration, so the last list's still hold."""
+        known, self._listed_labels = self._listed_labels, {}
+        for id_ in (record.id for record in records):
+            with suppress(InternalError):
+                self._listed_labels[id_] = known[id_] if id_ in known else self._configuration(id_).labels
+        return self._listed_labels
 
     def _configuration(self, image_id: str) -> ImageConfig:
         try:

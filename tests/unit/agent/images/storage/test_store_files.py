@@ -421,3 +421,19 @@ def test_a_missing_helper_of_buildah_names_its_package() -> None:
         'Error: could not find "netavark" in one of [/usr/libexec/podman /usr/lib/podman].  To resolve this error, …'
     )
     assert str(explain("image w", complaint)).endswith("install the package netavark")
+
+
+async def test_a_list_reads_no_file_of_a_container_and_an_intact_configuration_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(tmp_path, ["docker.io/library/web:1"])
+    layers, images = Layers(tmp_path, "overlay"), BuildahImages(tmp_path, tmp_path, tmp_path)
+    monkeypatch.setattr(images.storage, "open", AsyncMock(return_value=(layers, None)))
+    configuration = layers.big_data(IMAGE, f"sha256:{IMAGE}")
+
+    found = []
+    for content in ("damaged", json.dumps({"config": {"Labels": {"a": "b"}}}), "not read"):
+        configuration.write_text(content)
+        found += [image.labels for image in await images.images(nameless=True)]
+
+    assert found == [{}, {"a": "b"}, {"a": "b"}]
