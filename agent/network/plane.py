@@ -41,7 +41,7 @@ from agent.network.bridge.plane import BridgePlane
 from agent.network.container import interfaces as container_devices
 from agent.network.container.interfaces import Tools
 from agent.network.container.rules import Rules
-from agent.network.container.sandboxes import Sandboxes, as_swarm_error
+from agent.network.container.sandboxes import CONCURRENT_BUILDS, Sandboxes, as_swarm_error
 from agent.network.dns.client import ResolverClient
 from agent.network.dns.records import hosts_file, network_records, resolv_conf, searched_by_resolver
 from agent.network.flows import FlowCleaner
@@ -85,7 +85,7 @@ class LinuxDataPlane:
     ) -> None:
         self._supervisor = supervisor or Supervisor("swarmd", SystemClock(), random.Random())
         self._resolv_conf_path = resolv_conf_path
-        self._threads = NamespaceThreads()
+        self._threads = NamespaceThreads(CONCURRENT_BUILDS + 3)  # also for a view, a clean-up and a removal
         self._tools = Tools(self._threads, NftContexts())
         self._resolver = ResolverClient(run_dir, state_dir / "logs" / "resolver.log", resolv_conf_path)
         self._containers = Sandboxes(run_dir, self._tools)

@@ -30,6 +30,7 @@ from agent.network.wiring import Interface, Wiring
 
 T = TypeVar("T")
 
+CONCURRENT_BUILDS = 3  # each takes a thread; further containers wait here, and not ahead of the next view
 REBALANCE_BATCH = 64  # containers whose virtual IPs change in one job; each takes a file descriptor
 
 
@@ -84,6 +85,7 @@ class Sandboxes:
         self._threads = tools.threads
         self._detached_ports: list[str] = []
         self._removing = asyncio.Lock()
+        self._builds = asyncio.Semaphore(CONCURRENT_BUILDS)
 
     def namespace(self, container_id: str) -> Path:
         return self._paths(container_id).namespaces / container_id
@@ -143,7 +145,8 @@ class Sandboxes:
         path = self.namespace(container_id)
         if container_id not in self.attached:
             with as_swarm_error(f"{self.subject(container_id)}: its network namespace cannot be made"):
-                await self._threads.run(interfaces.reserve, self._tools, path)
+                async with self._builds:
+                    await self._threads.run(interfaces.reserve, self._tools, path)
         return path
 
     async def build(self, wiring: Wiring, sysctls: Mapping[str, str], rules_of: RulesOf) -> None:
@@ -156,7 +159,8 @@ class Sandboxes:
         commands = "".join(replacement(table) for table in rules.tables())
         try:
             with as_swarm_error(f"{self.subject(container_id)}: its network cannot be set up"):
-                await self._threads.run(interfaces.build, self._tools, path, wiring, sysctls, commands)
+                async with self._builds:
+                    await self._threads.run(interfaces.build, self._tools, path, wiring, sysctls, commands)
                 # Write the record last: after a crash, the next agent removes namespaces that have no record.
                 inode = path.stat().st_ino
                 self._write(wiring)

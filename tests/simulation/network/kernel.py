@@ -100,7 +100,7 @@ class Kernel:
         forwarding = SimpleNamespace(enable=nothing, release=nothing, repair=nothing, differences=list)
         fakes = {
             plane: {
-                "NamespaceThreads": lambda: SimpleNamespace(run=self.run, inside=self.inside, close=nothing),
+                "NamespaceThreads": lambda _: SimpleNamespace(run=self.run, inside=self.inside, close=nothing),
                 "NftContexts": lambda: SimpleNamespace(close=nothing),
                 "ResolverClient": lambda *_: self.resolver,
                 "RelayClient": lambda *_, **__: SimpleNamespace(publish=lambda *_: self.pause()),

@@ -22,7 +22,8 @@ from agent.network.kernel.ruleset import Table
 from agent.network.overlay_plan import HostChanges, HostState
 from agent.network.plane import LinuxDataPlane
 from agent.network.wiring import Wiring
-from tests.unit.agent.network.cluster import BACKEND, overlay, view
+from tests.support.waiting import until
+from tests.unit.agent.network.cluster import BACKEND, CLOSED, overlay, view
 
 ATTACHMENT = types.NetworkAttachment(network_id=BACKEND.id, address="10.0.16.5/20", mac="02:42:0a:00:10:05")
 
@@ -96,6 +97,28 @@ async def test_a_network_that_cannot_be_removed_gives_one_sentence(
     monkeypatch.setattr(namespaces, "delete", refused)
     with pytest.raises(InternalError, match="t1: its network namespace cannot be removed: Too many open files"):
         await plane.detach("t1")
+
+
+@pytest.mark.root
+async def test_a_view_does_not_wait_behind_containers_that_are_being_built(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    kernel = Kernel()
+    plane = plane_on(kernel, tmp_path, monkeypatch)
+
+    def build_slowly(*arguments: Any) -> None:
+        kernel.build(*arguments)
+        assert kernel.released.wait(30)
+
+    monkeypatch.setattr(interfaces, "build", build_slowly)
+    await plane.apply(view(overlay(BACKEND)))
+    attaching = asyncio.gather(*(plane.attach(f"t{number}", (ATTACHMENT,), hostname="t") for number in range(20)))
+    await until(lambda: kernel.built_on)
+    async with asyncio.timeout(20):
+        await plane.apply(view(overlay(BACKEND), overlay(CLOSED)))
+    assert CLOSED.vni in kernel.bridges
+    kernel.released.set()
+    await attaching
 
 
 @pytest.mark.virtual_time
