@@ -24,7 +24,6 @@ from agent.images.build.run.network import BuildNetworks
 from agent.network import drift
 from agent.network.bridge.networks import StandaloneNetworks
 from agent.network.plane import LinuxDataPlane
-from agent.network.view import NetworkView
 
 
 class Drift:
@@ -63,17 +62,8 @@ class Drift:
         return await self._build.enter_async_context(self._builds.open(self._run_dir))
 
 
-class Plane(LinuxDataPlane):
-    async def apply(self, view: NetworkView) -> None:
-        """Returns when the agent would acknowledge the view."""
-        await super().apply(view)
-        cleaned = asyncio.Event()
-        self.after_clean_up(cleaned.set)
-        await cleaned.wait()
-
-
 async def main(state_dir: Path, run_dir: Path, resolv_conf: Path) -> None:
-    plane = Plane(state_dir, run_dir, resolv_conf_path=resolv_conf)
+    plane = LinuxDataPlane(state_dir, run_dir, resolv_conf_path=resolv_conf)
     local = StandaloneNetworks(state_dir / "engine" / "networks", plane, SystemClock(), random.Random(0))
     parts = {"": plane, "local": local, "drift": Drift(plane, run_dir, resolv_conf)}
     reader = asyncio.StreamReader(limit=64 << 20)
@@ -85,6 +75,9 @@ async def main(state_dir: Path, run_dir: Path, resolv_conf: Path) -> None:
             called = getattr(parts[part], name)
             found = called(*args, **kwargs)
             result: tuple[int, bool, Any] = (number, True, await found if asyncio.iscoroutine(found) else found)
+            cleaned = asyncio.Event()  # the tests expect the flows to follow the call at once
+            plane.after_clean_up(cleaned.set)
+            await cleaned.wait()
         except Exception as error:
             logging.error("%s failed: %s", method, error, exc_info=not isinstance(error, SwarmError))
             result = (number, False, f"{type(error).__name__}: {error}")
