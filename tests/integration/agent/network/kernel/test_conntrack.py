@@ -83,6 +83,14 @@ def test_udp_flows_and_unanswered_attempts_leave_only_a_withdrawn_backend(backen
         assert destinations("tcp", "--state", "ESTABLISHED") == {VIP}
 
 
+def test_a_port_that_opens_loses_its_untranslated_flows(backend):
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        for address in ((VIP, 5353), ("127.0.0.3", 5353), ("127.0.0.4", 5354)):
+            client.sendto(b"?", address)
+    flush(opened={5353})
+    assert destinations("udp") == {VIP, "127.0.0.4"}
+
+
 @pytest.mark.slow
 def test_a_handshake_that_finishes_during_the_flush_keeps_its_connection(backend, monkeypatch):
     def finish_handshake(entries):
