@@ -52,7 +52,7 @@ def test_each_command_of_dockers_client_is_timed_or_left_out_with_a_reason(tmp_p
 
 
 def side(name: str) -> Side:
-    return Side(name, (Host("", Path(), Client("false", {})),), Path(), Path())
+    return Side(name, (Host("", Path(), Client("false", {})),), Path(), ())
 
 
 def test_the_sides_alternate_and_a_failure_or_other_work_counts() -> None:

@@ -69,9 +69,9 @@ def files(inputs: Inputs) -> Iterator[Step]:
         yield Row(f"cp $in/tree{count} {name}:/tree", f"into a container, {about}", rounds, shown_by=found)
         yield Row(f"cp {name}:/tree $out/{name}", f"out of it, {about}", rounds, shown_by=partial(_copied, name))
         yield Row(f"diff {name}", about, rounds, read=lambda output: output.count(" /tree"))
-        committed = f"run --rm --network none {name}:1 find /tree -type f"
+        committed = f"run --rm --pull never --network none {name}:1 find /tree -type f"
         yield Row(f"commit {name} {name}:1", about, rounds, shown_by=committed)
-        yield Prepare(f"run --rm --network none -v {name}:/tree {name}:1 true", rounds)
+        yield Prepare(f"run --rm --pull never --network none -v {name}:/tree {name}:1 true", rounds)
         yield Row(f"volume rm {name}", about, rounds, shown_by="volume ls -q")
     megabytes, size = inputs.sized(200), "exec of1-0 busybox stat -c %s /large"
     yield Make(lambda: (inputs.directory / "large").write_bytes(b"0123456789" * 100_000 * megabytes))
@@ -131,7 +131,7 @@ def host(inputs: Inputs) -> Iterator[Step]:
     yield Row("version", read=bool)
     yield Row("info", read=bool)
     yield Row("plugin ls -q")
-    yield Row("volume create v$n", shown_by="volume ls -q")
+    yield Row("volume create v$n", shown_by="volume ls -q", has_counterpart=False)  # ours is for the whole swarm
     yield Row("volume inspect v$n", read=objects)
     yield Row("volume ls -q")
     bridges = "network ls -q -f name=net-"
@@ -143,7 +143,7 @@ def host(inputs: Inputs) -> Iterator[Step]:
     yield Row("network connect net-$n one", shown_by=attached, read=str)
     yield Row("network disconnect net-$n one", shown_by=attached, read=str)
     yield Row("network rm net-$n", "a bridge", shown_by=bridges)
-    yield Row("network prune -f", before="network create net-$n", shown_by=bridges)
+    yield Row("network prune -f", before="network create net-$n", shown_by=bridges, has_counterpart=False)
     yield Row("volume prune -af", before="volume create v$n", shown_by="volume ls -q")
     yield Row("container prune -f", before=f"create {BASE}", shown_by="ps -aq")
     yield Row("image prune -af", before="commit one unused:$n", shown_by="image ls -q")

@@ -44,7 +44,7 @@ def _image(inputs: Inputs, name: str, files: int, *, layers: int, rounds: int) -
     for number in range(rounds):
         yield Make(partial(inputs.publish, f"{name}{number}", files, layers, MANY))
     yield storing(f"image pull {image}", image, f"the first, {about}", rounds, aim=2)
-    yield Row(f"run --rm --network none {image} cat /name", f"the first, {about}", rounds, read=str)
+    yield Row(f"run --rm --pull never --network none {image} cat /name", f"the first, {about}", rounds, read=str)
     yield storing(f"image pull {first}:1", f"{first}:1", f"unchanged, {about}", MANY)
     yield storing(f"image pull {first}:v$n", f"{first}:v$n", f"the next version, {about}", MANY)
     yield Row(f"image save -o $out/saved$n.tar {image}", about, rounds, shown_by=_saved_layers)
@@ -52,7 +52,7 @@ def _image(inputs: Inputs, name: str, files: int, *, layers: int, rounds: int) -
     yield Row(f"image rm {image}", about, rounds, on=WORKER, shown_by="image ls -q")
     yield Prepare(f"create --name c$n {image}", rounds)
     yield Row("export -o $out/exported$n.tar c$n", about, rounds, shown_by=_exported_files)
-    found = f"run --rm --network none {imported} find /data -type f"
+    found = f"run --rm --pull never --network none {imported} find /data -type f"
     yield Row(f"image import $out/exported$n.tar {imported}", about, rounds, shown_by=found)
     yield Row(f"image push {imported}", about, rounds, shown_by=pushed)
     yield Row(f"image push {imported}", f"unchanged, {about}", rounds, shown_by=pushed)

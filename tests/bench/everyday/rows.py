@@ -2,7 +2,7 @@
 
 A group is a generator of steps, which only describe what to run. Both sides run each step, so they always have the same
 objects. In commands, `$n` is the number of the round, `$side` the side's name, `$out` its directory,
-and `$in` that of the inputs.
+`$in` that of the inputs, and `$node` the id of the host.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Turn:
     def fill(self, text: str) -> str:
         directory = self.side.directory
         values = {"n": self.number, "side": self.side.name, "out": directory, "in": directory.parent}
-        return Template(text).safe_substitute(values)
+        return Template(text).safe_substitute(values, node=self.host.node_id)
 
     def docker(self, line: str) -> str:
         return self.host.docker(self.fill(line))

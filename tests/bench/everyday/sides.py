@@ -14,12 +14,15 @@ import tempfile
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, redirect_stdout, suppress
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 from swarm.host.cgroups import members
 from swarm.host.mount_table import read_mounts
 
+from agent.host.layout import Owner
+from agent.runtime.cgroups import MONITORS
 from orchestrator.lab import hosts
 from tests.bench.docker_swarm import DockerSwarm, UnixConnection
 from tests.bench.everyday.inputs import REGISTRY, Inputs
@@ -61,6 +64,10 @@ class Host:
     docker: Client
     swarmctl: Client | None = None
 
+    @cached_property
+    def node_id(self) -> str:
+        return str(self.get("/info")["Swarm"]["NodeID"])
+
     def get(self, path: str) -> Any:
         """Asks Docker's API, which disturbs a measurement less than a client's start."""
         with closing(UnixConnection(Path(self.docker.environment["DOCKER_HOST"].removeprefix("unix://")))) as api:
@@ -78,13 +85,12 @@ class Side:
     name: str
     hosts: tuple[Host, ...]
     directory: Path  # for files that commands write
-    cgroup: Path  # of the daemons
+    cgroups: tuple[Path, ...]  # of the daemons, and of the containers' monitors if those have their own
     lab: TestLab | None = None
 
     def cpu(self) -> float:
         """Seconds of CPU time of the daemons and of all processes that they started, except containers."""
-        counters = dict(line.split() for line in (self.cgroup / "cpu.stat").read_text().splitlines())
-        return int(counters["usage_usec"]) / 1e6
+        return sum(map(_cpu, self.cgroups))
 
     def clear(self) -> None:
         """Removes everything that rows have made, even if they failed halfway."""
@@ -119,14 +125,15 @@ def _ours(stack: ExitStack, directory: Path) -> Side:
     with redirect_stdout(sys.stderr):
         lab = stack.enter_context(temporary_lab(1, 1, with_registry=False))
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("SWARM_")}
-    found = []
+    found, monitors = [], []
     for host in lab.layout.hosts:
         isolate(lab, host.name)
         _move(hosts.processes(host).all, cgroup)
+        monitors += [cgroup.parent / owner.cgroup_parent(host.cgroup).strip("/") / MONITORS for owner in Owner]
         swarmctl = Client(str(SWARMCTL), inherited | {"SWARM_LAB": lab.name, "SWARM_NODE": host.name})
         docker = _client(f"unix://{host.docker_socket}", directory)
         found.append(Host(host.address, host.namespace_path, docker, swarmctl))
-    return Side("ours", tuple(found), directory, cgroup, lab)
+    return Side("ours", tuple(found), directory, (cgroup, *set(monitors)), lab)
 
 
 def _docker(stack: ExitStack, directory: Path) -> Side:
@@ -139,7 +146,7 @@ def _docker(stack: ExitStack, directory: Path) -> Side:
         Host(address, Path("/run/netns", namespace), _client(swarm.address(number), directory))
         for number, (namespace, address) in enumerate(swarm.namespaces().items(), 1)
     )
-    return Side("docker", tuple(found), directory, cgroup)
+    return Side("docker", tuple(found), directory, (cgroup,))
 
 
 def _client(address: str, directory: Path) -> Client:
@@ -158,6 +165,15 @@ def _cgroup(name: str) -> Iterator[Path]:
     finally:
         wait(lambda: not members(group), f"the processes of {group} have exited")
         group.rmdir()
+
+
+def _cpu(cgroup: Path) -> float:
+    """0 until the cgroup exists."""
+    try:
+        counters = dict(line.split() for line in (cgroup / "cpu.stat").read_text().splitlines())
+    except FileNotFoundError:
+        return 0
+    return int(counters["usage_usec"]) / 1e6
 
 
 def _move(pids: Iterable[int], cgroup: Path) -> None:

@@ -62,12 +62,12 @@ def cluster(inputs: Inputs) -> Iterator[Step]:
         yield Row(f"{kind} inspect {kind}$n", read=objects)
         yield Row(f"{kind} ls")
         yield Row(f"{kind} rm {kind}$n", shown_by=f"{kind} ls -q")
-    overlays = "network ls -q -f name=net-"
+    overlays = "network ls -q -f driver=overlay"
     yield Row("network create -d overlay net-$n", "an overlay", shown_by=overlays)
     yield Row("network rm net-$n", "an overlay", shown_by=overlays)
     yield Row("node ls")
     yield Row("node inspect self", read=objects)
-    yield Row("node update --label-add round=$n self", shown_by="node inspect -f {{.Spec.Labels}} self", read=str)
+    yield Row("node update --label-add round=$n $node", shown_by="node inspect -f {{.Spec.Labels}} self", read=str)
     yield Row("swarm join-token -q worker")
     limit = "info -f {{.Swarm.Cluster.Spec.Orchestration.TaskHistoryRetentionLimit}}"
     yield Row("swarm update --task-history-limit 1$n", shown_by=limit, read=str)
@@ -111,7 +111,7 @@ def _lists(inputs: Inputs, *, count: int, aim_of_deploy: float) -> Iterator[Step
     yield Row("stack ls", of_services)
     yield Row("stack services listed", of_services)
     yield Row("stack ps listed", f"{2 * on_node} tasks")
-    yield Row("node ps self", f"{on_node} tasks")
+    yield Row("node ps self", f"{on_node} of {2 * on_node} tasks")
     yield Figure(f"CPU time of an idle second, {of_services}", _idle_second, ONCE)
     yield Row(deploy, f"unchanged, {of_services}", FEW, aim=aim_of_deploy, shown_by=_SERVICES, has_counterpart=False)
     yield Row(f"image rm {' '.join(images)}", f"{count} tiny images", ONCE, shown_by="image ls -q")
