@@ -27,7 +27,7 @@ from tests.bench.everyday.rows import (
     wait_for,
 )
 
-HEALTH_SECONDS = 6
+HEALTH_SECONDS = 4
 
 
 def lifecycle(inputs: Inputs) -> Iterator[Step]:
@@ -73,7 +73,7 @@ def files(inputs: Inputs) -> Iterator[Step]:
         yield Row(f"commit {name} {name}:1", about, rounds, shown_by=committed)
         yield Prepare(f"run --rm --pull never --network none -v {name}:/tree {name}:1 true", rounds)
         yield Row(f"volume rm {name}", about, rounds, shown_by="volume ls -q")
-    megabytes, size = inputs.sized(200), "exec of1-0 busybox stat -c %s /large"
+    megabytes, size = inputs.sized(100), "exec of1-0 busybox stat -c %s /large"
     yield Make(lambda: (inputs.directory / "large").write_bytes(b"0123456789" * 100_000 * megabytes))
     yield Row("cp $in/large of1-0:/large", f"into a container, {megabytes} MB", FEW, shown_by=size, read=str)
     yield Row("cp of1-0:/large $out/large", f"out of it, {megabytes} MB", FEW, shown_by=_size_of_copy)
@@ -91,7 +91,7 @@ def _copied(name: str, turn: Turn) -> int:
 
 
 def logs(inputs: Inputs) -> Iterator[Step]:
-    for count, rounds in ((inputs.sized(10_000), FEW), (inputs.sized(2_000_000), ONCE)):
+    for count, rounds in ((inputs.sized(10_000), FEW), (inputs.sized(500_000), ONCE)):
         about, name = f"{count:,} lines", f"lines{count}"
         writer = f"{RUN} --network none --name {name}-$n {BASE} seq {count}"
         last = f"logs --tail 1 {name}-$n"

@@ -22,7 +22,7 @@ from tests.bench.subject import wait
 
 SMALL = 10
 AIM = 2
-REST = 2.0  # seconds in which the agents finish what they do in the background
+REST = 1.5  # seconds in which the agents finish what they do in the background
 _OPERATIONS = {
     "create": f"service create --stop-signal KILL --update-monitor 1s --name one$n --network crowd_default {BASE} httpd -f",
     "update": "service update --force one$n",

@@ -88,7 +88,7 @@ def _serving(server: socket.socket, address: Address, serve_one: Callable[[socke
 
 
 def dns(inputs: Inputs) -> Iterator[Step]:
-    tasks, queries, started = inputs.sized(50), inputs.sized(10_000), inputs.sized(30)
+    tasks, queries, started = inputs.sized(50), inputs.sized(6_000), inputs.sized(30)
     yield Prepare(_OVERLAY)
     yield Prepare(f"{SERVICE} --name web --network net --replicas {tasks} {BASE}")
     yield Prepare(lambda turn: turn.docker(f"{RUN} --name client --network net --dns {turn.host.address} {BASE}"))
@@ -198,8 +198,8 @@ def traffic(inputs: Inputs) -> Iterator[Step]:
         "a virtual IP": partial(_by_name, "balanced", MANAGER),
     }
     for about, path in paths.items():
-        yield Figure(f"a new connection, {about}", partial(_transfer, path, inputs.sized(2_000), 1))
-        yield Figure(f"{inputs.sized(300)} MB, {about}", partial(_transfer, path, 1, inputs.sized(300) * 1_000_000))
+        yield Figure(f"a new connection, {about}", partial(_transfer, path, inputs.sized(1_000), 1))
+        yield Figure(f"{inputs.sized(200)} MB, {about}", partial(_transfer, path, 1, inputs.sized(200) * 1_000_000))
 
 
 def _balanced_service(turn: Turn) -> None:
