@@ -13,7 +13,7 @@ from swarm.specs.https.conflicts import route_conflicts
 from swarm.specs.https.secrets import check_contents
 from swarm.specs.networking.networks import RESERVED
 from swarm.specs.scheduling.modes import is_job, mode_name
-from swarm.specs.storage.replication import lookalikes
+from swarm.specs.storage.replication import by_host_name, lookalikes
 from swarm.specs.storage.volumes import asks_to_spread, binds, plugin_of
 from swarm.specs.storage.writers import is_same_program
 from swarm.specs.templates import in_service
@@ -308,9 +308,10 @@ def notes(stack: Stack, current: CurrentObjects) -> Iterator[str]:
 def _undeclared_clusters(stack: Stack, current: CurrentObjects) -> Iterator[str]:
     """Suggests the label for services that begin to look like members with this deployment."""
     stored = {name: each.spec for name, each in current.by_name("service").items() if stack.owns(each.spec)}
-    known = {name for name, spec in stored.items() if lookalikes(spec, stored.values())}
+    before, after = by_host_name(stored.values()), by_host_name(stack.services)
+    known = {name for name, spec in stored.items() if lookalikes(spec, before)}
     for spec in stack.services:
-        names = [each.name for each in lookalikes(spec, stack.services)]
+        names = [each.name for each in lookalikes(spec, after)]
         if names and known.isdisjoint(names):
             known.update(names)
             who = f"the replicas of {spec.name}" if len(names) == 1 else some_of(names)

@@ -11,6 +11,7 @@ The guarded paths of a pruned service stay closed after the deployment, and so d
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from copy import deepcopy
 from itertools import chain, groupby
@@ -69,7 +70,10 @@ class Transition:
         """`wanted` has no routes for a service that is removed. `closed`: see `with_closed_routes`."""
         self._closed = closed
         self._present = {spec.name: spec for spec in current}
-        self._routes: Routes = {name: spec.routes for name, spec in self._present.items()}
+        self._routes: dict[str, Sequence[Route]] = {}
+        self._holders: dict[Prefix, set[str]] = defaultdict(set)
+        for name, spec in self._present.items():
+            self._set(name, spec.routes)
         self._wanted = wanted
         self._ends: dict[Prefix, list[Route]] = {}  # the old and the new route of guarded requests
         before, after = _table(self._routes), _table({**self._routes, **wanted})
@@ -81,9 +85,7 @@ class Transition:
 
     def taken_by(self, spec: ServiceSpec) -> list[Prefix]:
         """The routes of `spec` that other services have now."""
-        wanted = set(map(prefix_of, spec.routes))
-        others = (route for name, routes in self._routes.items() if wanted and name != spec.name for route in routes)
-        return [prefix for prefix in map(prefix_of, others) if prefix in wanted]
+        return [prefix for prefix in map(prefix_of, spec.routes) if self._holders[prefix] - {spec.name}]
 
     def write(self, name: str, routes: Sequence[Route]) -> list[Route]:
         """Gives a service these routes. Returns the placeholders that it needs besides."""
@@ -96,16 +98,22 @@ class Transition:
             for route in self._routes.get(name, ())
             if prefix_of(route) in self._closed and prefix_of(route) not in own and is_closed(route)
         ]
-        others = {
-            other: [route for route in held if prefix_of(route) not in own] for other, held in self._routes.items()
-        }
-        self._routes = {**others, name: [*routes, *placeholders]}
-        table = _table(self._routes)
+        for other in {holder for prefix in own for holder in self._holders[prefix]}:
+            self._set(other, [route for route in self._routes[other] if prefix_of(route) not in own])
+        self._set(name, [*routes, *placeholders])
+        table = _table(self._routes if self._ends else {})  # without guards, nothing can be exposed
         while exposed := self._exposed(table):
             placeholders.append(placeholder(self._present.get(name, ServiceSpec()), exposed, self._ends[exposed][0]))
             table.add(placeholders[-1])
-        self._routes = {**others, name: [*routes, *placeholders]}
+        self._set(name, [*routes, *placeholders])
         return placeholders
+
+    def _set(self, name: str, routes: Sequence[Route]) -> None:
+        for route in self._routes.get(name, ()):
+            self._holders[prefix_of(route)].discard(name)
+        for route in routes:
+            self._holders[prefix_of(route)].add(name)
+        self._routes[name] = routes
 
     def can_remove(self, names: Iterable[str]) -> bool:
         """Whether the invariant holds while these services are removed, one after the other."""

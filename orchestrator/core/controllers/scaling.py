@@ -66,7 +66,7 @@ def released_with(snapshot: Snapshot, service: Service) -> list[Service]:
     """The services of the release or update that is in progress for its stack or pod. Empty if there is none."""
     stack, pod = service.spec.labels.get(STACK_LABEL, ""), [service, *sidecars_of(snapshot, service.id)]
     if not all(map(has_outcome, snapshot.releases.named(stack))):
-        return [each for each in snapshot.services if each.spec.labels.get(STACK_LABEL) == stack]
+        return list(snapshot.services.in_stack(stack))
     return pod if any(map(_is_updating, pod)) else []
 
 

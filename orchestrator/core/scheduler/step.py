@@ -117,7 +117,7 @@ def step(
     members: dict[MemberId, str] = {}
     tried: set[str] = set()  # no task may stop for one that was set aside
     wakes: list[float] = []
-    successors = Successors(snapshot, cache)
+    successors, writers = Successors(snapshot, cache), OldWriters(snapshot)
     early = successors.hold_claims(groups, faults)
     for turn, (revision, alike) in enumerate((*early, *groups)):
         if not (tasks := [task for task in alike if task.id not in tried]):
@@ -125,7 +125,7 @@ def step(
         with faults.guard(STEP, kinds.SERVICE, revision.service_id), cache.undone_on_error():
             successors.release_claims(tasks)
             shared = (sharing or companions(snapshot, [revision]))[revision.id]
-            group = _Group(snapshot, revision, cache, now, shared, dict(new_primaries), members)
+            group = _Group(snapshot, revision, cache, now, shared, dict(new_primaries), members, writers)
             decided = list(group.place(tasks))
             if turn < len(early) and successors.held:  # those that wait try again when the other claims have ended
                 decided = [change for change in decided if not isinstance(change, SetTaskStatus)]
@@ -192,6 +192,7 @@ class _Group:
         str, Volume
     ]  # the volumes that got their first primary node in this step; the group adds to them
     members: dict[MemberId, str]  # the same for the members of quorums, with their nodes
+    writers: OldWriters
 
     def __post_init__(self) -> None:
         self.tallies = self.cache.tallies
@@ -211,13 +212,12 @@ class _Group:
         if not (spec.container.mounts or self.closed or any(map(self._follows_anonymous, tasks))):
             yield from self._place_all(tasks)
             return
-        writers = OldWriters(self.snapshot)
         awaited = awaited_node(self.snapshot) if any(local_volumes(self.snapshot, spec, with_fresh=False)) else None
         unreported = "" if awaited is None else f"waits for {node_name(awaited)} to report its volumes after a recovery"
         for task in tasks:  # one by one, because the first may choose the primary node of the others
             found = volumes_with_primary(self.snapshot, spec, task.service_name, task.slot)
             volumes = [self.new_primaries.get(volume.id, volume) for volume in found]
-            if message := unreported or writers.why_wait(task, spec):
+            if message := unreported or self.writers.why_wait(task, spec):
                 yield from self._wait(task, Waiting(message))
             elif (
                 reason := why_not_alone(self.snapshot, task, spec)

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 
 from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from swarm.basics.names import STACK_LABEL, WIREGUARD_PORTS
-from swarm.specs.networking.ports import PortKey, port_key
+from swarm.specs.networking.ports import port_key
 from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, PortConfig, Service, ServiceSpec
 
 from orchestrator.core.allocator.networks import needs_mesh
@@ -69,25 +69,12 @@ def check_published_ports(snapshot: Snapshot, spec: ServiceSpec, *, service_id: 
             )
         holder = snapshot.services.publishing(key)
         if (holder is None or holder.id == service_id) and port.mode != PUBLISH_MODE_HOST:
-            holder = _host_mode_holder(snapshot, key, service_id)
+            holder = next((each for each in snapshot.services.publishing_on_hosts(key) if each.id != service_id), None)
         if holder is not None and holder.id != service_id:
             raise AlreadyExists(
                 f'service "{spec.name}": port {key[1]}/{key[0]} is already published by service "{holder.spec.name}"; '
                 "choose another port or remove that one"
             )
-
-
-def _host_mode_holder(snapshot: Snapshot, key: PortKey, service_id: str) -> Service | None:
-    for service in snapshot.services:
-        if service.id == service_id or service.removing:
-            continue
-        if key in _host_ports(service.spec.ports) or key in _host_ports(service.published_ports):
-            return service
-    return None
-
-
-def _host_ports(ports: Iterable[PortConfig]) -> Sequence[PortKey]:
-    return [port_key(port) for port in ports if port.published_port and port.mode == PUBLISH_MODE_HOST]
 
 
 def check_mesh_ports_unused(snapshot: Snapshot, spec: ServiceSpec) -> None:

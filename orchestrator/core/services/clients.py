@@ -1,48 +1,26 @@
 """Finds the services of a stack that use another one: they depend on it, or name its address. Pure.
 
-Each round of a release asks this for many services. So a stack is searched once for each table of services, and a config,
-which may be large, only once.
+A release asks this for each of its services, and writes one between two questions. So the table of services has an index of
+their settings, and a config, which may be large, is searched only once.
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterator, Sequence
 from weakref import WeakKeyDictionary
 
 from swarm.basics.names import STACK_LABEL
 from swarm.specs.manifests import is_hook
+from swarm.specs.networking.mentions import NO_PORT, Addresses, addresses_in, service_names
 from swarm.v1.types_pb2 import Config, Service
 
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import ServiceTable
 
-_MAX_NAME = 255  # bytes of a host name
-_NO_PORT = 0  # of a URL that names none
-# Both begin with the colon, which a search finds far more quickly than a name.
-_PORT = re.compile(rb":(?<=[\w.-]:)(\d{1,5})\b")
-_URL = re.compile(rb"://([\w.-]++)(?!:)")
-_NAME = re.compile(rb"[\w.-]+")
+_Readers = list[tuple[Addresses, Sequence[Service]]]  # what each config mentions, with the services that mount it
 
-_Addresses = Mapping[str, Collection[int]]  # the ports with which a text names each host
-
-
-@dataclass
-class _Uses:
-    """A stack's services by the name that they depend on, and in groups by the host and port that they name."""
-
-    dependents: dict[str, list[Service]] = field(default_factory=dict)
-    callers: dict[tuple[str, int], list[Sequence[Service]]] = field(default_factory=dict)
-
-    def add_callers(self, callers: Sequence[Service], addresses: _Addresses, names: set[str]) -> None:
-        for name in addresses.keys() & names:
-            for port in addresses[name]:
-                self.callers.setdefault((name, port), []).append(callers)
-
-
-_USES: WeakKeyDictionary[ServiceTable, dict[str, _Uses]] = WeakKeyDictionary()  # by stack
-_IN_CONFIGS: dict[str, tuple[Config, _Addresses]] = {}  # by id
+_READERS: WeakKeyDictionary[ServiceTable, dict[str, _Readers]] = WeakKeyDictionary()  # by stack
+_IN_CONFIGS: dict[str, tuple[Config, Addresses]] = {}  # by id
 
 
 def clients_at(snapshot: Snapshot, service: Service, ports: Collection[int]) -> Iterator[Service]:
@@ -52,37 +30,35 @@ def clients_at(snapshot: Snapshot, service: Service, ports: Collection[int]) -> 
     spec, stack = service.spec, service.spec.labels.get(STACK_LABEL)
     if not stack or not ports:
         return
-    known = _USES.setdefault(snapshot.services, {})
-    uses = known[stack] = known.get(stack) or _uses_in(snapshot, stack)
     mapped = (one.port for each in spec.task.networks for one in each.port_mappings if one.target_port in ports)
-    addresses = ((name, port) for port in (_NO_PORT, *ports, *mapped) for name in _names_of(service))
-    callers = (group for address in addresses for group in uses.callers.get(address, ()))
-    for group in (uses.dependents.get(spec.name, ()), *callers):
-        yield from (other for other in group if other.id != service.id)
+    for other in _users(snapshot, stack, spec.name, service_names(spec), {NO_PORT, *ports, *mapped}):
+        if other.id != service.id:
+            yield other
 
 
-def _names_of(service: Service) -> list[str]:
-    return [service.spec.name, *(alias for each in service.spec.task.networks for alias in each.aliases)]
+def _users(snapshot: Snapshot, stack: str, name: str, hosts: Sequence[str], ports: set[int]) -> Iterator[Service]:
+    yield from (each for each in snapshot.services.depending_on(stack, name) if not is_hook(each.spec))
+    for host in hosts:
+        for port in sorted(ports):
+            yield from snapshot.services.mentioning(stack, host, port)
+    for addresses, readers in _readers(snapshot, stack):
+        if any(host in addresses and not ports.isdisjoint(addresses[host]) for host in hosts):
+            yield from readers
 
 
-def _uses_in(snapshot: Snapshot, stack: str) -> _Uses:
-    uses, services = _Uses(), snapshot.services.in_stack(stack)
-    names = {name for service in services for name in _names_of(service)}
-    readers: dict[str, list[Service]] = {}
-    for service in services:
-        container = service.spec.task.container
-        for needed in () if is_hook(service.spec) else service.spec.depends_on:
-            uses.dependents.setdefault(needed.service, []).append(service)
-        settings = "\n".join((*container.command, *container.args, *container.env))
-        uses.add_callers([service], _addresses_in(settings.encode()), names)
-        for each in container.configs:
-            readers.setdefault(each.id, []).append(service)
-    for config_id, group in readers.items():
-        uses.add_callers(group, _addresses_in_config(snapshot, config_id), names)
-    return uses
+def _readers(snapshot: Snapshot, stack: str) -> _Readers:
+    known = _READERS.setdefault(snapshot.services, {})
+    if stack not in known:
+        by_config: dict[str, list[Service]] = {}
+        for service in snapshot.services.with_configs(stack):
+            for each in service.spec.task.container.configs:
+                by_config.setdefault(each.id, []).append(service)
+        mentioned = ((_addresses_in_config(snapshot, id_), readers) for id_, readers in by_config.items())
+        known[stack] = [(addresses, readers) for addresses, readers in mentioned if addresses]
+    return known[stack]
 
 
-def _addresses_in_config(snapshot: Snapshot, config_id: str) -> _Addresses:
+def _addresses_in_config(snapshot: Snapshot, config_id: str) -> Addresses:
     configs = snapshot.table(kinds.CONFIG)
     if (config := configs.get(config_id)) is None:
         return {}
@@ -91,15 +67,5 @@ def _addresses_in_config(snapshot: Snapshot, config_id: str) -> _Addresses:
         if len(_IN_CONFIGS) > 2 * len(configs):  # most of them were removed
             for gone in _IN_CONFIGS.keys() - set(configs.ids()):
                 _IN_CONFIGS.pop(gone, None)
-        known = _IN_CONFIGS[config_id] = config, _addresses_in(config.spec.data)
+        known = _IN_CONFIGS[config_id] = config, addresses_in(config.spec.data)
     return known[1]
-
-
-def _addresses_in(text: bytes) -> _Addresses:
-    found = {name.decode(): {_NO_PORT} for name in _URL.findall(text)}
-    backwards = text[::-1]
-    for port in _PORT.finditer(text):
-        colon = len(text) - port.start()
-        if name := _NAME.match(backwards, colon, colon + _MAX_NAME):
-            found.setdefault(name[0][::-1].decode(), set()).add(int(port[1]))
-    return found

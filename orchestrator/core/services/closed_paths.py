@@ -45,7 +45,7 @@ def closed_notes(snapshot: Snapshot, changes: Iterable[Change]) -> Iterator[str]
 def yielded_paths(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
     """Takes the closed routes that `spec` names from other services, for the transaction that writes it."""
     named, changes = set(map(prefix_of, spec.routes)), list[Change]()
-    for service in snapshot.services.routed() if named else ():
+    for service in snapshot.services.with_domains(route.domain for route in spec.routes):
         if service.spec.name != spec.name:
             routes = service.spec.routes
             changes += _rerouted(

@@ -111,9 +111,15 @@ def _has_been_seen(snapshot: Snapshot, service: types.Service) -> bool:
 
 
 def _is_like_worker(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
-    sites = (other for other in _stack_of(snapshot, spec) if _original_of(snapshot, other).routes)
-    of_sites = {each for site in sites for each in written_data(site)}
-    return (_is_client(snapshot, spec) or written_data(spec) <= of_sites) and _may_be_worker(snapshot, spec)
+    is_of_sites = (_is_written_by_site(snapshot, spec, source) for source in written_data(spec))
+    return (_is_client(snapshot, spec) or all(is_of_sites)) and _may_be_worker(snapshot, spec)
+
+
+def _is_written_by_site(snapshot: Snapshot, spec: types.ServiceSpec, source: str) -> bool:
+    """Whether a service of its stack that has a domain writes to this volume or path."""
+    stack, others = spec.labels.get(STACK_LABEL), (each.spec for each in snapshot.services.may_mount(source))
+    sites = (each for each in others if each.labels.get(STACK_LABEL) == stack and _original_of(snapshot, each).routes)
+    return bool(stack) and any(source in written_data(site) for site in sites)
 
 
 def _may_be_worker(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
@@ -126,17 +132,13 @@ def _may_be_worker(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
 
 
 def _is_needed(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
-    others = (other for other in _stack_of(snapshot, spec) if not is_hook(other))
-    return any(each.service == spec.name for other in others for each in other.depends_on)
+    dependents = snapshot.services.depending_on(spec.labels.get(STACK_LABEL, ""), spec.name)
+    return not all(is_hook(each.spec) for each in dependents)
 
 
 def _is_client(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
     awaited = (snapshot.services.by_name(each.service) for each in spec.depends_on)
     return any(each is None or not is_hook(each.spec) for each in awaited)  # all workloads wait for hooks
-
-
-def _stack_of(snapshot: Snapshot, spec: types.ServiceSpec) -> list[types.ServiceSpec]:
-    return [each.spec for each in snapshot.services.in_stack(spec.labels.get(STACK_LABEL, ""))]
 
 
 def _original_of(snapshot: Snapshot, spec: types.ServiceSpec) -> types.ServiceSpec:

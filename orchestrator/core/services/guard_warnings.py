@@ -13,7 +13,7 @@ from ipaddress import ip_network
 from swarm.basics.names import DEFAULT_NETWORK, STACK_LABEL, some_of
 from swarm.specs.https.closed import open_routes
 from swarm.specs.https.console import ENABLE
-from swarm.specs.https.guards import changed_guards, guards_of, has_guards_of, prefix_of, table_with
+from swarm.specs.https.guards import changed_guards, deciding_domains, guards_of, has_guards_of, prefix_of, table_with
 from swarm.specs.https.routes import route_name
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import Cluster, Service, ServiceRevision, ServiceSpec
@@ -70,7 +70,7 @@ def _left_out(snapshot: Snapshot, before: ServiceSpec, after: ServiceSpec) -> It
     """Files and labels state whole routes. Flags remove only the guards that they name, which needs no warning."""
     if STACK_LABEL not in after.labels and not any(route.label for route in (*before.routes, *after.routes)):
         return
-    routed = snapshot.services.routed()
+    routed = snapshot.services.with_domains(deciding_domains(before, after))
     lost: dict[str, list[str]] = {}
     for prefix, old, new in changed_guards(table_with(before, routed), table_with(after, routed)):
         for option in sorted(guards_of(old).keys() - guards_of(new).keys()):

@@ -24,7 +24,8 @@ _CHECKED: Collection[Kind[Any]] = (kinds.SERVICE, kinds.NETWORK, kinds.VOLUME, k
 def yielded_domains(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
     """Takes the domains of `spec` from the clones of its stack, for the transaction that writes it."""
     domains, changes = {route.domain for route in spec.routes}, list[Change]()
-    if not domains:
+    clones = (each for each in snapshot.table(kinds.STACK) if each.HasField("copy"))
+    if not domains or not any(each.copy.source == spec.labels.get(STACK_LABEL) for each in clones):
         return []
     for service in snapshot.services.routed():
         clone = clone_owning(snapshot, service.spec.name)

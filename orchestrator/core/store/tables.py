@@ -14,11 +14,11 @@ from typing import Any, Generic, TypeVar
 
 from swarm.basics.names import STACK_LABEL
 from swarm.specs.containers.task_parts import image_users
+from swarm.specs.networking.mentions import addresses_in_settings, host_names
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import PortKey, port_key
 from swarm.specs.scheduling.declarations import Quorum, quorum_of
 from swarm.specs.storage.anonymous import Owner, owner_of_anonymous
-from swarm.specs.storage.volumes import volume_mounts
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     NODE_ROLE_MANAGER,
@@ -30,6 +30,7 @@ from swarm.v1.types_pb2 import (
     NodeState,
     Service,
     ServiceRevision,
+    ServiceSpec,
     Volume,
 )
 
@@ -39,7 +40,7 @@ from orchestrator.core.store.objects import StoreObject
 T = TypeVar("T", bound=StoreObject)
 
 IndexKey = tuple[str, Hashable]  # (name of the index, key in it)
-_ANY_VOLUME = ""  # the key for a name with placeholders
+_ANY_SOURCE = ""  # the key for a name with placeholders
 
 
 def node_name(node: Node) -> str:
@@ -321,9 +322,32 @@ class ServiceTable(Table[Service]):
         """The service that publishes this ingress port."""
         return next(iter(self._find("port", key)), None)
 
+    def publishing_on_hosts(self, key: PortKey) -> tuple[Service, ...]:
+        """The services that publish this port in host mode."""
+        return self._find("host port", key)
+
+    def being_removed(self) -> tuple[Service, ...]:
+        return self._find("being removed", True)
+
     def in_stack(self, stack: str) -> tuple[Service, ...]:
         """The services of a stack, including those that are being removed."""
         return self._find("stack", stack)
+
+    def depending_on(self, stack: str, name: str) -> tuple[Service, ...]:
+        """Those of `in_stack` that wait for the service of this name."""
+        return self._find("dependency", (stack, name))
+
+    def with_host_name(self, stack: str, name: str) -> tuple[Service, ...]:
+        """Those of `in_stack` to which this name leads."""
+        return self._find("host name", (stack, name))
+
+    def mentioning(self, stack: str, host: str, port: int) -> tuple[Service, ...]:
+        """Those of `in_stack` whose command or variables have this address."""
+        return self._find("mention", (stack, host, port))
+
+    def with_configs(self, stack: str) -> tuple[Service, ...]:
+        """Those of `in_stack` that mount any config."""
+        return self._find("configs", stack)
 
     def routed(self) -> tuple[Service, ...]:
         """The services that have routes."""
@@ -340,9 +364,13 @@ class ServiceTable(Table[Service]):
     def with_domain(self, domain: str) -> tuple[Service, ...]:
         return self._find("domain", domain)
 
-    def may_mount(self, volume: str) -> tuple[Service, ...]:
-        """The services that mount this volume, or any whose name has placeholders. One may be listed twice."""
-        return self._find("volume", volume) + self._find("volume", _ANY_VOLUME)
+    def with_domains(self, domains: Iterable[str]) -> list[Service]:
+        """Each service once."""
+        return list({each.id: each for domain in sorted(set(domains)) for each in self.with_domain(domain)}.values())
+
+    def may_mount(self, source: str) -> tuple[Service, ...]:
+        """The services that mount this volume or host path, or any whose name has placeholders. One may be listed twice."""
+        return self._find("mount", source) + self._find("mount", _ANY_SOURCE)
 
     def is_virtual_ip(self, network_id: str, address: str) -> bool:
         return ("virtual ip", (network_id, address)) in self._index
@@ -351,13 +379,11 @@ class ServiceTable(Table[Service]):
     def index_keys(obj: Service) -> Iterable[IndexKey]:
         keys: list[IndexKey] = [("virtual ip", (vip.network_id, vip.address)) for vip in obj.virtual_ips]
         if stack := obj.spec.labels.get(STACK_LABEL):
-            keys.append(("stack", stack))
+            keys += _stack_keys(stack, obj.spec)
         if obj.removing:
-            return [*keys, ("removing", obj.spec.name)]
+            return [*keys, ("removing", obj.spec.name), ("being removed", True)]
         keys += [("name", obj.spec.name), ("lower name", obj.spec.name.lower())]
-        keys += [
-            ("volume", _ANY_VOLUME if "{{" in each.source else each.source) for each in volume_mounts(obj.spec.task)
-        ]
+        keys += _mount_keys(obj.spec)
         if partner_of(obj.spec.task):
             keys.append(("sidecar", True))
         if quorum := quorum_of(obj.spec):
@@ -366,9 +392,26 @@ class ServiceTable(Table[Service]):
             keys += [("routed", True), *(("domain", domain) for domain in {route.domain for route in obj.spec.routes})]
         for ports in (obj.spec.ports, obj.published_ports):
             keys += [
-                ("port", port_key(port)) for port in ports if port.published_port and port.mode != PUBLISH_MODE_HOST
+                ("host port" if port.mode == PUBLISH_MODE_HOST else "port", port_key(port))
+                for port in ports
+                if port.published_port
             ]
         return keys
+
+
+def _stack_keys(stack: str, spec: ServiceSpec) -> Iterator[IndexKey]:
+    yield "stack", stack
+    yield from (("dependency", (stack, each.service)) for each in spec.depends_on)
+    yield from (("host name", (stack, name)) for name in host_names(spec))
+    for host, ports in addresses_in_settings(spec.task.container).items():
+        yield from (("mention", (stack, host, port)) for port in ports)
+    if spec.task.container.configs:
+        yield "configs", stack
+
+
+def _mount_keys(spec: ServiceSpec) -> list[IndexKey]:
+    sources = {mount.source for mount in spec.task.container.mounts if mount.source}
+    return [("mount", key) for key in {_ANY_SOURCE if "{{" in each else each for each in sources}]
 
 
 class VersionTable(Table[T]):
@@ -399,12 +442,17 @@ class ClusterTable(Table[Cluster]):
 
 
 class RevisionTable(Table[ServiceRevision]):
-    """Service revisions, by service, and by the digest of their image if it is the swarm's own."""
+    """Service revisions, by service, by what they mount, and by the digest of their image if it is the swarm's own."""
 
     __slots__ = ()
 
     def of_service(self, service_id: str) -> tuple[ServiceRevision, ...]:
         return self._find("service", service_id)
+
+    def may_mount(self, sources: Iterable[str]) -> list[ServiceRevision]:
+        """The revisions that mount one of these volumes or host paths, or any whose name has placeholders."""
+        ids = {id_ for source in (*sources, _ANY_SOURCE) for id_ in self._index.get(("mount", source), ())}
+        return list(filter(None, map(self.get, sorted(ids))))
 
     def with_image(self, digest: str) -> tuple[ServiceRevision, ...]:
         return self._find("image", digest)
@@ -412,7 +460,7 @@ class RevisionTable(Table[ServiceRevision]):
     @staticmethod
     def index_keys(obj: ServiceRevision) -> Iterable[IndexKey]:
         digests = {each.image_digest for each in image_users(obj.spec.task) if each.image_in_swarm}
-        return [("service", obj.service_id), *(("image", digest) for digest in sorted(digests))]
+        return [("service", obj.service_id), *(("image", digest) for digest in sorted(digests)), *_mount_keys(obj.spec)]
 
 
 class ImageTable(Table[Image]):

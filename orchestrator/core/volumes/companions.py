@@ -73,15 +73,33 @@ class Companions(NamedTuple):
         return 2 * (not self.copied.are_on(found)) + (not suits_all)
 
 
+class _Users(dict[str, list[Service]]):
+    """The services that mount each local volume, including those that the releases of `stacks` are about to create."""
+
+    def __init__(self, snapshot: Snapshot, stacks: Iterable[str] = ()) -> None:
+        self._snapshot = snapshot
+        self.unwritten = list(_unwritten(snapshot, stacks))
+        self._coming: dict[str, list[Service]] = {}
+        for service in self.unwritten:
+            for name in _shared_names(snapshot, service.spec):
+                self._coming.setdefault(name, []).append(service)
+        self._names: dict[str, set[str]] = {}  # by service id
+
+    def __missing__(self, name: str) -> list[Service]:
+        stored = {each.id: each for each in self._snapshot.services.may_mount(name) if name in self.names_of(each)}
+        self[name] = [*stored.values(), *self._coming.get(name, ())]
+        return self[name]
+
+    def names_of(self, service: Service) -> set[str]:
+        if service.id not in self._names:
+            self._names[service.id] = _shared_names(self._snapshot, service.spec)
+        return self._names[service.id]
+
+
 def companions(snapshot: Snapshot, revisions: Iterable[ServiceRevision]) -> Mapping[str, Companions]:
     """The companions of each revision, by its id."""
     wanted = [(revision, _shared_names(snapshot, revision.spec)) for revision in revisions]
-    users: dict[str, list[Service]] = {}
-    if any(names for _, names in wanted):  # most services have no volumes
-        stacks = {revision.spec.labels.get(STACK_LABEL, "") for revision, names in wanted if names}
-        for service in (*snapshot.services, *_unwritten(snapshot, stacks)):
-            for name in _shared_names(snapshot, service.spec):
-                users.setdefault(name, []).append(service)
+    users = _Users(snapshot, {revision.spec.labels.get(STACK_LABEL, "") for revision, names in wanted if names})
     return {
         revision.id: _companions(snapshot, revision, users) if names else Companions() for revision, names in wanted
     }
@@ -89,9 +107,8 @@ def companions(snapshot: Snapshot, revisions: Iterable[ServiceRevision]) -> Mapp
 
 def linked_services(snapshot: Snapshot, service: Service) -> list[Service]:
     """The services that must share a node, including `service`. Empty if it is alone."""
-    (found,) = companions(snapshot, [ServiceRevision(service_id=service.id, spec=service.spec)]).values()
-    ids = sorted(found.linked.ids) if len(found.linked.ids) > 1 else []
-    return [snapshot.services[id_] for id_ in ids if id_ in snapshot.services]
+    linked, _ = _linked_to(snapshot, [snapshot.services.get(service.id) or service], _Users(snapshot))
+    return [snapshot.services[id_] for id_ in sorted(linked) if len(linked) > 1 and id_ in snapshot.services]
 
 
 def _unwritten(snapshot: Snapshot, stacks: Iterable[str]) -> Iterator[Service]:
@@ -104,9 +121,9 @@ def _unwritten(snapshot: Snapshot, stacks: Iterable[str]) -> Iterator[Service]:
                 yield Service(id=spec.name, spec=spec)
 
 
-def _companions(snapshot: Snapshot, revision: ServiceRevision, users: Mapping[str, list[Service]]) -> Companions:
+def _companions(snapshot: Snapshot, revision: ServiceRevision, users: _Users) -> Companions:
     mounted = _shared_names(snapshot, revision.spec)
-    direct = {user.id for name in mounted for user in users.get(name, ())}
+    direct = {user.id for name in mounted for user in users[name]}
     own = snapshot.services.get(revision.service_id) or Service(id=revision.service_id, spec=revision.spec)
     linked, names = _linked_to(snapshot, [own], users)  # not the revision, because scaling does not change that
     together = _located(snapshot, set(linked), names) if len(linked) > 1 else _replicas(snapshot, own, names)
@@ -123,13 +140,13 @@ def _companions(snapshot: Snapshot, revision: ServiceRevision, users: Mapping[st
 
 
 def _linked_to(
-    snapshot: Snapshot, services: Iterable[Service], users: Mapping[str, list[Service]]
+    snapshot: Snapshot, services: Iterable[Service], users: _Users
 ) -> tuple[dict[str, ServiceSpec], set[str]]:
     """These services and all that volumes link to them, by id, and the names of those volumes."""
     linked = {service.id: service.spec for service in services}
     names = list({name for spec in linked.values() for name in _linking_names(snapshot, spec)})
     for name in names:  # the list grows
-        for user in users.get(name, ()):
+        for user in users[name]:
             if user.id in linked or user.removing:
                 continue
             if name in (more := _linking_names(snapshot, user.spec)):
@@ -149,16 +166,14 @@ def _replicas(snapshot: Snapshot, service: Service, volumes: set[str]) -> Servic
     return found._replace(last_node=min(holders, default=""))
 
 
-def _copied_with(
-    snapshot: Snapshot, service: Service, volumes: set[str], users: Mapping[str, list[Service]]
-) -> Iterator[Service]:
+def _copied_with(snapshot: Snapshot, service: Service, volumes: set[str], users: _Users) -> Iterator[Service]:
     """The services of its stack that have volumes with copies, if one of `volumes` has copies. Members stay apart."""
     stack = service.spec.labels.get(STACK_LABEL)
     if not stack or not any(_has_copies(snapshot, name) for name in volumes) or group_of(snapshot, service.spec):
         return
-    for name, services in users.items():
-        for other in (each for each in services if each.spec.labels.get(STACK_LABEL) == stack and not each.removing):
-            is_copied = _has_copies(snapshot, name) and name in _linking_names(snapshot, other.spec)
+    for other in (*snapshot.services.in_stack(stack), *users.unwritten):
+        if other.spec.labels.get(STACK_LABEL) == stack and not other.removing:
+            is_copied = any(_has_copies(snapshot, name) for name in _linking_names(snapshot, other.spec))
             if is_copied and not group_of(snapshot, other.spec):
                 yield other
 

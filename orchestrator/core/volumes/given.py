@@ -13,6 +13,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 
 from swarm.rules.reports import is_cut
+from swarm.specs.storage.anonymous import owner_of_anonymous
 from swarm.specs.storage.volumes import copy_holders
 from swarm.specs.templates import expanded, values_of
 from swarm.v1.types_pb2 import NODE_STATE_READY, GivenVolumes, Node, Task
@@ -20,7 +21,7 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, GivenVolumes, Node, Task
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.states import has_run
-from orchestrator.core.store.tables import anonymous_volumes, reported_volumes
+from orchestrator.core.store.tables import reported_volumes
 from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.slots import local_volumes
 
@@ -83,11 +84,12 @@ def _held(node: Node) -> set[str]:
 
 def _with_role(snapshot: Snapshot, node: Node, names: set[str]) -> set[str]:
     """The volumes among `names` that a task of the node mounts, or for which the node was chosen."""
-    if not names:
-        return names
-    mounted = set(_mounted(snapshot, node.id, snapshot.tasks.on_node(node.id)))
-    slots = {(task.service_id, task.slot) for task in snapshot.tasks.on_node(node.id)}
-    mounted.update(name for name, owner in anonymous_volumes(node).items() if (owner.service_id, owner.slot) in slots)
+    revisions = {each.id for each in snapshot.revisions.may_mount(names)} if names else set()
+    tasks = (task for task in snapshot.tasks.on_node(node.id) if task.revision_id in revisions)
+    mounted = set(_mounted(snapshot, node.id, tasks)) if revisions else set()
+    if owners := {name: owner for name in names if (owner := owner_of_anonymous(name))}:
+        slots = {(task.service_id, task.slot) for task in snapshot.tasks.on_node(node.id)}
+        mounted.update(name for name, owner in owners.items() if (owner.service_id, owner.slot) in slots)
     return {name for name in names if name in mounted or node.id in _chosen_nodes(snapshot, name)}
 
 

@@ -48,6 +48,8 @@ def inherited_directories(snapshot: Snapshot, service: Service) -> list[SlotData
 def _left(snapshot: Snapshot) -> list[LeftDirectory]:
     """The list, with the directories of the services that are being removed, and without those that were passed on."""
     left = {_key(each): each for each in (snapshot.cluster or Cluster()).left_directories}
+    if not left and not snapshot.services.being_removed():
+        return []
     passed_on: set[tuple[str, int, str, str]] = set()
     for service in sorted(filter(_may_be_bound, snapshot.services), key=lambda each: each.id):
         stack = _stack_of(service)

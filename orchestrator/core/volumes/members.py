@@ -8,8 +8,10 @@ member gets no older contents alone, and advice for a service that only looks li
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from typing import NamedTuple
 
+from swarm.basics.names import STACK_LABEL
 from swarm.specs.scheduling.declarations import Quorum, quorum_of
 from swarm.specs.storage.replication import lookalikes
 from swarm.specs.storage.writers import written_volumes
@@ -46,7 +48,8 @@ def group_of(snapshot: Snapshot, spec: ServiceSpec) -> list[ServiceSpec]:
     joins several services."""
     if quorum := quorum_of(spec):
         return [each.spec for each in services_of(snapshot, quorum)]
-    return lookalikes(spec, (each.spec for each in snapshot.services if not each.removing))
+    named = partial(snapshot.services.with_host_name, spec.labels.get(STACK_LABEL, ""))
+    return lookalikes(spec, lambda name: (each.spec for each in named(name) if not each.removing))
 
 
 def quorum_using(snapshot: Snapshot, volume: Volume) -> Quorum | None:

@@ -27,8 +27,8 @@ def check_writers(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
     for mount in _written(spec):
         others = (
             service.spec
-            for service in snapshot.services
-            if not service.removing and (not is_one_off or any(map(is_live, snapshot.tasks.of_service(service.id))))
+            for service in snapshot.services.may_mount(mount.source)
+            if not is_one_off or any(map(is_live, snapshot.tasks.of_service(service.id)))
         )
         check_sole_writer(spec, mount, volume_named(snapshot, mount.source).spec, others)
 

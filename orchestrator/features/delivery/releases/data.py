@@ -63,9 +63,11 @@ def former_writer(snapshot: Snapshot, old: types.ServiceSpec, new: types.Service
     gained = written_data(new) - written_data(old)
     if not gained or is_job(new):
         return None
-    for service in services_of(snapshot, new.labels.get(STACK_LABEL, "")):
-        if service.spec.name == new.name:
-            continue  # the order of its updates decides
+    mounting = {each.service_id for each in snapshot.revisions.may_mount(gained)}
+    for service in sorted(filter(None, map(snapshot.services.get, mounting)), key=lambda each: each.spec.name):
+        is_of_stack = STACK_LABEL in new.labels and service.spec.labels.get(STACK_LABEL) == new.labels[STACK_LABEL]
+        if not is_of_stack or service.removing or service.spec.name == new.name:  # its own order of updates decides
+            continue
         given_up = gained - written_data(service.spec)
         for task in snapshot.tasks.of_service(service.id):
             may_run = task.node_id and not task.run and not is_confirmed_stopped(task)

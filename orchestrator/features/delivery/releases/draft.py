@@ -30,7 +30,7 @@ from orchestrator.core.services.closed_paths import closed_notes
 from orchestrator.core.services.edits import with_edits
 from orchestrator.core.services.gate import Admitted, check_transaction
 from orchestrator.core.services.verdicts import is_held_back, last_served
-from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds, merge_changes
+from orchestrator.core.store import Change, Create, Key, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.core.store.changes import key_of_change, to_action
 from orchestrator.core.store.hidden import values_at
 from orchestrator.features.delivery.releases.contents import current_objects, service_named
@@ -174,7 +174,7 @@ class Draft:
         for old in reversed(self.snapshot.table(kind).versions(new.spec.name)):
             is_same = values_at(old, kind.versioned) == values_at(new, kind.versioned)
             # The reaper may be removing a version that no revision names.
-            if is_same and any((kind, old.id) in kinds.used_by(each.spec) for each in self.snapshot.revisions):
+            if is_same and (kind, old.id) in self._used:
                 return Update(kind.message(id=old.id, meta=old.meta, spec=new.spec, number=new.number))
         return Create(new)
 
@@ -247,6 +247,11 @@ class Draft:
 
     def _warn(self, warnings: Iterable[str]) -> None:
         self.release.warnings.extend(each for each in dict.fromkeys(warnings) if each not in self.release.warnings)
+
+    @cached_property
+    def _used(self) -> set[Key]:
+        """The objects that stored revisions name."""
+        return {key for revision in self.base.revisions for key in kinds.used_by(revision.spec)}
 
     @cached_property
     def _counts(self) -> TaskCounts:

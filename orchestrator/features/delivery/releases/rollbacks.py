@@ -10,7 +10,7 @@ from swarm.basics.names import QUORUM_LABEL, some_of
 from swarm.specs.https.routes import route_secrets
 from swarm.specs.scheduling.declarations import keep_quorum
 from swarm.specs.scheduling.modes import is_job
-from swarm.specs.storage.writers import common_data
+from swarm.specs.storage.writers import common_data, data_keys
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
@@ -169,8 +169,8 @@ def _add(
     running = captured(snapshot, history.name)
     kept = {spec.name: spec for spec in running.services if spec.name in spared}
     differing = [name for name, spec in kept.items() if spec not in stack.services]
-    restored = [spec for spec in stack.services if spec.name not in kept]
-    sharing = {spec.name for spec in stack.services if any(common_data(spec, other) for other in restored)}
+    restored = {key for spec in stack.services if spec.name not in kept for key in data_keys(spec)}
+    sharing = {spec.name for spec in stack.services if not restored.isdisjoint(data_keys(spec))}
     stack.services = list(({spec.name: spec for spec in stack.services} | kept).values())
     stack, guarded = restored_stack(stack, [*(stack_of(snapshot, each) for each in history.releases), running], current)
     keep_order(stack, current)  # an earlier order could form a cycle with the stored one while the specs are written

@@ -80,6 +80,11 @@ def table_with(spec: ServiceSpec, services: Iterable[Service]) -> RouteTable:
     return RouteTable(route for each in (*others, spec) for route in each.routes)
 
 
+def deciding_domains(*specs: ServiceSpec) -> set[str]:
+    """The domains whose routes decide about the requests that the routes of these specs can get."""
+    return {name for spec in specs for route in spec.routes for name in (route.domain, _wildcard(route.domain))}
+
+
 def _wildcard(domain: str) -> str:
     return WILDCARD + domain.partition(".")[2]
 

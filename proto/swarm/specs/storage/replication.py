@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
-from swarm.basics.names import STACK_LABEL
+from swarm.specs.networking.mentions import host_names
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import is_job, most_replicas
 from swarm.specs.storage.volumes import binds, volume_mounts
@@ -14,23 +14,32 @@ from swarm.specs.templates import is_for_slot
 from swarm.v1.types_pb2 import ServiceSpec
 
 
-def lookalikes(spec: ServiceSpec, others: Iterable[ServiceSpec]) -> list[ServiceSpec]:
+def lookalikes(spec: ServiceSpec, named: Callable[[str], Iterable[ServiceSpec]]) -> list[ServiceSpec]:
     """The services that look like one cluster with this one, by name, and including it. Empty if it does not look like a
     member, or if it declares its quorum.
 
     Replicas with a volume for each slot look like members. So do the services of a stack that run the same program,
-    have their own volumes, and name each other."""
+    have their own volumes, and name each other. `named` returns the services of its stack that have a host name."""
     if not (own := _undeclared_data(spec)):
         return []
-    stack = spec.labels.get(STACK_LABEL)
+    others = {other.name: other for word in _words(spec) for other in named(word) if other.name != spec.name}
     peers = [
         other
-        for other in others
-        if stack and other.labels.get(STACK_LABEL) == stack and other.name != spec.name and is_same_program(spec, other)
-        if (data := _undeclared_data(other)) and own.isdisjoint(data) and _names(spec, other) and _names(other, spec)
+        for other in others.values()
+        if is_same_program(spec, other) and (data := _undeclared_data(other)) and own.isdisjoint(data)
+        if not _words(other).isdisjoint(host_names(spec))
     ]
     has_slots = most_replicas(spec) > 1 and any(is_for_slot(name) for name in own)
     return sorted([spec, *peers], key=lambda each: each.name) if peers or has_slots else []
+
+
+def by_host_name(specs: Iterable[ServiceSpec]) -> Callable[[str], Iterable[ServiceSpec]]:
+    """The argument `named` of `lookalikes`, for the specs of one stack."""
+    found: dict[str, list[ServiceSpec]] = {}
+    for spec in specs:
+        for name in host_names(spec):
+            found.setdefault(name, []).append(spec)
+    return lambda name: found.get(name, ())
 
 
 def _undeclared_data(spec: ServiceSpec) -> set[str]:
@@ -41,10 +50,8 @@ def _undeclared_data(spec: ServiceSpec) -> set[str]:
     }
 
 
-def _names(spec: ServiceSpec, other: ServiceSpec) -> bool:
-    """Whether the command or a variable of `spec` has a host name of `other`."""
+def _words(spec: ServiceSpec) -> set[str]:
+    """Those of its command and of the values of its variables."""
     container = spec.task.container
     texts = (*container.command, *container.args, *(each.partition("=")[2] for each in container.env))
-    words = {word for text in texts for word in re.findall(r"[\w-]+", text)}
-    aliases = (alias for each in other.task.networks for alias in each.aliases)
-    return not words.isdisjoint((other.name, other.task.container.hostname, *aliases))
+    return {word for text in texts for word in re.findall(r"[\w-]+", text)}

@@ -90,8 +90,14 @@ def common_data(one: ServiceSpec, other: ServiceSpec) -> set[str]:
     """The volumes and paths to which both write.
 
     A path counts only for the same program, because unrelated services share directories of the host."""
-    paths = written_paths(one) & written_paths(other) if is_same_program(one, other) else set()
-    return paths | written_volumes(one) & written_volumes(other)
+    return {source for source, _ in data_keys(one) & data_keys(other)}
+
+
+def data_keys(spec: ServiceSpec) -> set[tuple[str, str]]:
+    """Two services have `common_data` if they share a key. That is a volume, or a path with the program."""
+    return {(name, "") for name in written_volumes(spec)} | {
+        (path, repository_of(spec)) for path in written_paths(spec)
+    }
 
 
 def is_same_program(one: ServiceSpec, other: ServiceSpec) -> bool:
