@@ -232,9 +232,8 @@ def _lost_mounts(
     for spec in stack.services:
         own = _volume_mounts(spec)
         if spec.name in services:
-            lost = [
-                old for old in _volume_mounts(services[spec.name].spec) if all(old.source != new.source for new in own)
-            ]
+            sources = {new.source for new in own}
+            lost = [old for old in _volume_mounts(services[spec.name].spec) if old.source not in sources]
         else:
             earlier = (mount for old in pruned if is_same_program(old, spec) for mount in _volume_mounts(old))
             lost = [old for old in earlier if old.source not in used and any(old.target == new.target for new in own)]

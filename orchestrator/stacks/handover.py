@@ -24,6 +24,29 @@ from swarm.v1.routes_pb2 import Route
 from orchestrator.stacks.model import in_order
 
 
+class Entrances:
+    """Services by their ports and domains, so that one need not be compared with all others."""
+
+    def __init__(self, specs: Iterable[types.ServiceSpec] = ()) -> None:
+        self._users: dict[PortKey | str, list[types.ServiceSpec]] = {}
+        self.has_routes = False
+        for spec in specs:
+            self.add(spec)
+
+    def add(self, spec: types.ServiceSpec) -> None:
+        self.has_routes |= bool(spec.routes)
+        for key in self._keys(spec):
+            self._users.setdefault(key, []).append(spec)
+
+    def rivals_of(self, spec: types.ServiceSpec) -> list[types.ServiceSpec]:
+        """Those that have one of its ports or domains."""
+        return list({each.name: each for key in self._keys(spec) for each in self._users.get(key, ())}.values())
+
+    @staticmethod
+    def _keys(spec: types.ServiceSpec) -> Iterable[PortKey | str]:
+        return dict.fromkeys([*map(port_key, spec.ports), *(route.domain for route in spec.routes)])
+
+
 def port_conflicts(
     spec: types.ServiceSpec, holders: Iterable[types.ServiceSpec]
 ) -> Iterator[tuple[PortKey, types.ServiceSpec]]:
@@ -74,14 +97,9 @@ def deployment_order(
     """The services, each after those that it depends on. If possible, also after those whose ports or routes it takes."""
     by_name = {spec.name: spec for spec in specs}
     needs = {spec.name: {one.service for one in spec.depends_on} & by_name.keys() for spec in specs}
-    kept = [holder for holder in current if holder.name in by_name and has_entrances(holder)]
-    names = in_order({spec.name: needs[spec.name] | _holders(spec, kept) for spec in specs})
+    kept = Entrances(holder for holder in current if holder.name in by_name)
+    names = in_order({spec.name: needs[spec.name] | _holders(spec, kept.rivals_of(spec)) for spec in specs})
     return [by_name[name] for name in dict.fromkeys([*names, *in_order(needs), *by_name])]
-
-
-def has_entrances(spec: types.ServiceSpec) -> bool:
-    """Whether it has ports or routes. Most services have none, so they need not be compared with all others."""
-    return bool(spec.ports or spec.routes)
 
 
 def _holders(spec: types.ServiceSpec, others: Sequence[types.ServiceSpec]) -> set[str]:

@@ -27,8 +27,8 @@ from swarm.v1.routes_pb2 import Route
 from orchestrator.stacks import checks
 from orchestrator.stacks.guards import Transition, with_closed_routes
 from orchestrator.stacks.handover import (
+    Entrances,
     deployment_order,
-    has_entrances,
     interim,
     overlap,
     port_conflicts,
@@ -213,33 +213,35 @@ def _handover(
     network_ids = {step.stored.id for step in networks}
     stored = {name: service.spec for name, service in services.items()}
 
-    def needed_ports(holder: types.Service, specs: Sequence[types.ServiceSpec]) -> set[PortKey]:
-        needed = {port for spec in specs for port, _ in port_conflicts(spec, [holder.spec])}
-        if any(spec.routes for spec in specs):
-            kept = (proxy_ports(spec) for spec in ordered if spec.name == holder.spec.name)
-            needed |= proxy_ports(holder.spec).difference(*kept)
+    wanted = {spec.name: spec for spec in ordered}
+
+    def needed_ports(holder: types.Service, takers: Entrances) -> set[PortKey]:
+        needed = {port for spec in takers.rivals_of(holder.spec) for port, _ in port_conflicts(spec, [holder.spec])}
+        if takers.has_routes:
+            needed |= proxy_ports(holder.spec) - proxy_ports(wanted.get(holder.spec.name, types.ServiceSpec()))
         return needed
 
-    def vacate(holder: types.Service, specs: Sequence[types.ServiceSpec]) -> Vacate | None:
-        specs = specs if has_entrances(holder.spec) else ()
-        conflicts = [each for spec in specs for each in route_conflicts(spec, [holder.spec])]
+    def vacate(holder: types.Service, takers: Entrances) -> Vacate | None:
+        conflicts = [each for spec in takers.rivals_of(holder.spec) for each in route_conflicts(spec, [holder.spec])]
         data = {source for source, _ in taken_data(holder.spec, ordered, stored)}
-        found = Vacate(holder, needed_ports(holder, specs), network_ids, conflicts, data)
+        found = Vacate(holder, needed_ports(holder, takers), network_ids, conflicts, data)
         return found if found.ports or conflicts or found.stops_tasks else None
 
     def guarded(step: Vacate) -> Vacate:
         return replace(step, placeholders=routes.write(step.stored.spec.name, step.spec.routes))
 
+    takers, earlier = Entrances(ordered), Entrances()
     for step in unused:
-        if step.kind == "service" and (needed := vacate(step.stored, ordered)):
+        if step.kind == "service" and (needed := vacate(step.stored, takers)):
             if routes.can_remove([step.stored.spec.name]):
                 routes.write(step.stored.spec.name, ())
                 yield step
             else:
                 yield guarded(needed)
-    for place, spec in enumerate(ordered):
-        if spec.name in services and (needed := vacate(services[spec.name], ordered[:place])):
+    for spec in ordered:
+        if spec.name in services and (needed := vacate(services[spec.name], earlier)):
             yield guarded(needed)
+        earlier.add(spec)
     yield from networks
 
 

@@ -58,7 +58,7 @@ from orchestrator.core.controllers.runs import has_timed_out
 from orchestrator.core.controllers.service_view import ServiceState, Slot
 from orchestrator.core.controllers.stall_reason import is_of_earlier_run, remark_on, stall_reason
 from orchestrator.core.controllers.updates import failures
-from orchestrator.core.queries.pods import main_of, pods_of
+from orchestrator.core.queries.pods import main_of, pod_of
 from orchestrator.core.queries.restarts import exited_by_itself, restart_at
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
 from orchestrator.core.services.update_defaults import monitor_period
@@ -185,7 +185,7 @@ def measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: flo
 
     A service that waits for the rest of its pod fails with that."""
     progress = _measure(snapshot, service, before, now)
-    if not progress.outcome and (pod := pods_of(snapshot).get(service.id)) is not None:
+    if not progress.outcome and (pod := pod_of(snapshot, service.id)) is not None:
         others = (_measure(snapshot, each, each.update_status, now) for each in pod.services if each.id != service.id)
         if (failed := next((each for each in others if each.outcome == OUTCOME_FAILED), None)) is not None:
             progress.outcome, progress.message = OUTCOME_FAILED, failed.message

@@ -13,6 +13,7 @@ updates of their own, and join whichever partner they find.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -39,31 +40,42 @@ class Pod(NamedTuple):
         return (self.main, *self.sidecars)
 
 
-class _Found(NamedTuple):
-    pods: Mapping[str, Pod]
-    undecided: Mapping[
-        str, tuple[Service, Service]
-    ]  # a sidecar and its partner for which `_follows` raised, by both ids
-
-
 # Each round asks for these, and the tables seldom change.
-_PODS: WeakKeyDictionary[ServiceTable, _Found] = WeakKeyDictionary()
+_PODS: WeakKeyDictionary[ServiceTable, Mapping[str, Pod]] = WeakKeyDictionary()
 
 
 def pods_of(snapshot: Snapshot) -> Mapping[str, Pod]:
     """By the ids of all their services."""
-    return _found(snapshot.services).pods
+    if (found := _PODS.get(snapshot.services)) is None:
+        pods = filter(None, (pod_of(snapshot, each.id) for each in snapshot.services.sidecars()))
+        found = _PODS[snapshot.services] = {service.id: pod for pod in pods for service in pod.services}
+    return found
+
+
+def pod_of(snapshot: Snapshot, service_id: str) -> Pod | None:
+    """The pod of a main service or of a sidecar. A release asks after each write, so this looks at no other pod."""
+    if (pods := _PODS.get(snapshot.services)) is not None:
+        return pods.get(service_id)
+    if (main := _main_or_self(snapshot.services, service_id)) is None:
+        return None
+    sidecars = []
+    for sidecar in sorted(snapshot.services.using_network_of(main.spec.name), key=lambda each: each.spec.name):
+        with suppress(Exception):  # `check_pod` raises it again
+            if _follows(sidecar, main):
+                sidecars.append(sidecar)
+    pod = Pod(main, sidecars)
+    return pod if sidecars and any(each.id == service_id for each in pod.services) else None
 
 
 def sidecars_of(snapshot: Snapshot, service_id: str) -> Sequence[Service]:
     """Empty unless it is the main service of a pod."""
-    pod = pods_of(snapshot).get(service_id)
+    pod = pod_of(snapshot, service_id)
     return pod.sidecars if pod is not None and pod.main.id == service_id else ()
 
 
 def main_of(snapshot: Snapshot, service_id: str) -> Service | None:
     """None unless it is a sidecar in a pod."""
-    pod = pods_of(snapshot).get(service_id)
+    pod = pod_of(snapshot, service_id)
     return pod.main if pod is not None and pod.main.id != service_id else None
 
 
@@ -71,29 +83,17 @@ def check_pod(snapshot: Snapshot, service_id: str) -> None:
     """Raises the exception that may have kept the service out of a pod.
 
     The queries above raise nothing, because all services share them, and users must be able to update this one."""
-    if pair := _found(snapshot.services).undecided.get(service_id):
-        _follows(*pair)
+    if (main := _main_or_self(snapshot.services, service_id)) is not None:
+        for sidecar in snapshot.services.using_network_of(main.spec.name):
+            if service_id in (main.id, sidecar.id):
+                _follows(sidecar, main)
 
 
-def _found(services: ServiceTable) -> _Found:
-    if (found := _PODS.get(services)) is None:
-        found = _PODS[services] = _find(services)
-    return found
-
-
-def _find(services: ServiceTable) -> _Found:
-    members: dict[str, list[Service]] = {}
-    undecided = {}
-    for sidecar in sorted(services.sidecars(), key=lambda each: each.spec.name):
-        if (main := services.by_name(partner_of(sidecar.spec.task))) is None:
-            continue
-        try:
-            if _follows(sidecar, main):
-                members.setdefault(main.id, []).append(sidecar)
-        except Exception:  # noqa: BLE001 – `check_pod` raises it again
-            undecided[sidecar.id] = undecided[main.id] = sidecar, main
-    pods = (Pod(services[main_id], sidecars) for main_id, sidecars in members.items())
-    return _Found({service.id: pod for pod in pods for service in pod.services}, undecided)
+def _main_or_self(services: ServiceTable, service_id: str) -> Service | None:
+    """The service whose network this one uses."""
+    if (service := services.get(service_id)) is None or service.removing:
+        return None
+    return services.by_name(partner) if (partner := partner_of(service.spec.task)) else service
 
 
 def _follows(sidecar: Service, main: Service) -> bool:

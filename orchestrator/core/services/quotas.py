@@ -25,7 +25,7 @@ from swarm.v1.teams_pb2 import Quota, TeamSpec, TeamUsage
 from swarm.v1.types_pb2 import Service, ServiceSpec
 
 from orchestrator.core.queries.clones import clone_owning
-from orchestrator.core.queries.pods import pods_of
+from orchestrator.core.queries.pods import pod_of
 from orchestrator.core.queries.update_status import is_automatic_rollback
 from orchestrator.core.store import Kind, kinds
 from orchestrator.core.store.changes import Change, key_of_change
@@ -56,7 +56,7 @@ def check_quotas(before: Snapshot, changes: Collection[Change]) -> None:
     if not (written and before.teams):
         return
     after = before.with_changes(changes)
-    pods = [pod for _, id_ in written if (pod := pods_of(after).get(id_))]
+    pods = [pod for _, id_ in written if (pod := pod_of(after, id_))]
     written += [(kinds.SERVICE, each.id) for pod in pods for each in pod.sidecars]  # they grow with their main service
     problems: list[str] = []
     growths: dict[tuple[str, _Use], Counter[str]] = defaultdict(Counter)
@@ -124,7 +124,7 @@ def team_usage(snapshot: Snapshot, team: TeamSpec) -> TeamUsage:
 
 
 def _usage(snapshot: Snapshot, service: Service) -> Counter[str]:
-    pod = pods_of(snapshot).get(service.id)
+    pod = pod_of(snapshot, service.id)
     return usage_of(service, len(snapshot.nodes), snapshot.specs_of(service)[-1].task, pod.main if pod else None)
 
 

@@ -17,7 +17,7 @@ from swarm.specs.storage.writers import holds_data
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, NODE_ROLE_WORKER, NODE_STATE_DOWN, Service, ServiceSpec
 
-from orchestrator.core.queries.pods import pods_of
+from orchestrator.core.queries.pods import pod_of
 from orchestrator.core.services.databases import is_database
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.levels import level_of
@@ -79,7 +79,7 @@ def order_warnings(snapshot: Snapshot, service: Service, before: ServiceSpec) ->
 
 def _pod_of(snapshot: Snapshot, service: Service) -> Sequence[Service]:
     """The main service first."""
-    pod = pods_of(snapshot).get(service.id)
+    pod = pod_of(snapshot, service.id)
     return (service,) if pod is None else (pod.main, *pod.sidecars)
 
 

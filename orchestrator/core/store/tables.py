@@ -357,6 +357,10 @@ class ServiceTable(Table[Service]):
         """The services that use the network of another container."""
         return self._find("sidecar", True)
 
+    def using_network_of(self, name: str) -> tuple[Service, ...]:
+        """The `sidecars` that name this service or container."""
+        return self._find("partner", name)
+
     def in_quorum(self, quorum: Quorum) -> tuple[Service, ...]:
         """The services whose tasks are the members of the quorum."""
         return self._find("quorum", quorum)
@@ -384,8 +388,8 @@ class ServiceTable(Table[Service]):
             return [*keys, ("removing", obj.spec.name), ("being removed", True)]
         keys += [("name", obj.spec.name), ("lower name", obj.spec.name.lower())]
         keys += _mount_keys(obj.spec)
-        if partner_of(obj.spec.task):
-            keys.append(("sidecar", True))
+        if partner := partner_of(obj.spec.task):
+            keys += [("sidecar", True), ("partner", partner)]
         if quorum := quorum_of(obj.spec):
             keys.append(("quorum", quorum))
         if obj.spec.routes:

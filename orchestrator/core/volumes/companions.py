@@ -12,7 +12,10 @@ fail over to one moment (`sets`).
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from functools import cached_property
 from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
@@ -21,7 +24,7 @@ from swarm.specs.scheduling.constraints import Constraint, parse_constraint
 from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.storage.volumes import asks_to_spread
 from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING
-from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec
+from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec, Task
 
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.queries.team_rules import constraints_of
@@ -73,41 +76,94 @@ class Companions(NamedTuple):
         return 2 * (not self.copied.are_on(found)) + (not suits_all)
 
 
-class _Users(dict[str, list[Service]]):
-    """The services that mount each local volume, including those that the releases of `stacks` are about to create."""
+@dataclass
+class _Facts:
+    """What a service means for its companions. Each of them asks, so the answers are kept."""
+
+    snapshot: Snapshot
+    service: Service
+
+    @cached_property
+    def names(self) -> set[str]:
+        return _shared_names(self.snapshot, self.service.spec)
+
+    @cached_property
+    def linking_names(self) -> set[str]:
+        spec = self.service.spec
+        is_spread = mode_name(spec).startswith("global") or asks_to_spread(spec)
+        return set() if is_spread else _shared_names(self.snapshot, spec, with_fresh=False)
+
+    @cached_property
+    def homes(self) -> set[str]:
+        """The primary nodes of these volumes."""
+        return {volume_named(self.snapshot, name).home.node_id for name in self.linking_names} - {""}
+
+    @cached_property
+    def is_copied(self) -> bool:
+        """False for members, which stay apart."""
+        return _has_copies(self.snapshot, self.linking_names) and not group_of(self.snapshot, self.service.spec)
+
+    @cached_property
+    def constraints(self) -> list[Constraint]:
+        return [parse_constraint(text) for text in constraints_of(self.snapshot, self.service.spec)]
+
+    @cached_property
+    def revisions(self) -> list[tuple[str, set[str], list[Task]]]:
+        """The id of each, with its volumes and with its tasks that have a node."""
+        placed = defaultdict(list)
+        for task in self.snapshot.tasks.of_service(self.service.id):
+            if task.node_id:
+                placed[task.revision_id].append(task)
+        revisions = self.snapshot.revisions.of_service(self.service.id)
+        return [(each.id, _shared_names(self.snapshot, each.spec), placed[each.id]) for each in revisions]
+
+
+class _Sharing:
+    """Who mounts which volume in one snapshot, including the services that the releases of `stacks` are about to create."""
 
     def __init__(self, snapshot: Snapshot, stacks: Iterable[str] = ()) -> None:
         self._snapshot = snapshot
-        self.unwritten = list(_unwritten(snapshot, stacks))
-        self._coming: dict[str, list[Service]] = {}
-        for service in self.unwritten:
+        self._unwritten = list(_unwritten(snapshot, stacks))
+        self._unlisted: dict[str, list[Service]] = {}  # by volume; the table's index of mounts lacks them
+        for service in (*self._unwritten, *snapshot.services.being_removed()):
             for name in _shared_names(snapshot, service.spec):
-                self._coming.setdefault(name, []).append(service)
-        self._names: dict[str, set[str]] = {}  # by service id
+                self._unlisted.setdefault(name, []).append(service)
+        self._facts: dict[str, _Facts] = {}  # by service id
+        self._users: dict[str, list[Service]] = {}
+        self._with_copies: dict[str, list[Service]] = {}
 
-    def __missing__(self, name: str) -> list[Service]:
-        stored = {each.id: each for each in self._snapshot.services.may_mount(name) if name in self.names_of(each)}
-        self[name] = [*stored.values(), *self._coming.get(name, ())]
-        return self[name]
+    def of(self, service: Service) -> _Facts:
+        if service.id not in self._facts:
+            self._facts[service.id] = _Facts(self._snapshot, service)
+        return self._facts[service.id]
 
-    def names_of(self, service: Service) -> set[str]:
-        if service.id not in self._names:
-            self._names[service.id] = _shared_names(self._snapshot, service.spec)
-        return self._names[service.id]
+    def users(self, name: str) -> list[Service]:
+        if name not in self._users:
+            stored = {each.id: each for each in self._snapshot.services.may_mount(name) if name in self.of(each).names}
+            self._users[name] = [*stored.values(), *self._unlisted.get(name, ())]
+        return self._users[name]
+
+    def with_copies(self, stack: str) -> list[Service]:
+        """The services of the stack that have volumes with copies."""
+        if stack not in self._with_copies:
+            coming = (each for each in self._unwritten if each.spec.labels.get(STACK_LABEL) == stack)
+            services = (*self._snapshot.services.in_stack(stack), *coming)
+            self._with_copies[stack] = [each for each in services if not each.removing and self.of(each).is_copied]
+        return self._with_copies[stack]
 
 
 def companions(snapshot: Snapshot, revisions: Iterable[ServiceRevision]) -> Mapping[str, Companions]:
     """The companions of each revision, by its id."""
     wanted = [(revision, _shared_names(snapshot, revision.spec)) for revision in revisions]
-    users = _Users(snapshot, {revision.spec.labels.get(STACK_LABEL, "") for revision, names in wanted if names})
+    sharing = _Sharing(snapshot, {revision.spec.labels.get(STACK_LABEL, "") for revision, names in wanted if names})
     return {
-        revision.id: _companions(snapshot, revision, users) if names else Companions() for revision, names in wanted
+        revision.id: _companions(snapshot, revision, sharing) if names else Companions() for revision, names in wanted
     }
 
 
 def linked_services(snapshot: Snapshot, service: Service) -> list[Service]:
     """The services that must share a node, including `service`. Empty if it is alone."""
-    linked, _ = _linked_to(snapshot, [snapshot.services.get(service.id) or service], _Users(snapshot))
+    linked, _ = _linked_to([snapshot.services.get(service.id) or service], _Sharing(snapshot))
     return [snapshot.services[id_] for id_ in sorted(linked) if len(linked) > 1 and id_ in snapshot.services]
 
 
@@ -121,90 +177,72 @@ def _unwritten(snapshot: Snapshot, stacks: Iterable[str]) -> Iterator[Service]:
                 yield Service(id=spec.name, spec=spec)
 
 
-def _companions(snapshot: Snapshot, revision: ServiceRevision, users: _Users) -> Companions:
+def _companions(snapshot: Snapshot, revision: ServiceRevision, sharing: _Sharing) -> Companions:
     mounted = _shared_names(snapshot, revision.spec)
-    direct = {user.id for name in mounted for user in users[name]}
+    direct = {user.id: sharing.of(user) for name in mounted for user in sharing.users(name)}
+    direct.pop(revision.service_id, None)
     own = snapshot.services.get(revision.service_id) or Service(id=revision.service_id, spec=revision.spec)
-    linked, names = _linked_to(snapshot, [own], users)  # not the revision, because scaling does not change that
-    together = _located(snapshot, set(linked), names) if len(linked) > 1 else _replicas(snapshot, own, names)
-    others = _copied_with(snapshot, own, names, users)
-    copied, copied_names = _linked_to(snapshot, (each for each in others if each.id not in linked), users)
-    homes = {volume_named(snapshot, name).home.node_id for name in copied_names} - {""}
+    linked, names = _linked_to([own], sharing)  # not the revision, because scaling does not change that
+    together = _located(linked, names) if len(linked) > 1 else _replicas(snapshot, sharing.of(own), names)
+    stack = own.spec.labels.get(STACK_LABEL)
+    is_copied = _has_copies(snapshot, names) and not group_of(snapshot, own.spec)
+    others = sharing.with_copies(stack) if stack and is_copied else ()
+    copied, copied_names = _linked_to((each for each in others if each.id not in linked), sharing)
+    home = min((node_id for each in copied.values() for node_id in each.homes), default="")
     return Companions(
-        _located(snapshot, direct - {revision.service_id}, mounted),
+        _located(direct, mounted),
         together,
-        _constraints(snapshot, linked.values() if together.ids else ()),
-        _located(snapshot, set(copied), copied_names)._replace(last_node=min(homes, default="")),
-        _constraints(snapshot, copied.values()),
+        _constraints(linked.values() if together.ids else ()),
+        _located(copied, copied_names)._replace(last_node=home),
+        _constraints(copied.values()),
     )
 
 
-def _linked_to(
-    snapshot: Snapshot, services: Iterable[Service], users: _Users
-) -> tuple[dict[str, ServiceSpec], set[str]]:
+def _linked_to(services: Iterable[Service], sharing: _Sharing) -> tuple[dict[str, _Facts], set[str]]:
     """These services and all that volumes link to them, by id, and the names of those volumes."""
-    linked = {service.id: service.spec for service in services}
-    names = list({name for spec in linked.values() for name in _linking_names(snapshot, spec)})
-    for name in names:  # the list grows
-        for user in users[name]:
-            if user.id in linked or user.removing:
-                continue
-            if name in (more := _linking_names(snapshot, user.spec)):
-                linked[user.id] = user.spec
-                names += more.difference(names)
-    return linked, set(names)
+    linked = {service.id: sharing.of(service) for service in services}
+    names = {name for each in linked.values() for name in each.linking_names}
+    waiting = list(names)
+    while waiting:
+        for user in sharing.users(name := waiting.pop()):
+            if user.id not in linked and not user.removing and name in (more := sharing.of(user).linking_names):
+                linked[user.id] = sharing.of(user)
+                waiting += more - names
+                names |= more
+    return linked, names
 
 
-def _replicas(snapshot: Snapshot, service: Service, volumes: set[str]) -> Services:
+def _replicas(snapshot: Snapshot, own: _Facts, volumes: set[str]) -> Services:
     """The service itself, if its new replicas join the node of its volumes. They do not if these are on several nodes."""
+    service = own.service
     if not (volumes and wants_one_node(snapshot, service)):
         return Services()
-    found = _located(snapshot, {service.id}, volumes)
+    found = _located({service.id: own}, volumes)
     holders = nodes_with_files(snapshot, service, volumes)
     if len(holders | nodes_in_use(snapshot, service.id, found.revisions)) > 1:
         return Services()
     return found._replace(last_node=min(holders, default=""))
 
 
-def _copied_with(snapshot: Snapshot, service: Service, volumes: set[str], users: _Users) -> Iterator[Service]:
-    """The services of its stack that have volumes with copies, if one of `volumes` has copies. Members stay apart."""
-    stack = service.spec.labels.get(STACK_LABEL)
-    if not stack or not any(_has_copies(snapshot, name) for name in volumes) or group_of(snapshot, service.spec):
-        return
-    for other in (*snapshot.services.in_stack(stack), *users.unwritten):
-        if other.spec.labels.get(STACK_LABEL) == stack and not other.removing:
-            is_copied = any(_has_copies(snapshot, name) for name in _linking_names(snapshot, other.spec))
-            if is_copied and not group_of(snapshot, other.spec):
-                yield other
+def _has_copies(snapshot: Snapshot, names: Iterable[str]) -> bool:
+    """Whether any of these volumes has."""
+    return any(volume_named(snapshot, name).spec.copies.count for name in names)
 
 
-def _has_copies(snapshot: Snapshot, name: str) -> bool:
-    return bool(volume_named(snapshot, name).spec.copies.count)
+def _constraints(services: Iterable[_Facts]) -> frozenset[Constraint]:
+    return frozenset(constraint for each in services for constraint in each.constraints)
 
 
-def _constraints(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> frozenset[Constraint]:
-    return frozenset(parse_constraint(text) for spec in specs for text in constraints_of(snapshot, spec))
-
-
-def _located(snapshot: Snapshot, ids: set[str], volumes: set[str]) -> Services:
-    known = (revision for service in ids for revision in snapshot.revisions.of_service(service))
-    revisions = frozenset(revision.id for revision in known if volumes & _shared_names(snapshot, revision.spec))
-    tasks = [
-        task
-        for service in ids
-        for task in snapshot.tasks.of_service(service)
-        if task.node_id and task.revision_id in revisions
-    ]
+def _located(services: Mapping[str, _Facts], volumes: set[str]) -> Services:
+    known = (revision for each in services.values() for revision in each.revisions)
+    mounting = {id_: tasks for id_, names, tasks in known if not volumes.isdisjoint(names)}
+    ids, revisions = frozenset(services), frozenset(mounting)
+    tasks = [task for placed in mounting.values() for task in placed]
     ran = [task for task in tasks if task.status.HasField("running_since")]
     if not ran or any(map(is_live, tasks)):
-        return Services(frozenset(ids), revisions)
+        return Services(ids, revisions)
     last = max(ran, key=lambda task: (seconds_of(task.status.running_since), task.id))
-    return Services(frozenset(ids), revisions, last.node_id)
-
-
-def _linking_names(snapshot: Snapshot, spec: ServiceSpec) -> set[str]:
-    is_spread = mode_name(spec).startswith("global") or asks_to_spread(spec)
-    return set() if is_spread else _shared_names(snapshot, spec, with_fresh=False)
+    return Services(ids, revisions, last.node_id)
 
 
 def _shared_names(snapshot: Snapshot, spec: ServiceSpec, *, with_fresh: bool = True) -> set[str]:

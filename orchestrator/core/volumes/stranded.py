@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 
 from swarm.rules.task_causes import cause_of
@@ -41,26 +41,32 @@ class Place:
 
 def places_of(snapshot: Snapshot, name: str) -> list[Place]:
     """The numbered slots that have a volume of this name on some node, or wait for it there."""
-    return list(_places(snapshot, name))
+    return places_by_volume(snapshot, [name])[name]
+
+
+def places_by_volume(snapshot: Snapshot, names: Collection[str]) -> dict[str, list[Place]]:
+    """`places_of` for several volumes. It reads the mounts of a service once for all of them."""
+    found: dict[str, list[Place]] = {name: [] for name in names}
+    services = {each.id: each for name in names for each in possible_users(snapshot, name)}
+    for service in services.values():
+        for place in _places(snapshot, service, found.__contains__):
+            found[place.data.name].append(place)
+    return found
 
 
 def stranded_volumes(snapshot: Snapshot) -> set[str]:
     """The names of the volumes that a stranded slot has."""
-    return {each.data.name for each in _places(snapshot) if is_stranded(snapshot, each)}
+    places = (each for service in snapshot.services for each in _places(snapshot, service, lambda _: True))
+    return {each.data.name for each in places if is_stranded(snapshot, each)}
 
 
-def _places(snapshot: Snapshot, only: str = "") -> Iterator[Place]:
-    for service in possible_users(snapshot, only) if only else snapshot.services:
-        yield from (each for each in _anonymous_places(snapshot, service) if only in ("", each.data.name))
-        spec = TaskSpec() if service.removing else _with_sidecars(snapshot, service)
-        sources = sorted(local_volumes(snapshot, spec, with_fresh=False))
-        sources = [each for each in sources if not only or each == only or "{{" in each]
-        for slot in slot_numbers(snapshot, service) if sources else ():
-            for name in (in_slot(each, service.spec.name, slot) for each in sources):
-                if only in ("", name):
-                    yield from (
-                        Place(service, each) for each in _where(snapshot, in_place_of(service, slot), spec, name)
-                    )
+def _places(snapshot: Snapshot, service: Service, is_asked: Callable[[str], bool]) -> Iterator[Place]:
+    yield from (each for each in _anonymous_places(snapshot, service) if is_asked(each.data.name))
+    spec = TaskSpec() if service.removing else _with_sidecars(snapshot, service)
+    sources = [each for each in local_volumes(snapshot, spec, with_fresh=False) if "{{" in each or is_asked(each)]
+    for slot in slot_numbers(snapshot, service) if sources else ():
+        if names := list(filter(is_asked, (in_slot(each, service.spec.name, slot) for each in sorted(sources)))):
+            yield from (Place(service, each) for each in _where(snapshot, in_place_of(service, slot), spec, names))
 
 
 def _anonymous_places(snapshot: Snapshot, service: Service) -> Iterator[Place]:
@@ -74,15 +80,21 @@ def _with_sidecars(snapshot: Snapshot, service: Service) -> TaskSpec:
     return whole_pod(snapshot.revisions[service.revision_id], sidecars).spec.task if sidecars else service.spec.task
 
 
-def _where(snapshot: Snapshot, task: Task, spec: TaskSpec, name: str) -> Iterator[SlotData]:
+def _where(snapshot: Snapshot, task: Task, spec: TaskSpec, names: Sequence[str]) -> Iterator[SlotData]:
     volumes = volumes_with_primary(snapshot, spec, task.service_name, task.slot)
-    if home := next((each.home.node_id for each in volumes if each.spec.name == name), ""):
-        yield SlotData(slot=task.slot, name=name, node_id=home)
-    elif known := [each for each in volumes_of(snapshot, task, spec) if each.name == name]:
-        yield from (each for each in known if each.node_id)
-    elif (primary := primary_of(snapshot, task, spec)) and primary.volume:  # a new slot that finds the volume there
-        holders = (node.id for node in snapshot.nodes.with_volume(name) if node.id == primary.node_id)
-        yield from (SlotData(slot=task.slot, name=name, node_id=each) for each in holders)
+    homes = {each.spec.name: each.home.node_id for each in volumes}
+    known = {each.name: each for each in volumes_of(snapshot, task, spec)}
+    is_new = any(not homes.get(name) and name not in known for name in names)
+    primary = primary_of(snapshot, task, spec) if is_new else None
+    for name in names:
+        if home := homes.get(name):
+            yield SlotData(slot=task.slot, name=name, node_id=home)
+        elif name in known:
+            if known[name].node_id:
+                yield known[name]
+        elif primary and primary.volume:  # a new slot that finds the volume there
+            holders = (node.id for node in snapshot.nodes.with_volume(name) if node.id == primary.node_id)
+            yield from (SlotData(slot=task.slot, name=name, node_id=each) for each in holders)
 
 
 def has_one_place(snapshot: Snapshot, volume: Volume) -> bool:

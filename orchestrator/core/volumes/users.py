@@ -10,14 +10,14 @@ from functools import cached_property
 from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.templates import expanded, in_slot, values_of
-from swarm.v1.types_pb2 import Service, Task, VolumeSpec
+from swarm.v1.types_pb2 import Service, Task, TaskSpec, VolumeSpec
 
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live, is_wanted
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import nodes_with
-from orchestrator.core.volumes.slots import primary_of, volumes_of
+from orchestrator.core.volumes.slots import Primary, primary_of, volumes_of
 
 RELEASED = "released"  # in place of a node, for a slot that has given up its volume and is about to get a new one
 Owner = tuple[str, int]  # the id of a service and a slot; a sidecar has those of its pod
@@ -49,6 +49,24 @@ class Mounted:
         return mode_name(self.service.spec).startswith("global")
 
 
+@dataclass
+class _Data:
+    """Where the slot of a task has its volumes. A task may have many, and all of them share this."""
+
+    snapshot: Snapshot
+    task: Task
+    spec: TaskSpec
+
+    @cached_property
+    def nodes(self) -> Mapping[str, str]:
+        """By the name of the volume."""
+        return {each.name: each.node_id or RELEASED for each in volumes_of(self.snapshot, self.task, self.spec)}
+
+    @cached_property
+    def primary(self) -> Primary | None:
+        return primary_of(self.snapshot, self.task, self.spec)
+
+
 class Users:
     """Answers for one snapshot. It reads the specs once, and the tasks only of the volumes in question."""
 
@@ -56,6 +74,7 @@ class Users:
         self._snapshot = snapshot
         self._users: dict[str, Sequence[User]] = {}
         self._places: dict[str, Mapping[Owner, str]] = {}
+        self._data: dict[tuple[str, str], _Data] = {}  # by the ids of the task and the service
 
     def mounts(self, name: str) -> Sequence[Mounted]:
         return self._mounts.get(name, ())
@@ -136,10 +155,10 @@ class Users:
             return volume.home.node_id
         if node_id := next((each.node_id for each in anonymous.of_task(self._snapshot, task) if each.name == name), ""):
             return node_id
-        for each in volumes_of(self._snapshot, task, service.spec.task):
-            if each.name == name:
-                return each.node_id or RELEASED
-        primary = primary_of(self._snapshot, task, service.spec.task)
+        data = self._data.setdefault((task.id, service.id), _Data(self._snapshot, task, service.spec.task))
+        if name in data.nodes:
+            return data.nodes[name]
+        primary = data.primary
         if primary is None or not primary.volume:
             return task.node_id if is_live(task) and not task.status.cause else ""
         if primary.volume != name and len(holders := nodes_with(self._snapshot, name)) == 1:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from math import ceil
 
 from swarm.basics.names import STACK_LABEL
@@ -116,13 +116,14 @@ def _follow_dependencies(snapshot: Snapshot, services: Sequence[types.Service], 
     for service in services:
         for on in service.spec.depends_on:
             dependents.setdefault(on.service, []).append(service)
+    neighbours = _Neighbours(snapshot, services)
     while affected:
         needed = affected.pop()
         if is_job(needed.spec):
             continue  # running tasks no longer need it
         known = _clients(snapshot, dependents, needed)
         follow = inherit if known else _doubt
-        for client in known or _possible_clients(snapshot, services, needed):
+        for client in known or neighbours.possible_clients(needed, effects[needed.spec.name]):
             effect = effects.get(client.spec.name)
             is_active = effect is not None and (effect.ready_before or client.spec.schedule.cron)
             if effect is not None and is_active and follow(effect, effects[needed.spec.name]):
@@ -137,15 +138,32 @@ def _clients(
     return [*direct, *(other for each in direct if is_job(each.spec) for other in dependents.get(each.spec.name, ()))]
 
 
-def _possible_clients(
-    snapshot: Snapshot, services: Sequence[types.Service], needed: types.Service
-) -> list[types.Service]:
-    """A service that listens only inside the swarm has some client in its stack, whose image may hold its address."""
-    stack, networks = needed.spec.labels.get(STACK_LABEL), {each.network for each in needed.spec.task.networks}
-    if not stack or needed.spec.routes or needed.spec.ports or not open_ports(snapshot, needed):
-        return []
-    neighbours = [each for each in services if each.spec.labels.get(STACK_LABEL) == stack]
-    return [each for each in neighbours if any(one.network in networks for one in each.spec.task.networks)]
+class _Neighbours:
+    """The services of each stack on each network."""
+
+    def __init__(self, snapshot: Snapshot, services: Sequence[types.Service]) -> None:
+        self._snapshot = snapshot
+        self._on: dict[tuple[str, str], list[types.Service]] = {}
+        self._doubted: set[tuple[tuple[str, str], str]] = set()  # with the outcome of the cause
+        for service in services:
+            for place in self._places(service):
+                self._on.setdefault(place, []).append(service)
+
+    def possible_clients(self, needed: types.Service, cause: Effect) -> Iterator[types.Service]:
+        """A service that listens only inside the swarm has some client in its stack, whose image may hold its address.
+
+        It yields the services of a network once for each outcome, because the same doubt changes nothing again."""
+        if needed.spec.routes or needed.spec.ports or not open_ports(self._snapshot, needed):
+            return
+        for place in self._places(needed):
+            if (place, cause.outcome) not in self._doubted:
+                self._doubted.add((place, cause.outcome))
+                yield from self._on[place]
+
+    @staticmethod
+    def _places(service: types.Service) -> list[tuple[str, str]]:
+        stack = service.spec.labels.get(STACK_LABEL)
+        return [(stack, each.network) for each in service.spec.task.networks] if stack else []
 
 
 def _doubt(effect: Effect, cause: Effect) -> bool:

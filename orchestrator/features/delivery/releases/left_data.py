@@ -75,11 +75,10 @@ def _named_paths(spec: ServiceSpec, targets: set[str]) -> set[str]:
     """Returns the data paths in the container's variables, command and arguments.
 
     A path counts if it leads into one of the `targets`, or if its setting has a name such as PGDATA."""
-    container, found = spec.task.container, set()
+    container, found, inside = spec.task.container, set(), tuple(f"{target}/" for target in targets)
     for word in (*container.env, *container.command, *container.args):
         setting, _, value = word.rpartition("=")
-        is_inside = any(f"{value}/".startswith(f"{target}/") for target in targets)
-        if value.startswith("/") and (is_inside or _DATA_SETTING.search(setting)):
+        if value.startswith("/") and (f"{value}/".startswith(inside) or _DATA_SETTING.search(setting)):
             found.add(normpath(value))
     return found
 

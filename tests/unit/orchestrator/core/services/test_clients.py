@@ -43,10 +43,10 @@ def test_a_client_names_the_address_in_a_setting_or_a_config(text: str, is_named
     assert {each.id for each in found} == ({"env", "file"} if is_named else set())
 
 
-def test_a_release_searches_each_text_once_a_round_and_a_config_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(clients, "_addresses_in", search := Mock(wraps=clients._addresses_in))
+def test_a_release_searches_a_config_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(clients, "addresses_in", search := Mock(wraps=clients.addresses_in))
     services = [service(f"s{number}", config="c") for number in range(20)]
     first = snapshot_of(b"s0:80", *services)
     for snapshot in (first, first.with_changes([Update(copy_of(first.services["s1"]))])):
         assert [len(list(clients_at(snapshot, each, {80}))) for each in services] == [19] + [0] * 19
-    assert search.call_args_list.count(call(b"s0:80")) == 1 and search.call_count == 1 + 2 * len(services)
+    assert search.call_args_list == [call(b"s0:80")]
