@@ -73,6 +73,7 @@ from orchestrator.core.volumes.left_directories import remember_directories
 
 MAX_ADDED = 200  # replicas of all services in one round; all other writes wait while its entry is applied
 RETRY_DELAY = 1.0  # seconds between two rounds without events, while something is set aside
+SLOTS_PER_SERVICE = 10  # a service costs a round about as much as so many slots
 SPEC_BYTES_PER_SLOT = 64  # so many bytes of a service's spec cost a round about as much as one slot
 STEP = "the controller"
 
@@ -233,16 +234,16 @@ class ControlCore:
 
     def _effort(self, snapshot: Snapshot, now: float) -> int:
         services = self._services | _due(self._service_wakes, now)
-        specs = (
-            sum(each.ByteSize() for each in filter(None, map(snapshot.services.get, services))) // SPEC_BYTES_PER_SLOT
-        )
+        specs = sum(each.ByteSize() for each in filter(None, map(snapshot.services.get, services)))
+        overhead = SLOTS_PER_SERVICE * len(services) + specs // SPEC_BYTES_PER_SLOT
         unusual = earliest([self._rebalance_at, self._volumes_at])
         if self._dependent or self._networks or (unusual is not None and unusual <= now):
-            return specs + snapshot.size()
-        slots = sum(1 + (self._agendas.get(id_) or Agenda()).size(snapshot, id_) for id_ in services)
+            return overhead + snapshot.size()
+        slots = sum((self._agendas.get(id_) or Agenda()).size(snapshot, id_) for id_ in services)
         fresh = filter(None, map(snapshot.services.get, services - self._agendas.keys()))
         slots += len(snapshot.nodes) * sum(mode_of(service).follows_nodes for service in fresh)
-        return specs + slots + len(self._nodes) + snapshot.tasks.unplaced_count()
+        unplaced = snapshot.tasks.unplaced_count()
+        return overhead + slots + len(self._nodes) + unplaced + self.node_cache.effort(snapshot)
 
     def decide(self, snapshot: Snapshot, now: float, steady: float) -> Decision:
         """Decides one round. `now` is the wall-clock time, `steady` the monotonic time.

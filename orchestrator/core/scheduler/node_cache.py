@@ -51,9 +51,16 @@ class NodeCache:
             elif kind is kinds.TASK and not isinstance(change, Create | Update) and id_ in snapshot.tasks:
                 self.touch(snapshot.tasks[id_].node_id)  # a task that stops counts less
 
+    def effort(self, snapshot: Snapshot) -> int:
+        """How many groups of tasks `count` will look at."""
+        return sum(len(snapshot.tasks.loads(node_id)) for node_id in self._uncounted(snapshot))
+
+    def _uncounted(self, snapshot: Snapshot) -> Iterable[str]:
+        return self._touched if self.tallies else snapshot.nodes.ids()
+
     def count(self, snapshot: Snapshot, faults: Faults = STRICT) -> None:
         """Brings the tallies up to date. A node that cannot be counted gets no tasks."""
-        for node_id in self._touched if self.tallies else snapshot.nodes.ids():
+        for node_id in self._uncounted(snapshot):
             node, old = snapshot.nodes.get(node_id), self.tallies.get(node_id)
             new = None
             with faults.guard(STEP, kinds.NODE, node_id):

@@ -35,7 +35,7 @@ from orchestrator.core.store.changes import key_of_change, to_action
 from orchestrator.core.store.hidden import values_at
 from orchestrator.features.delivery.releases.contents import current_objects, service_named
 from orchestrator.features.delivery.releases.data import former_writer, last_opened
-from orchestrator.features.delivery.releases.history import TRANSACTION_BYTES
+from orchestrator.features.delivery.releases.history import TRANSACTION_BYTES, TRANSACTION_CHANGES
 from orchestrator.features.delivery.releases.hooks import event_of, without_undue_run
 from orchestrator.features.delivery.releases.outcomes import is_broken
 from orchestrator.features.delivery.releases.reverting import as_rollback
@@ -113,7 +113,7 @@ class Draft:
         )
         for step in steps:
             # Services stay together: the scheduler must know all that share a volume before it places one.
-            if step is first_service and self._size > TRANSACTION_BYTES / 4 and not self.is_trial:
+            if step is first_service and _fullness(self._size, self.changes) > 0.25 and not self.is_trial:
                 raise TransactionFull
             try:
                 lines = list(execute(self, [step]))
@@ -273,7 +273,7 @@ class Draft:
         else:
             merged = merge_changes([*self.changes, *changes])
         if self.changes and changes and not self.is_trial:
-            if size > TRANSACTION_BYTES:
+            if _fullness(size, merged) > 1:
                 raise TransactionFull
             if len(merged) < len(self.changes) + len(changes):
                 try:  # a transaction writes each object once, so two services cannot exchange ports in it
@@ -283,3 +283,8 @@ class Draft:
         self._warn(closed_notes(self.snapshot, changes))
         self.snapshot, self.changes, self._size = after, merged, size
         self._keys |= keys
+
+
+def _fullness(size: int, changes: Sequence[Change]) -> float:
+    """The share of a transaction that changes of `size` bytes take."""
+    return max(size / TRANSACTION_BYTES, len(changes) / TRANSACTION_CHANGES)

@@ -44,6 +44,7 @@ KEPT_RELEASES = 10  # the newest of each stack
 KEPT_SERVED = 3  # deployments that served, however many have failed since
 STAGED_FOR = 600.0  # seconds for which a file waits for its release
 TRANSACTION_BYTES = 900 << 10
+TRANSACTION_CHANGES = 2000  # the event loop follows a transaction in one callback
 MAX_ERROR = 2000  # characters
 
 Commits = list[list[Change]]  # transactions in order; the state is valid after each

@@ -1,0 +1,166 @@
+"""A release, `status` and the forecast cost in proportion to a stack, and not to its square. The cost is counted in calls."""
+
+from __future__ import annotations
+
+import cProfile
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+import pytest
+from swarm.basics.clock import timestamp
+from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import ForecastRequest
+
+from orchestrator.api.forecasts import scenarios
+from orchestrator.core.controllers import ControlCore
+from orchestrator.core.store import Change, SetTaskStatus
+from orchestrator.core.store.snapshot import Stamp, apply_changes
+from orchestrator.core.store.states import is_ended, is_wanted
+from orchestrator.core.store.threads import LARGE
+from orchestrator.features.delivery.releases import beginning, draft
+from orchestrator.features.delivery.releases.options import ReleaseOptions
+from orchestrator.features.delivery.releases.progression import advance
+from orchestrator.features.delivery.requests.rollbacks import roll_back
+from orchestrator.features.findings import Observed, all_findings
+from orchestrator.features.forecast.report import forecast
+from orchestrator.stacks.model import Stack
+from orchestrator.stacks.states import has_served
+from tests.simulation.control_plane.forecasts import managers
+from tests.simulation.control_plane.stacks import OWN, StackWorld
+
+T = TypeVar("T")
+Shape = Callable[[types.ServiceSpec, int], object]  # completes the service with this number
+
+
+def listener(spec: types.ServiceSpec, number: int) -> None:
+    spec.task.container.env.append(f"NEXT=http://elsewhere-{number}:80")
+
+
+def site(spec: types.ServiceSpec, number: int) -> None:
+    spec.ports.add(target_port=80, published_port=20_000 + number)
+    spec.routes.add(domain=f"site-{number}.test", port=80)
+
+
+def writer(spec: types.ServiceSpec, number: int) -> None:
+    spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=f"shop_data{number}", target="/data")
+    spec.task.container.mounts.add(type=types.MOUNT_TYPE_BIND, source=f"/srv/{number}", target="/files")
+
+
+def pair(spec: types.ServiceSpec, number: int) -> None:
+    if number % 2:
+        spec.depends_on.add(service=f"shop_{number - 1}")
+
+
+def stack_of(size: int, shape: Shape, version: str = "") -> Stack:
+    stack = Stack("shop", networks=[types.NetworkSpec(name="shop_default", labels=OWN)])
+    for number in range(size):
+        spec = types.ServiceSpec(name=f"shop_{number}", labels=OWN, mode={"replicated": {"replicas": 1}})
+        spec.task.networks.add(network="shop_default")
+        spec.task.container.image, spec.task.container.env[:] = "good", [f"VERSION={version}"]
+        shape(spec, number)
+        stack.services.append(spec)
+    return stack
+
+
+class CountedLeader:
+    """Its agents do at once what they are told. It counts the calls of each part."""
+
+    def __init__(self) -> None:
+        world = StackWorld(1, nodes=3)
+        world.run(1)
+        world.leader.stop()
+        self.snapshot, self.now, self.ids = world.snapshot, world.now, world.new_id
+        self.core, self.calls = ControlCore(self.ids), Counter[str]()
+        self.core.touch_all(self.snapshot)
+
+    def counted(self, part: str, work: Callable[..., T], *arguments: object, **options: object) -> T:
+        profile = cProfile.Profile()
+        result = profile.runcall(work, self.snapshot, *arguments, **options)
+        self.calls[part] += sum(each.callcount for each in profile.getstats())
+        return result
+
+    def commit(self, *commits: Sequence[Change]) -> bool:
+        for changes in filter(None, commits):
+            stamp = Stamp(self.snapshot.index + 1, timestamp(self.now))
+            self.snapshot, effects = apply_changes(self.snapshot, changes, stamp)
+            self.core.touch(self.snapshot, effects)
+        return any(commits)
+
+    def submit(self, stack: Stack) -> None:
+        self.commit(*self.counted("deploy", beginning.deploy, stack, ReleaseOptions(), self.now, ids=self.ids).commits)
+
+    def release(self, stack: Stack) -> None:
+        self.submit(stack)
+        for _ in range(100):
+            if has_served(release := self.snapshot.releases.of_stack("shop")[-1]):
+                return
+            decided = self.commit(self.counted("rounds", self.core.decide, self.now, self.now).changes)
+            if not (self.commit(self._reports()) or decided):
+                step = self.counted("release", advance, release=release, now=self.now, ids=self.ids)
+                self.now += 0 if self.commit(*step.commits) else 31
+        raise AssertionError(f"the release does not serve: {release.error}")
+
+    def _reports(self) -> list[Change]:
+        reports: list[Change] = []
+        for task in self.snapshot.tasks:
+            state = task.desired_state if is_wanted(task) else types.TASK_STATE_SHUTDOWN
+            if not is_ended(task) and types.TASK_STATE_ASSIGNED <= task.status.state < state:
+                status = types.TaskStatus(state=state, at=timestamp(self.now))
+                if state >= types.TASK_STATE_RUNNING:
+                    status.MergeFrom(types.TaskStatus(running_since=status.at, open_ports=[80]))
+                reports.append(SetTaskStatus(task.id, status))
+        return reports
+
+
+def calls_for(size: int, shape: Shape) -> Counter[str]:
+    leader = CountedLeader()
+    for version in "AB":
+        leader.release(stack_of(size, shape, version))
+    (scenario,) = scenarios(leader.snapshot, ForecastRequest(without=["n1"]), managers(), leader.now)
+    leader.counted("status", all_findings, Observed(managers()), leader.now)
+    leader.counted("forecast", forecast, scenario, list(leader.snapshot.services), leader.now)
+    leader.counted("rollback", roll_back, "shop", 0, leader.now, ids=leader.ids, options=ReleaseOptions())
+    return leader.calls
+
+
+def assert_in_proportion(small: Counter[str], large: Counter[str], factor: int) -> None:
+    growth = {part: round(large[part] / calls, 1) for part, calls in small.items()}
+    assert max(growth.values()) <= 1.15 * factor, growth
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shape", [listener, site, writer, pair])
+def test_the_cost_grows_with_the_services(shape: Shape) -> None:
+    assert_in_proportion(calls_for(18, shape), calls_for(90, shape), 5)
+
+
+@pytest.mark.slow
+def test_the_cost_grows_with_the_lists_of_a_service() -> None:
+    def lists(size: int) -> Shape:
+        return lambda spec, number: [part(spec, size * number + each) for each in range(size) for part in (site, own)]
+
+    def own(spec: types.ServiceSpec, number: int) -> None:
+        spec.task.container.env.append(f"V{number}=/data{number}")
+        spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=f"shop_v{number}", target=f"/data{number}")
+
+    assert_in_proportion(calls_for(2, lists(30)), calls_for(2, lists(150)), 5)
+
+
+@pytest.mark.slow
+def test_a_round_with_many_small_services_leaves_the_event_loop() -> None:
+    leader = CountedLeader()
+    leader.release(stack_of(100, pair))
+    leader.submit(stack_of(100, pair, "B"))
+    while leader.core.effort(leader.snapshot, leader.now) < LARGE:
+        release = leader.snapshot.releases.of_stack("shop")[-1]
+        assert leader.commit(*advance(leader.snapshot, release=release, now=leader.now, ids=leader.ids).commits)
+
+
+def test_a_transaction_of_a_release_has_a_limited_number_of_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(draft, "TRANSACTION_CHANGES", 4)
+    world = StackWorld(1)
+    world.deploy(stack_of(5, pair))
+    world.finish()
+    per_entry = Counter(each.meta.created_index for each in world.snapshot.services)
+    assert has_served(world.releases[-1]) and sorted(per_entry.values()) == [1, 2, 2]
