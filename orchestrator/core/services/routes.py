@@ -16,7 +16,7 @@ from swarm.specs.syntax.checks import in_field
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.lookup import find
-from orchestrator.core.queries.routes import all_routed
+from orchestrator.core.queries.routes import all_routed, console_service
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 
 
@@ -52,7 +52,7 @@ def release_routes(snapshot: Snapshot, spec: types.ServiceSpec) -> list[Change]:
     """Takes the routes of `spec` from the other services of its stack, for the transaction that writes `spec`."""
     stack, wanted = spec.labels.get(STACK_LABEL), set(map(prefix_of, spec.routes))
     changes: list[Change] = []
-    for other in snapshot.services.routed():
+    for other in snapshot.services.with_domains(route.domain for route in spec.routes):
         is_sibling = stack and other.spec.name != spec.name and other.spec.labels.get(STACK_LABEL) == stack
         if is_sibling and not wanted.isdisjoint(map(prefix_of, other.spec.routes)):
             changed = copy_of(other)
@@ -73,16 +73,17 @@ def check_routes(snapshot: Snapshot, spec: types.ServiceSpec, before: types.Serv
                 f'service "{spec.name}": login={team} names no team; create it with `swarmctl team create {team}`, '
                 f"or write login={ADMINS}"
             )
-    others = [service.spec for service in all_routed(snapshot) if service.spec.name != spec.name]
-    if conflict := next(route_conflicts(spec, others), None):
+    rivals = (*snapshot.services.with_domains(route.domain for route in spec.routes), console_service(snapshot))
+    if conflict := next(route_conflicts(spec, (each.spec for each in rivals if each is not None)), None):
         raise AlreadyExists(f'service "{spec.name}": {conflict}; {conflict.advice}')
-    if not others and not spec.routes:
+    routed = next((each.spec for each in all_routed(snapshot) if each.spec.name != spec.name), None)
+    if routed is None and not spec.routes:
         return
     cluster = snapshot.cluster or types.Cluster()
-    is_first = not others and not before.routes
+    is_first = routed is None and not before.routes
     port = publishes_proxy_port(spec, cluster, snapshot.nodes)
     if port and (is_first or port != publishes_proxy_port(before, cluster, snapshot.nodes)):
-        domain = (spec if spec.routes else others[0]).routes[0].domain
+        domain = (spec if spec.routes or routed is None else routed).routes[0].domain
         raise AlreadyExists(
             f'service "{spec.name}": the proxy needs port {port}/tcp for {domain}; '
             "publish another port, or use only --domain"
