@@ -2,14 +2,14 @@
 
 The holder is a separate process, so that the command survives the agent. `agent.exec.sessions` starts it and
 connects clients to its socket. Clients can reconnect after the connection or the agent failed. The holder reads its
-orders (`Orders`, as JSON) from standard input.
+orders (`Orders`) from standard input.
 
 The command is either a program on this host or the OCI runtime, which starts a process in a container. The holder is a
 child subreaper. So it becomes the parent of that process when the runtime exits, and it receives the exit code. Or it is the
 container's own command, which runs already (`attached`).
 
-Every open shell needs its own holder. To save memory, this module imports little and uses `select` instead of an event
-loop.
+Each command waits until its holder has started, and imports are most of that time. So this module imports little, and uses
+`select`: asyncio takes longer to import than all the rest.
 """
 
 from __future__ import annotations
@@ -18,9 +18,7 @@ import contextlib
 import ctypes
 import errno
 import fcntl
-import json
 import os
-import pty
 import select
 import signal
 import socket
@@ -307,7 +305,7 @@ def _start_here(orders: Orders) -> Command:
     if not orders.terminal:
         (stdin, outputs), theirs = _pipes(orders.stdin)
         return Command(_spawn(orders.command, theirs), stdin, outputs, terminal=False)
-    ours, other = pty.openpty()
+    ours, other = os.openpty()
     set_size(ours, orders.rows, orders.columns)
     name = os.ttyname(other)
     # The first terminal that a new session opens becomes its controlling terminal.
@@ -409,7 +407,7 @@ def main() -> None:
     if ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
         sys.exit("cannot become a child subreaper")
     signal.signal(signal.SIGPIPE, signal.SIG_IGN)
-    orders = Orders(**json.load(sys.stdin))
+    orders = Orders.unpacked(sys.stdin.buffer.read())
     os.closerange(MONITOR + 1 if orders.control else LISTENER + 1, 1 << 20)
     listener = socket.socket(fileno=LISTENER)
     os.set_inheritable(LISTENER, False)

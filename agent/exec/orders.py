@@ -1,26 +1,35 @@
-"""The configuration that the agent passes to a `holder`."""
+"""The configuration that the agent passes to a `holder`. It uses neither `json` nor `typing`, which take long to import."""
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import marshal
 
 LISTENER = 3  # file descriptor of the socket
 MONITOR = 4  # that of the connection with a container's monitor
 
 
-class Orders(NamedTuple):
+class Orders:
     """What to start. The paths of all files of this holder begin with `place`. The holder removes them when it exits."""
 
-    place: str
     command: list[str]
-    in_container: bool  # `command` is the OCI runtime, which starts the real command in a container
-    terminal: bool
-    stdin: bool
-    rows: int = 24
-    columns: int = 80
-    control: str = ""  # see `Attached`, which there is instead of a command if this is set
-    first_process: int = 0
-    owns_container: bool = False  # see `Owned`
+    in_container = False  # `command` is the OCI runtime, which starts the real command in a container
+    control = ""  # see `Attached`, which there is instead of a command if this is set
+    first_process = 0
+    owns_container = False  # see `Owned`
+
+    def __init__(self, place: str, *, terminal: bool, stdin: bool, rows: int, columns: int) -> None:
+        self.place, self.command = place, []
+        self.terminal, self.stdin, self.rows, self.columns = terminal, stdin, rows, columns
+
+    def packed(self) -> bytes:
+        return marshal.dumps(vars(self))
+
+    @classmethod
+    def unpacked(cls, data: bytes) -> Orders:
+        """Only for what `packed` has returned in the agent."""
+        orders = cls.__new__(cls)
+        vars(orders).update(marshal.loads(data))
+        return orders
 
     @property
     def socket(self) -> str:

@@ -55,10 +55,11 @@ class Sessions:
         If the program cannot run, the holder reports why. Raises InvalidArgument if the id is malformed or
         already in use, and ResourceExhausted if no process can be started.
         """
-        orders = self._orders(session_id, stdin, terminal)._replace(command=[*program.arguments])
+        orders = self._orders(session_id, stdin, terminal)
         if program.process is None:
+            orders.command = [*program.arguments]
             return await self._start_session(orders)
-        orders = orders._replace(command=_runtime_command(program, orders), in_container=True)
+        orders.command, orders.in_container = _runtime_command(program, orders), True
         # The command may ask for the size before the holder has its terminal.
         size = {"consoleSize": {"height": terminal.rows, "width": terminal.columns}} if terminal else {}
         return await self._start_session(orders, process={**program.process, **size})
@@ -76,15 +77,13 @@ class Sessions:
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Makes a session of a connection with a container's monitor. Raises what `begin` raises."""
         orders = self._orders(session_id, stdin, terminal)
-        orders = orders._replace(control=str(control), first_process=first_process, owns_container=owns_container)
+        orders.control, orders.first_process, orders.owns_container = str(control), first_process, owns_container
         return await self._start_session(orders, monitor)
 
     def _orders(self, session_id: str, stdin: bool, terminal: Terminal | None) -> Orders:
         size = terminal or Terminal(24, 80)
         return Orders(
             str(self._path(session_id)),
-            command=[],
-            in_container=False,
             terminal=terminal is not None,
             stdin=stdin,
             rows=size.rows,
@@ -102,7 +101,7 @@ class Sessions:
             with socket.socket(socket.AF_UNIX) as listener:
                 listener.bind(orders.socket)
                 listener.listen(8)
-                self._start(listener, json.dumps(orders._asdict()).encode(), monitor)
+                self._start(listener, orders.packed(), monitor)
             return await asyncio.open_unix_connection(orders.socket)
         except OSError as error:
             if error.errno == errno.EADDRINUSE:

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import enum
+import os
 from typing import NamedTuple
+
+CAPABILITY = "security.capability"  # the only extended attribute that images keep, as in Docker
 
 
 class ChangeKind(enum.IntEnum):
@@ -17,3 +20,11 @@ class ChangeKind(enum.IntEnum):
 class Change(NamedTuple):
     path: str
     kind: ChangeKind
+
+
+def attribute(path: str, name: str) -> bytes:
+    """The value of an extended attribute. Empty if the file has none of this name."""
+    try:
+        return os.getxattr(path, name, follow_symlinks=False)
+    except OSError:
+        return b""

@@ -8,30 +8,24 @@ This process mounts the image in a private mount namespace.
 
 from __future__ import annotations
 
-import contextlib
-import hashlib
 import os
 import stat
 import sys
-import tarfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import IO, Any
 
 from swarm.basics.errors import FailedPrecondition
-from swarm.host.copying import without_names
 from swarm.host.operations import Operations, Values, main
 
 from agent.host.mount_calls import enter_private_mounts, mount_layers
-from agent.images.changes import Change, ChangeKind
+from agent.images.changes import CAPABILITY, Change, ChangeKind, attribute
 
 # The OCI runtime creates these empty mount points.
 MOUNT_POINTS = frozenset(
     ("/dev", "/etc", "/etc/hostname", "/etc/hosts", "/etc/resolv.conf", "/proc", "/sbin", "/sbin/docker-init", "/sys")
 )
-_WHITEOUT = ".wh."  # before the name of a deleted file in a layer
-_CAPABILITY = "security.capability"  # the only extended attribute that images keep, as in Docker
 _OPAQUE = "trusted.overlay.opaque"
+_PIECE = 1 << 20  # bytes that are compared at once
 _DEPTH = 10_000  # nested directories
 
 
@@ -59,7 +53,7 @@ def _compare(
                     yield Change(path, ChangeKind.DELETED)
             elif stat.S_ISDIR(status.st_mode):
                 below = f"{image}/{entry.name}" if before is not None and stat.S_ISDIR(before.st_mode) else None
-                covers = hidden or _attribute(entry.path, _OPAQUE) == b"y"
+                covers = hidden or attribute(entry.path, _OPAQUE) == b"y"
                 inner = list(_compare(entry.path, below, path, covers, whole, exact=exact))
                 if inner or (exact or path not in MOUNT_POINTS if before is None else _owned(before) != _owned(status)):
                     yield Change(path, kind)
@@ -97,73 +91,8 @@ def _same_data(one: str, other: str, status: os.stat_result) -> bool:
     if not stat.S_ISREG(status.st_mode):
         return True
     with Path(one).open("rb") as first, Path(other).open("rb") as second:
-        same = hashlib.file_digest(first, "sha256").digest() == hashlib.file_digest(second, "sha256").digest()
-    return same and _attribute(one, _CAPABILITY) == _attribute(other, _CAPABILITY)
-
-
-def _attribute(path: str, name: str) -> bytes:
-    try:
-        return os.getxattr(path, name, follow_symlinks=False)
-    except OSError:
-        return b""
-
-
-class _Hashed:
-    """A file that computes the digest of the data written to it."""
-
-    def __init__(self, file: IO[bytes]) -> None:
-        self._file = file
-        self.sha256 = hashlib.sha256()
-        self.size = 0
-
-    def tell(self) -> int:
-        return self.size
-
-    def write(self, data: bytes) -> int:
-        self.sha256.update(data)
-        self.size += len(data)
-        return self._file.write(data)
-
-
-class _Padded:
-    """Pads short reads with zeros, because the container may truncate the file meanwhile."""
-
-    def __init__(self, file: IO[bytes]) -> None:
-        self._file = file
-
-    def read(self, size: int) -> bytes:
-        return self._file.read(size).ljust(size, b"\0")
-
-
-def pack(changes: Iterable[Change], tree: Path, archive: IO[bytes]) -> _Hashed:
-    """Writes a layer with these changes. The files come from `tree`. Files that have vanished are left out."""
-    target = _Hashed(archive)
-    without_names()
-    stream: Any = target  # it has all methods that are called
-    with tarfile.open(fileobj=stream, mode="w", format=tarfile.PAX_FORMAT) as tar:
-        for path, kind in changes:
-            name = path.removeprefix("/")
-            if kind is ChangeKind.DELETED:
-                parent, slash, last = name.rpartition("/")
-                tar.addfile(tarfile.TarInfo(f"{parent}{slash}{_WHITEOUT}{last}"))
-                continue
-            with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-                _add(tar, tree / name, name)
-    return target
-
-
-def _add(tar: tarfile.TarFile, source: Path, name: str) -> None:
-    member: Any = tar.gettarinfo(source, name)
-    if member is None:  # a socket
-        return
-    capability = _attribute(str(source), _CAPABILITY)
-    if capability and member.isreg():
-        member.pax_headers[f"SCHILY.xattr.{_CAPABILITY}"] = capability.decode("utf-8", "surrogateescape")
-    if member.isreg():
-        with source.open("rb") as content:
-            tar.addfile(member, _Padded(content))  # type: ignore[arg-type]
-    else:
-        tar.addfile(member)
+        same = all(piece == second.read(len(piece)) for piece in iter(lambda: first.read(_PIECE), b""))
+    return same and attribute(one, CAPABILITY) == attribute(other, CAPABILITY)
 
 
 # ------------------------------------------------------------------------------------------------------- in the other process
@@ -184,6 +113,8 @@ def _changes(values: Values) -> list[Change]:
 
 
 def _layer(values: Values) -> Values:
+    from agent.images.commit_layer import pack  # slow to import, and `diff` does not need it
+
     changes = _changes(values)
     try:
         with open(values["archive"], "wb") as archive:  # noqa: PTH123

@@ -15,8 +15,7 @@ and imports little because every open shell has its own process.
 from __future__ import annotations
 
 import struct
-from collections import deque
-from typing import NamedTuple
+from collections import deque, namedtuple
 
 WINDOW = 1 << 20  # bytes that may wait for confirmation
 MAX_CONTENT = 64 << 10  # bytes in one frame
@@ -38,7 +37,8 @@ _COUNT = struct.Struct("!Q")
 _HEADER = struct.Struct("!cI")
 
 
-class Frame(NamedTuple):
+class Frame(namedtuple("Frame", "kind content")):  # `typing` takes long to import
+    __slots__ = ()
     kind: bytes
     content: bytes
 

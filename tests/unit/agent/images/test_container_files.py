@@ -9,8 +9,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from agent.images.changes import Change, ChangeKind
+from agent.images.commit_layer import pack
 from agent.images.container_files import image_document, joined_config
-from agent.images.differences import compare, pack
+from agent.images.differences import compare
 from agent.images.interface import ImageDetails, StoredImage
 
 MODIFIED, ADDED, DELETED = ChangeKind
