@@ -29,6 +29,7 @@ from agent.host.inotify import SharedWatch
 from agent.logs.files import NumberedFile, files_with_output
 
 CHUNK = 64 * 1024
+FIRST_TAIL_BYTES = 8 * 1024  # most tails are short, and all that is read is parsed
 MAX_LINE = 256 * 1024  # bytes; longer lines are returned in pieces
 # How many unread files a reader keeps open, and how many bytes. Rotation may have deleted them.
 FILES_AHEAD, BYTES_AHEAD = 64, 64 << 20
@@ -133,9 +134,9 @@ async def tail_offset(stream: BinaryIO, lines: int, until_ns: int | None = None)
     The offset may be a few lines too early, and it may be in the middle of an output line.
     """
     position = stream.seek(0, os.SEEK_END)
-    found, behind = 0, b""
+    found, behind, size = 0, b"", FIRST_TAIL_BYTES // 2
     while position > 0:
-        size = min(CHUNK, position)
+        size = min(2 * size, CHUNK, position)
         position -= size
         stream.seek(position)
         first, *complete = (stream.read(size) + behind).split(b"\n")
