@@ -179,7 +179,7 @@ class Container:
             return lambda: self.runs > run or self.is_removed
         return lambda: self.runs > run or self.view.state not in (*UP, events.RESTARTING)
 
-    async def inspect(self, *, sizes: bool = False) -> LocalContainer:
+    async def inspect(self) -> LocalContainer:
         """The view, with what only the stores of images and volumes know."""
         found, images = LocalContainer(), self._backends.images
         found.CopyFrom(self.view)
@@ -192,9 +192,6 @@ class Container:
                 found.image_id, found.image_config = details.image.id, json.dumps(details.config).encode()
                 with suppress(SwarmError):  # it has no command, and did not start
                     found.command[:] = settings.arguments_of(found.spec.task.container, settings.image_config(found))
-            if sizes:
-                size = await images.root_size(self.id)
-                found.rewritten_bytes, found.root_bytes = size.written, size.whole
         return found
 
     async def user(self) -> tuple[int, int] | None:

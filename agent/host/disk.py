@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import AsyncIterator, Coroutine, Sequence
 from itertools import zip_longest
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 from swarm.basics.errors import InternalError, ResourceExhausted, SwarmError, is_disk_full
 from swarm.concurrency.cancellation import run_shielded, stopped
@@ -20,6 +20,7 @@ from swarm.host.python import python
 from agent.host.mount_calls import last_error, libc
 
 T = TypeVar("T")
+SizeRule = Literal["sizes", "data", "apart", "files"]  # see the functions of these names in `trees`
 
 MAKE_ROOM = "free some space, `swarmctl image prune` helps"
 REMOVAL_TIMEOUT = 600.0
@@ -85,11 +86,11 @@ def used_percent(disk: os.statvfs_result) -> float:
     return 100 * max(used / max(1, used + disk.f_bavail), (disk.f_files - disk.f_favail) / max(1, disk.f_files))
 
 
-async def tree_sizes(paths: Sequence[Path], *, timeout: float = SIZE_TIMEOUT, without_holes: bool = False) -> list[int]:
+async def tree_sizes(paths: Sequence[Path], *, timeout: float = SIZE_TIMEOUT, rule: SizeRule = "sizes") -> list[int]:
     """Returns the bytes of the files below each path, without other file systems. A path that is gone has 0."""
     if not paths:
         return []
-    done = await run([*_TREES, "data" if without_holes else "sizes", *paths], timeout=timeout, check=False)
+    done = await run([*_TREES, rule, *paths], timeout=timeout, check=False)
     return [int(size) for _, size in zip_longest(paths, done.stdout.split(), fillvalue=b"0")]
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from stat import S_IMODE, S_ISDIR
 
 _GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
@@ -79,9 +79,30 @@ def walk(cursor: Cursor, *, one_file_system: bool = False) -> Iterator[tuple[str
         yield name, status, is_directory
 
 
-def sizes(*roots: str, without_holes: bool = False) -> None:
-    """Prints the bytes of each tree. A file with several names counts once. After an error, the sum so far is printed."""
-    counted: set[tuple[int, int]] = set()
+def sizes(*roots: str) -> None:
+    """Prints the bytes of each tree. A file with several names counts once, even if they are in several trees."""
+    _print_sums(roots, lambda status: status.st_size, set())
+
+
+def data(*roots: str) -> None:
+    """Like `sizes`, but without the holes of sparse files."""
+    _print_sums(roots, lambda status: min(status.st_size, status.st_blocks * 512), set())
+
+
+def apart(*roots: str) -> None:
+    """Like `sizes` for each tree by itself."""
+    for root in roots:
+        sizes(root)
+
+
+def files(*roots: str) -> None:
+    """Like `apart`, but directories count nothing."""
+    for root in roots:
+        _print_sums([root], lambda status: 0 if S_ISDIR(status.st_mode) else status.st_size, set())
+
+
+def _print_sums(roots: Sequence[str], size_of: Callable[[os.stat_result], int], counted: set[tuple[int, int]]) -> None:
+    """After an error, the sum so far is printed."""
     for root in roots:
         total = 0
         try:
@@ -93,15 +114,10 @@ def sizes(*roots: str, without_holes: bool = False) -> None:
                         if (file := (status.st_dev, status.st_ino)) in counted:
                             continue
                         counted.add(file)
-                    total += min(status.st_size, status.st_blocks * 512) if without_holes else status.st_size
+                    total += size_of(status)
         except OSError as error:
             sys.stderr.write(f"{root}: {error}\n")
         sys.stdout.write(f"{total}\n")
-
-
-def data(*roots: str) -> None:
-    """Like `sizes`, but without the holes of sparse files."""
-    sizes(*roots, without_holes=True)
 
 
 def link(source: str, target: str) -> None:
@@ -167,7 +183,9 @@ def remove(root: str) -> None:
 
 
 if __name__ == "__main__":
-    actions: dict[str, Callable[..., None]] = {each.__name__: each for each in (sizes, data, link, chown, remove)}
+    actions: dict[str, Callable[..., None]] = {
+        each.__name__: each for each in (sizes, data, apart, files, link, chown, remove)
+    }
     try:
         actions[sys.argv[1]](*sys.argv[2:])
     except OSError as error:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from datetime import UTC, datetime
 from functools import reduce
 from pathlib import Path
@@ -17,8 +17,8 @@ from typing import Any
 
 from swarm.basics.errors import NotFound
 from swarm.host.operations import Values, call
-from swarm.host.process import run
 
+from agent.host.disk import tree_sizes
 from agent.images.changes import Change, ChangeKind
 from agent.images.interface import ImageDetails, RootSize
 from agent.images.storage.directory import Storage
@@ -37,17 +37,22 @@ class ContainerFiles:
         self._storage = storage
         self._mount = mount
 
-    async def root_size(self, container_id: str) -> RootSize:
+    async def root_sizes(self, container_ids: Sequence[str]) -> dict[str, RootSize]:
         """See `ImageStore`. Directories are not counted, as in Docker."""
-        merged = await self._mount(container_id)
-        image = (await self.image_of(container_id)).image.size_bytes
-        layers, _ = await self._storage.open()
-        place = merged.with_name("upper") if layers.driver == "overlay" else merged
-        words: list[str | Path] = ["find", place, "-xdev", "!", "-type", "d", "-printf", r"%i %s\n"]
-        done = await run(words, timeout=COMPARISON_TIMEOUT, check=False)  # a file may vanish meanwhile
-        found = sum(int(line.split()[1]) for line in set(done.text.splitlines()))
-        written = found if layers.driver == "overlay" else max(0, found - image)
-        return RootSize(written, image + written)
+        layers, filesystems = await self._storage.open()
+        images: dict[str, int] = {}  # by container
+        for container_id in container_ids:
+            with suppress(NotFound):
+                if record := layers.by_id(filesystems.image_of(container_id)):
+                    images[container_id] = layers.size_of(record)
+        overlay = layers.driver == "overlay"
+        places = [filesystems.place(each) / ("upper" if overlay else "merged") for each in images]
+        found = await tree_sizes(places, timeout=COMPARISON_TIMEOUT, rule="files")
+        sizes = {}
+        for (container_id, image), size in zip(images.items(), found, strict=True):
+            written = size if overlay else max(0, size - image)
+            sizes[container_id] = RootSize(written, image + written)
+        return sizes
 
     async def changes(self, container_id: str) -> list[Change]:
         """See `ImageStore`."""

@@ -197,13 +197,15 @@ class ImageStore(Protocol):
         """Returns the ids of the tasks that have a root filesystem here."""
         ...
 
+    async def root_sizes(self, container_ids: Sequence[str]) -> dict[str, RootSize]:
+        """Returns the sizes by container id. It leaves out the containers that have no root filesystem here."""
+        ...
+
     # The next ones are for standalone containers. They mount the root filesystem if it is not mounted.
 
     async def image_of(self, container_id: str) -> ImageDetails:
         """The image below a container's root filesystem. Raises NotFound."""
         ...
-
-    async def root_size(self, container_id: str) -> RootSize: ...
 
     async def changes(self, container_id: str) -> list[Change]:
         """Returns how the container's files differ from its image, sorted by path."""

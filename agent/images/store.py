@@ -258,8 +258,8 @@ class BuildahImages:
     async def image_of(self, container_id: str) -> ImageDetails:
         return await self._files.image_of(container_id)
 
-    async def root_size(self, container_id: str) -> RootSize:
-        return await self._files.root_size(container_id)
+    async def root_sizes(self, container_ids: Sequence[str]) -> dict[str, RootSize]:
+        return await self._files.root_sizes(container_ids)
 
     async def changes(self, container_id: str) -> list[Change]:
         return await self._files.changes(container_id)

@@ -39,11 +39,20 @@ class NodeContainersService(NodeContainersServicer):
     # ----------------------------------------------------------------------------------------------- every container
 
     async def Get(self, request: ContainerRequest, context: Any) -> LocalContainer:
-        return await self._engine.search(request.reference, tasks=request.tasks).inspect(sizes=request.sizes)
+        (found,) = await self._inspected([self._engine.search(request.reference, tasks=request.tasks)], request.sizes)
+        return found
 
     async def List(self, request: containers.ListContainersRequest, context: Any) -> containers.ListContainersResponse:
-        found = [await one.inspect(sizes=request.sizes) for one in self._engine.listed(tasks=request.tasks)]
+        found = await self._inspected(self._engine.listed(tasks=request.tasks), request.sizes)
         return containers.ListContainersResponse(containers=found)
+
+    async def _inspected(self, chosen: list[Container], with_sizes: bool) -> list[LocalContainer]:
+        sizes = await self._engine.backends.images.root_sizes([one.id for one in chosen]) if with_sizes else {}
+        found = [await one.inspect() for one in chosen]
+        for one, view in zip(chosen, found, strict=True):
+            if one.id in sizes:
+                view.rewritten_bytes, view.root_bytes = sizes[one.id]
+        return found
 
     async def Stop(self, request: containers.StopContainerRequest, context: Any) -> LocalContainer:
         container, controller = self._find(request.reference)

@@ -68,7 +68,9 @@ class NodeVolumesService(NodeVolumesServicer):
         return node.FindNodeVolumeResponse(found=found, is_empty=is_empty)
 
     async def Remove(self, request: node.RemoveNodeVolumeRequest, context: Any) -> node.RemoveNodeVolumeResponse:
-        size = await self.volumes.remove(_checked(request.name), keep_copy=request.keep_copy, force=request.force)
+        size = await self.volumes.remove(
+            _checked(request.name), keep_copy=request.keep_copy, force=request.force, counts=not request.without_size
+        )
         return node.RemoveNodeVolumeResponse(reclaimed_bytes=size)
 
     async def RemoveCopy(self, request: node.RemoveNodeVolumeRequest, context: Any) -> node.RemoveNodeVolumeResponse:

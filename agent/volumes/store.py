@@ -63,6 +63,7 @@ from agent.volumes.uses import VolumeUses
 RELEASE_TIMEOUT = 10.0  # for tasks that are stopping
 SHARED_PREFIX = "shared-"  # of the last part in the name of an anonymous volume that sidecars mount too
 SCRATCH = ".scratch"  # volumes that are being created or removed; emptied when swarmd starts
+JOINT_COUNT_TIMEOUT = 3.0  # seconds for the sizes of all volumes together
 MAX_EXAMINED = 10_000  # files that are examined to find the last write
 _REPORTED = re.compile(r"(?!anonymous\.|[0-9a-f]{64}$).{1,128}")  # names that users chose
 _NOT_INHERITED = (FRESH_LABEL, "com.docker.compose.", "com.docker.volume.")  # a snapshot must not pass for its volume
@@ -361,7 +362,7 @@ class VolumeStore(VolumeUses):
         """Every volume of the node. `tasks` holds ids."""
         names = await asyncio.to_thread(self._names)
         users = await asyncio.to_thread(self.all_users)
-        found = []
+        found, counted = [], await self._sizes(names) if sizes else {}
         for name in names:
             volume = control.VolumeOnNode(spec=self._spec(name), mountpoint=str(self.path(name)))
             try:
@@ -371,7 +372,7 @@ class VolumeStore(VolumeUses):
             except FileNotFoundError:
                 continue  # it was removed meanwhile
             volume.tasks.extend(users.get(name, ()))
-            if sizes and (size := await self.size(name)) is not None:
+            if (size := counted.get(name)) is not None:
                 volume.size_bytes = size
             found.append(volume)
         return found
@@ -397,8 +398,8 @@ class VolumeStore(VolumeUses):
         has_notes = name in self.expected or self.history.read(name) is not None or bool(self.plugin_of(name))
         return has_files or has_notes or bool(self.users(name))
 
-    async def remove(self, name: str, *, keep_copy: bool = False, force: bool = False) -> int:
-        """Removes a volume that no task uses, and by default this node's copy of it. Returns how many bytes they had.
+    async def remove(self, name: str, *, keep_copy: bool = False, force: bool = False, counts: bool = False) -> int:
+        """Removes a volume that no task uses, and by default this node's copy of it. With `counts`, it returns their bytes.
         `force`: see `PluginVolumes.remove`. Raises NotFound, InUse, FailedPrecondition."""
         async with self.unused(name) as path:
             driver = self.plugin_of(name) or "local"
@@ -414,7 +415,8 @@ class VolumeStore(VolumeUses):
                     return size
                 raise NotFound(f"there is no volume {name} on this node")
             await self._unmount(name)
-            size += await self.size(name) or 0
+            if counts:
+                size += await self.size(name) or 0
             async with self.scratch() as directory:
                 path.rename(directory / "removed")
                 self._spec_file(name).unlink(missing_ok=True)
@@ -584,6 +586,14 @@ class VolumeStore(VolumeUses):
             (size,) = await tree_sizes([self.path(name)])
             return size
         return None
+
+    async def _sizes(self, names: Sequence[str]) -> Mapping[str, int | None]:
+        """`size` of many volumes. If they take long together, each gets its own time, so that a huge one hides no other."""
+        local = [name for name in names if not self.plugin_of(name)]
+        with suppress(DeadlineExceeded):
+            sizes = await tree_sizes([self.path(name) for name in local], timeout=JOINT_COUNT_TIMEOUT, rule="apart")
+            return dict(zip(local, sizes, strict=True))
+        return {name: await self.size(name) for name in local}
 
     def _names(self) -> list[str]:
         if not self._directory.is_dir():

@@ -68,7 +68,7 @@ async def test_files_outlive_a_restart_and_keep_their_image(base: Path, authorit
 async def test_differences_and_sizes(base: Path, authority: Authority) -> None:
     images, root = await made(base, authority)
     assert await images.changes(MINE) == []
-    size = await images.root_size(MINE)
+    size = (await images.root_sizes([MINE]))[MINE]
     assert size.written == 0 < size.whole
     (root / "old/file").unlink()
     shutil.rmtree(root / "gone")
@@ -78,7 +78,7 @@ async def test_differences_and_sizes(base: Path, authority: Authority) -> None:
     (root / "etc/hosts").touch()
     expected = [("/gone", 0), ("/gone/a", 2), ("/gone/b", 1), ("/old", 0), ("/old/file", 2)]
     assert [tuple(change) for change in await images.changes(MINE)] == expected
-    assert await images.root_size(MINE) == (1000, size.whole + 1000)
+    assert await images.root_sizes(["0" * 64, MINE]) == {MINE: (1000, size.whole + 1000)}
 
 
 async def test_a_container_becomes_an_image(base: Path, authority: Authority, registry: Registry) -> None:

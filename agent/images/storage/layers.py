@@ -286,6 +286,10 @@ class Layers:
         sizes = self.sizes()
         return [self._stored(record, sizes) for record in records]
 
+    def size_of(self, record: Record) -> int:
+        """Returns the bytes of the image's layers."""
+        return self._size(record.layer, self.sizes())
+
     def _stored(self, record: Record, sizes: Mapping[str, tuple[str, int]]) -> StoredImage:
         size = self._size(record.layer, sizes)
         return StoredImage(f"sha256:{record.id}", record.visible_names, record.digest, size, record.created_at)

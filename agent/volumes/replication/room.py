@@ -80,7 +80,7 @@ async def _measure(store: VolumeStore, subjects: Subjects) -> list[VolumeRoom]:
     if not (own or receiving):
         return []
     paths = [scratch, *map(store.copies.directory, receiving), *map(store.path, own)]
-    passing, *sizes = await tree_sizes(paths, timeout=COUNT_TIMEOUT, without_holes=True)
+    passing, *sizes = await tree_sizes(paths, timeout=COUNT_TIMEOUT, rule="data")
     room = passing + max(disk.f_bavail * disk.f_frsize for disk in (before, os.statvfs(scratch.parent)))
     found = [VolumeRoom(name=name, room_bytes=room + size) for name, size in zip(receiving, sizes, strict=False)]
     for size, name in sorted(zip(sizes[len(receiving) :], own, strict=True), reverse=True):

@@ -73,7 +73,7 @@ async def remove(call: Call) -> None:
             )
     try:
         await call.node.volumes.Remove(
-            node.RemoveNodeVolumeRequest(name=call.name, keep_copy=True, force=call.flag("force")),
+            node.RemoveNodeVolumeRequest(name=call.name, keep_copy=True, force=call.flag("force"), without_size=True),
             timeout=CHANGE_TIMEOUT,
         )
     except NotFound as error:

@@ -189,7 +189,7 @@ def test_prune_names_what_it_removes_and_says_how_much_space_came_back(swarm: Sw
 def test_a_volume_whose_files_cannot_be_counted_in_time_is_listed_and_removed(
     swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def too_slow(paths: list[Path]) -> list[int]:
+    async def too_slow(paths: list[Path], **_: object) -> list[int]:
         raise DeadlineExceeded("`agent.host.trees` did not end within 60 s and was killed")
 
     monkeypatch.setattr(store, "tree_sizes", too_slow)
@@ -197,6 +197,26 @@ def test_a_volume_whose_files_cannot_be_counted_in_time_is_listed_and_removed(
     assert swarm.run("volume", "ls", "-s").output.splitlines()[1].split() == [b"local", b"mail", b"w1", b"unknown"]
     assert swarm.run("volume", "rm", "mail").output == b"mail\n"
     assert swarm.names() == []
+
+
+def test_one_process_counts_all_volumes_unless_one_is_huge(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
+    counted: list[list[str]] = []
+
+    async def count(paths: list[Path], **_: object) -> list[int]:
+        counted.extend([[path.name for path in paths]] if paths else [])
+        if any(path.name == "huge" for path in paths):
+            raise DeadlineExceeded("`agent.host.trees` did not end in time and was killed")
+        return [7] * len(paths)
+
+    def sizes() -> list[bytes]:
+        return [line.split()[-1] for line in swarm.run("volume", "ls", "-s").output.splitlines()[1:]]
+
+    monkeypatch.setattr(store, "tree_sizes", count)
+    swarm.make("w1", "mail")
+    swarm.make("w1", "news")
+    assert (sizes(), counted) == ([b"7B", b"7B"], [["mail", "news"]])
+    swarm.make("w1", "huge")
+    assert sizes() == [b"unknown", b"7B", b"7B"]
 
 
 def test_prune_leaves_an_anonymous_volume_to_its_task(swarm: Swarm) -> None:

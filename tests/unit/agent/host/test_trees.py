@@ -3,6 +3,7 @@ from __future__ import annotations
 import os
 import stat
 from pathlib import Path
+from stat import S_ISDIR
 
 import pytest
 
@@ -38,6 +39,13 @@ def statuses(root: Path) -> dict[Path, os.stat_result]:
 async def test_a_size_counts_each_file_once_and_nothing_outside(tree: Path) -> None:
     expected = sum({status.st_ino: status.st_size for status in statuses(tree).values()}.values())
     assert await disk.tree_sizes([tree / "gone/too", tree, tree / "gone"]) == [0, expected, 0]
+
+
+async def test_trees_that_are_counted_apart_do_not_share_their_files(tree: Path) -> None:
+    entries = {status.st_ino: status for status in statuses(tree).values()}.values()
+    files = sum(status.st_size for status in entries if not S_ISDIR(status.st_mode))
+    assert await disk.tree_sizes([tree, tree], rule="apart") == 2 * await disk.tree_sizes([tree])
+    assert await disk.tree_sizes([tree, tree], rule="files") == [files, files]
 
 
 async def test_a_linked_tree_shares_the_files_and_has_the_same_directories(tree: Path) -> None:

@@ -319,7 +319,7 @@ async def test_a_volume_that_a_task_uses_is_not_removed_not_even_after_a_restart
         await restarted.remove("data")
     tasks.apply(mirror_of(with_volume(), index=2))
     await host.sink.until_gone("t1")
-    assert await restarted.remove("data") >= sum(map(len, FILES.values()))
+    assert await restarted.remove("data", counts=True) >= sum(map(len, FILES.values()))
     assert await restarted.listed(sizes=False) == []
     with pytest.raises(NotFound):
         await restarted.remove("data")
