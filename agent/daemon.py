@@ -212,7 +212,7 @@ class Daemon:
             if action in _NAMING or action in _WITH_REGISTRY:
                 await images.note_name(name, clock.wall() if action in _NAMING else 0.0)
             if action == "delete" and self.membership.member is not None:
-                self.membership.member.kept_images.changed()
+                self.membership.member.kept_images.removed(subject)
             events.emit("image", action, subject, {"name": name})
 
         self._images = ImagesService(

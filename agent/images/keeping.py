@@ -76,8 +76,13 @@ class ImageKeeper:
         if list(self._duties()) != self._handled:
             self.changed()
 
+    def removed(self, image_id: str) -> None:
+        """Call this when an image has left the store."""
+        if any(duty.variant.image_id == image_id for duty in self._duties()):
+            self.changed()
+
     def changed(self) -> None:
-        """Call this when an image was removed."""
+        """Starts the next check at once."""
         self._changed.beat()
 
     def only_here(self) -> list[str]:

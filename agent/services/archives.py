@@ -9,6 +9,7 @@ from io import FileIO
 from pathlib import Path
 
 from swarm.basics.errors import SwarmError
+from swarm.host import footprint
 from swarm.images.limits import MAX_ARCHIVE_BYTES, check_archive_size
 
 from agent.host.disk import check_room, disk_error
@@ -36,7 +37,8 @@ async def receive(pieces: AsyncIterator[bytes], path: Path, limit: int = MAX_ARC
     Raises ResourceExhausted if they exceed `limit` or the disk is full.
     """
     total = 0
-    with path.open("wb", buffering=0) as stream:  # unbuffered, so that closing the file cannot fail on a full disk
+    # Unbuffered, so that closing the file cannot fail on a full disk.
+    with path.open("wb", buffering=0) as stream, footprint.streaming():
         async for piece in pieces:
             total += len(piece)
             check_archive_size(total, limit)

@@ -11,6 +11,7 @@ from contextlib import aclosing
 from typing import Any
 
 from swarm.basics.clock import seconds_of
+from swarm.host import footprint
 from swarm.rpc.servers import first_request
 from swarm.text.escaping import as_text
 from swarm.text.signals import parse_signal
@@ -182,8 +183,9 @@ class NodeContainersService(NodeContainersServicer):
 
     async def Export(self, request: ContainerRequest, context: Any) -> AsyncIterator[containers.FileChunk]:
         container = self._standalone.find(request.reference).container
-        async for piece in self._engine.backends.images.export(container.id):
-            yield containers.FileChunk(data=piece)
+        with footprint.streaming():
+            async for piece in self._engine.backends.images.export(container.id):
+                yield containers.FileChunk(data=piece)
         container.emit("export")
 
     # ------------------------------------------------------------------------------------ their networks and volumes

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from swarm.basics.clock import seconds_of, timestamp
 from swarm.basics.errors import InvalidArgument, NotFound
+from swarm.host import footprint
 from swarm.rpc.streams import first_of
 from swarm.rules.filters import matches
 from swarm.specs.images.uploads import parse_configuration
@@ -213,8 +214,9 @@ class ImagesService(ImagesServicer):
         async with archives.drain_on_error(requests), scratch(self._uploads) as directory:
             archive = directory / "images.tar"
             await archives.receive(_pieces(requests, "data"), archive)
-            for reference in await self._images.load(archive):
-                await self._emit("load", await self._id_of(reference), reference)
+            loaded = [(await self._id_of(reference), reference) for reference in await self._images.load(archive)]
+            await asyncio.gather(*(self._emit("load", *each) for each in loaded))  # so their notes share a write
+            for _, reference in loaded:
                 yield node.ImageProgress(line=f"loaded {reference}", reference=reference)
 
     async def FindLayers(self, request: FindLayersRequest, context: Any) -> FindLayersResponse:
@@ -236,9 +238,10 @@ class ImagesService(ImagesServicer):
         yield node.ImageProgress(image_id=image_id)
 
     async def Save(self, request: node.SaveImageRequest, context: Any) -> AsyncIterator[node.ImageChunk]:
-        async with aclosing(self._images.save(request.references)) as pieces:
-            async for piece in pieces:
-                yield node.ImageChunk(data=piece)
+        with footprint.streaming():
+            async with aclosing(self._images.save(request.references)) as pieces:
+                async for piece in pieces:
+                    yield node.ImageChunk(data=piece)
         for reference in request.references:
             await self._emit("save", await self._id_of(reference), reference)
 

@@ -82,8 +82,7 @@ class Storage:
         """See `ImageStore`."""
         with suppress(SwarmError):  # `text` may be an id, or empty
             if self._store is not None and (record := self._store[0].by_name(name := self.reference(text).pullable)):
-                existing = {each for stored in self._store[0].records() for each in stored.names}
-                await self._given_names.note(name, record.id, at, existing)
+                await self._given_names.note(name, record.id, at, self._store[0].names)
 
     def named_at(self, text: str, image_id: str) -> float:
         """See `ImageStore`."""

@@ -17,7 +17,7 @@ import asyncio
 import base64
 import json
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -204,7 +204,10 @@ class Layers:
 
     def by_name(self, name: str) -> Record | None:
         """Finds an image by its fully qualified name with a tag or digest."""
-        return next((record for record in self.records() if name in record.names), None)
+        return self.images.view(_by_name).get(name)
+
+    def names(self) -> Collection[str]:
+        return self.images.view(_by_name).keys()
 
     def by_digest(self, digest: str) -> Record | None:
         own = self.images.current().items.get(digest.removeprefix("sha256:")) if ":" in digest else None
@@ -372,6 +375,11 @@ def chain(layer: str, sizes: Mapping[str, tuple[str, int]]) -> Iterator[str]:
     while layer in sizes:
         yield layer
         layer = sizes[layer][0]
+
+
+def _by_name(records: Mapping[str, Record]) -> dict[str, Record]:
+    """If two images have the same pin, the older one counts."""
+    return {name: record for record in reversed(list(records.values())) for name in record.names}
 
 
 def _sizes(layers: Mapping[str, Layer]) -> dict[str, tuple[str, int]]:

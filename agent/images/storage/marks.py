@@ -77,12 +77,19 @@ class GivenNames:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._writing = asyncio.Lock()
+        self._waiting: dict[str, list[str | float]] = {}
 
-    async def note(self, name: str, image_id: str, at: float, existing: Collection[str]) -> None:
-        """`at` is a wall-clock time, or 0 if the name means a registry's image. Forgets names that are not `existing`."""
+    async def note(self, name: str, image_id: str, at: float, existing: Callable[[], Collection[str]]) -> None:
+        """`at` is a wall-clock time, or 0 if the name means a registry's image. Forgets names that are not `existing`.
+
+        The calls that arrive during a write share the next one."""
+        self._waiting[name] = [image_id, at]
         async with self._writing:
-            known = {each: entry for each, entry in _read(self._path).items() if each in existing}
-            await run_shielded(asyncio.to_thread(_write, self._path, known | {name: [image_id, at]}))
+            new, self._waiting = self._waiting, {}
+            if new:
+                before, names = _read(self._path), existing()
+                if (after := {each: entry for each, entry in before.items() if each in names} | new) != before:
+                    await run_shielded(asyncio.to_thread(_write, self._path, after))
 
     def given_at(self, name: str, image_id: str) -> float:
         """The `at` of `note`, or 0 if no user gave this name to this image."""

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import os
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
+from swarm.host import footprint
 from swarm.http.messages import Document
 from swarm.images.limits import check_archive_size
 from swarm.rules.filters import is_true
@@ -41,6 +43,7 @@ from orchestrator.docker_api.router import Routes, streamed
 routes = Routes()
 TAR = "application/x-tar"
 CHANGE_TIMEOUT = 300.0  # seconds for changes of the store, which may wait for pulls
+MESSAGE_BYTES = 512 << 10  # of an uploaded archive, at least
 _PRUNED = ("dangling", "label", "label!", "until")
 
 
@@ -241,6 +244,17 @@ def _check_size(call: Call) -> None:
     check_archive_size(int(call.request.headers.get("content-length") or 0))
 
 
+async def _in_messages(parts: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
+    """Clients send small parts, and each message costs time in both processes."""
+    waiting = bytearray()
+    async for part in parts:
+        waiting += part
+        if len(waiting) >= MESSAGE_BYTES:
+            yield bytes(waiting)
+            waiting.clear()
+    yield bytes(waiting)
+
+
 async def _imported(call: Call) -> AsyncGenerator[bytes, None]:
     if call.query["fromSrc"] != "-":
         raise InvalidArgument("this host fetches no files; download the archive and send it with the request")
@@ -254,7 +268,7 @@ async def _imported(call: Call) -> AsyncGenerator[bytes, None]:
 
     async def requests() -> AsyncIterator[node.ImportRequest]:
         yield node.ImportRequest(options=options)
-        async for part in call.archive():
+        async for part in _in_messages(call.archive()):
             yield node.ImportRequest(archive=part)
 
     responses = [response async for response in call.node.images.Import(requests())]
@@ -267,7 +281,7 @@ async def load(call: Call) -> Document:
     registry = await default_registry(call)
 
     async def requests() -> AsyncIterator[node.ImageChunk]:
-        async for part in call.request.body:
+        async for part in _in_messages(call.request.body):
             yield node.ImageChunk(data=part)
 
     async def parts() -> AsyncGenerator[bytes, None]:
@@ -287,7 +301,7 @@ async def save(call: Call) -> Document:
     names = [call.name] if call.name else [name for text in call.query.every("names") for name in text.split(",")]
 
     async def parts() -> AsyncGenerator[bytes, None]:
-        with known(", ".join(names)):
+        with known(", ".join(names)), footprint.streaming():
             async for chunk in call.node.images.Save(node.SaveImageRequest(references=map(as_typed, names))):
                 yield chunk.data
 
@@ -309,10 +323,11 @@ async def tag(call: Call) -> None:
 
 @routes.add("DELETE", "/images/{image}")
 async def remove(call: Call) -> list[Json]:
-    registry = await default_registry(call)
     request = node.RemoveImageRequest(reference=as_typed(call.name), force=call.flag("force"))
     with known(call.name):
-        removed = await call.node.images.Remove(request, timeout=CHANGE_TIMEOUT)
+        removed, registry = await asyncio.gather(
+            call.node.images.Remove(request, timeout=CHANGE_TIMEOUT), default_registry(call)
+        )
     gone = [{"Untagged": short_name(name, registry)} for name in removed.untagged]
     return [*gone, *([{"Deleted": removed.image_id}] if removed.is_deleted else [])]
 

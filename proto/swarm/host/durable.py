@@ -97,6 +97,8 @@ def remove(path: Path) -> None:
 
 def make_directory(path: Path, mode: int = 0o777) -> None:
     """Creates a directory and its parents, if they are missing. The parents get the default mode."""
+    if path.is_dir():
+        return
     missing = [each for each in (path, *path.parents) if not each.exists()]
     path.mkdir(mode, parents=True, exist_ok=True)
     sync(*(each.parent for each in missing))

@@ -7,11 +7,13 @@ import random
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import pytest_asyncio
 from swarm.basics.errors import Unavailable
 from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.host import durable
 from swarm.v1 import types_pb2 as types
 
 from agent.images.keeping import ImageKeeper
@@ -151,9 +153,31 @@ def test_holds_survive_a_restart_and_a_failed_write_is_repeated(tmp_path: Path) 
 
 async def test_a_name_counts_as_given_only_for_the_image_that_got_it(tmp_path: Path) -> None:
     names = GivenNames(tmp_path / "named")
-    await names.note("old", "a", 4.0, {"old"})
-    await names.note("web", "a", 5.0, {"web"})
+    await names.note("old", "a", 4.0, lambda: {"old"})
+    await names.note("web", "a", 5.0, lambda: {"web"})
     assert [names.given_at(*each) for each in (("web", "a"), ("web", "b"), ("old", "a"))] == [5.0, 0.0, 0.0]
+
+
+async def test_notes_of_names_share_a_write_and_a_repeated_one_needs_none(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    names, many = GivenNames(tmp_path / "named"), [f"web:{number}" for number in range(50)]
+    monkeypatch.setattr(durable, "write_atomically", written := Mock(wraps=durable.write_atomically))
+    await asyncio.gather(*(names.note(name, "a", 5.0, lambda: many) for name in many))
+    await names.note(many[0], "a", 5.0, lambda: many)
+    assert written.call_count == 2 and {names.given_at(name, "a") for name in many} == {5.0}
+
+
+async def test_only_the_removal_of_a_held_image_starts_a_check(node: Node) -> None:
+    node.session.set()
+    node.stored = {"web"}
+    node.assign(image("web", me=True))
+    await until(lambda: node.used)
+    for removed, used in (("other", None), ("web", {"web"})):
+        node.used = None
+        node.keeper.removed(removed)
+        await asyncio.sleep(1)
+        assert node.used == used
 
 
 async def test_a_full_disk_may_take_what_the_managers_call_expendable(node: Node, tmp_path: Path) -> None:
