@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from datetime import UTC, datetime
 from functools import reduce
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 from swarm.basics.errors import NotFound
 from swarm.host.operations import Values, call
@@ -88,9 +88,10 @@ class ContainerFiles:
             raise NotFound(f"the image of container {container_id} is not on this node any more")
         return layers.details(record)
 
-    async def export(self, container_id: str) -> AsyncIterator[bytes]:
+    async def export(self, container_id: str, output: IO[bytes] | None = None) -> AsyncGenerator[bytes, None]:
         """See `ImageStore`."""
-        async with aclosing(archive_of(await self._mount(container_id), f"container {container_id}")) as archive:
+        root = await self._mount(container_id)
+        async with aclosing(archive_of(root, f"container {container_id}", output)) as archive:
             async for chunk in archive:
                 yield chunk
 

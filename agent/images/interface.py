@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection,
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import IO, NamedTuple, Protocol
 
 from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec, Platform
@@ -211,8 +211,8 @@ class ImageStore(Protocol):
         """Returns how the container's files differ from its image, sorted by path."""
         ...
 
-    def export(self, container_id: str) -> AsyncIterator[bytes]:
-        """Yields a tar archive of the whole root filesystem, without volumes."""
+    def export(self, container_id: str, output: IO[bytes] | None = None) -> AsyncGenerator[bytes, None]:
+        """Yields a tar archive of the whole root filesystem, without volumes. With `output`, see `rootfs.archive_of`."""
         ...
 
     async def commit(

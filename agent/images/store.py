@@ -1,6 +1,6 @@
 """The image store of a node.
 
-buildah pulls, pushes and unpacks images. Everything else works without it, because starting buildah is slow.
+buildah pulls and pushes images. Everything else works without it, because starting buildah is slow.
 `layers` reads the store's files, `rootfs` mounts the root filesystems of containers, `build` builds images, and `registry`
 queries registries.
 
@@ -15,17 +15,15 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager, nullcontext, suppress
+from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import cache, cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import IO, TYPE_CHECKING, Any, TypeVar
 
 from swarm.basics.errors import (
     FailedPrecondition,
-    InternalError,
     InvalidArgument,
     NotFound,
     PermissionDenied,
@@ -34,7 +32,6 @@ from swarm.basics.errors import (
 from swarm.concurrency.cancellation import run_shielded
 from swarm.host.process import run
 from swarm.identity.peers import TlsFiles
-from swarm.images.documents import digest_of
 from swarm.specs.images.platforms import also_runs
 from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec
@@ -51,11 +48,11 @@ from agent.images.interface import (
     Pruned,
     Removed,
     ResolvedImage,
-    Result,
     RootSize,
     StoredImage,
 )
 from agent.images.messages import NoVariant, explain_login
+from agent.images.outgoing import Outgoing
 from agent.images.peers.documents import leads_to
 from agent.images.peers.peers import Origin, Peers
 from agent.images.peers.progress import OnProgress, progress_lines
@@ -72,7 +69,7 @@ from agent.images.storage.directory import Storage
 from agent.images.storage.importing import add_image
 from agent.images.storage.indexes import push_index
 from agent.images.storage.layer_archives import configuration, documents
-from agent.images.storage.layers import KEPT, Layers, Record
+from agent.images.storage.layers import Layers, Record
 from agent.images.storage.usage import disk_usage
 from agent.images.teams.access import TeamAccess
 
@@ -119,6 +116,7 @@ class BuildahImages:
         self.verifier = Verifier(state_dir, self._signatures, lambda: self.storage.reference("any").registry)
         self._files = ContainerFiles(self.storage, self.mount)
         self._removal = Removal(self.storage, self.builder)
+        self._outgoing = Outgoing(self.storage, self.reserve, self.discard)
         self.peers = Peers(self.storage, self._tls)
         self.teams = TeamAccess(self.storage)
         self._pulls_of = cache(lambda team: Pulls(partial(self._get_outside, team=team)))
@@ -264,8 +262,8 @@ class BuildahImages:
     async def changes(self, container_id: str) -> list[Change]:
         return await self._files.changes(container_id)
 
-    def export(self, container_id: str) -> AsyncIterator[bytes]:
-        return self._files.export(container_id)
+    def export(self, container_id: str, output: IO[bytes] | None = None) -> AsyncGenerator[bytes, None]:
+        return self._files.export(container_id, output)
 
     async def commit(
         self,
@@ -424,44 +422,10 @@ class BuildahImages:
 
     async def push(self, reference: str, auth: str = "") -> AsyncIterator[str]:
         """Pushes an image. The `Result` is its digest in the registry, `sha256:…`."""
-        wanted = self.storage.reference(reference)
         image = await self.require(reference)
-        digest_file = self._buildah.temporary / f"digest-{secrets.token_hex(16)}"
-        try:
-            async with self._without_patches(image.id.removeprefix("sha256:")) as image_id:
-                with self._buildah.auth_file(await self.logins.file(wanted.registry, auth)) as credentials:
-                    words = ["push", "--digestfile", str(digest_file), *RETRY_OPTIONS, *self._buildah.policy_options()]
-                    words += [*self._buildah.registry_options(wanted), *credentials, image_id]
-                    words.append(f"docker://{wanted.pullable}")
-                    async for line in self.storage.stream(words, f"image {wanted}", PULL_TIMEOUT):
-                        yield line
-            yield Result(digest_file.read_text().strip())
-        except InternalError:  # neither the registry nor the disk's room is at fault
-            layers, _ = await self.storage.open()
-            layers.suspects.update(one.id for one in layers.of_images(filter(None, [layers.by_digest(image.id)])))
-            raise
-        finally:
-            digest_file.unlink(missing_ok=True)
-
-    @asynccontextmanager
-    async def _without_patches(self, image_id: str) -> AsyncIterator[str]:
-        """Yields the id of the image that may leave the swarm: this one, or a temporary one (`flattening`)."""
-        from agent.images.storage import flattening  # loads tarfile
-
-        layers = await self.storage.intact_layers()
-        if not flattening.has_patches(layers.document(image_id)):
-            yield image_id
-            return
-        user = f"export-{secrets.token_hex(8)}"
-        try:
-            async with self.holding(), disk.scratch(self._buildah.temporary) as directory:
-                config, archives = await flattening.flatten(layers, image_id, directory)
-                flat_id = digest_of(config).removeprefix("sha256:")
-                if not await self.reserve(user, flat_id):  # with this name, it goes when its last user does
-                    await add_image(self.storage, config, archives, [self.storage.reference(f"{KEPT}{flat_id}")])
-            yield flat_id
-        finally:
-            await run_shielded(self.discard(user))
+        async with aclosing(self._outgoing.push(image.id.removeprefix("sha256:"), reference, auth)) as lines:
+            async for line in lines:
+                yield line
 
     async def manifest_size(self, reference: str, digest: str, auth: str = "") -> int:
         """See `ImageStore`."""
@@ -605,22 +569,8 @@ class BuildahImages:
             layers.record_use(image_id.removeprefix("sha256:"))
             return image_id
 
-    async def save(self, references: Sequence[str]) -> AsyncGenerator[bytes, None]:
-        """See `ImageStore`. It reserves the images, because the prune lock must not wait for a slow reader."""
-        if not references:
-            raise InvalidArgument("name at least one image to save")
-        from agent.images import saving  # costs 1 MB, and few nodes need it
-
-        layers, user = await self.storage.intact_layers(), f"export-{secrets.token_hex(8)}"
-        async with AsyncExitStack() as stack:
-            stack.push_async_callback(lambda: run_shielded(self.discard(user)))
-            images: dict[str, saving.Names] = {}
-            for stored, names in saving.chosen(layers, references, self.storage.reference).items():
-                await self.reserve(user, stored)
-                image_id = await stack.enter_async_context(self._without_patches(stored))
-                images[image_id] = {**images.get(image_id, {}), **names}
-            async for piece in await stack.enter_async_context(aclosing(saving.archive_of(layers, images))):
-                yield piece
+    def save(self, references: Sequence[str]) -> AsyncGenerator[bytes, None]:
+        return self._outgoing.save(references)
 
 
 async def _nameless_results(layers: Layers, records: Sequence[Record]) -> list[Record]:

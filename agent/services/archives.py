@@ -1,14 +1,15 @@
-"""Writes uploaded archives to files, up to a size limit."""
+"""Writes uploaded archives to files, up to a size limit, and opens the pipes through which local callers take archives."""
 
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
 from io import FileIO
 from pathlib import Path
 
-from swarm.basics.errors import SwarmError
+from swarm.basics.errors import InvalidArgument, SwarmError
 from swarm.host import footprint
 from swarm.images.limits import MAX_ARCHIVE_BYTES, check_archive_size
 
@@ -45,6 +46,15 @@ async def receive(pieces: AsyncIterator[bytes], path: Path, limit: int = MAX_ARC
             check_room(path.parent, len(piece))
             await asyncio.to_thread(_write, stream, piece)
     return total
+
+
+def callers_pipe(path: str) -> FileIO:
+    """Opens /proc/PID/fd/N for writing. Raises InvalidArgument unless it is a pipe without a name."""
+    with suppress(OSError, ValueError), ExitStack() as stack:
+        stack.callback(os.close, found := os.open(path, os.O_PATH))
+        if (own := Path(f"/proc/self/fd/{found}")).readlink().parts[0].startswith("pipe:"):
+            return FileIO(own, "w")
+    raise InvalidArgument(f"{path[:80]!r} is not a pipe of a process on this node")
 
 
 def _write(stream: FileIO, piece: bytes) -> None:

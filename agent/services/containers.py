@@ -7,7 +7,7 @@ containers of tasks.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
 from typing import Any
 
 from swarm.basics.clock import seconds_of
@@ -24,6 +24,7 @@ from agent.containers.container import Container, Controller
 from agent.containers.engine import Engine
 from agent.containers.events import network_attributes
 from agent.exec import files
+from agent.services.archives import callers_pipe
 from agent.standalone import changes
 from agent.standalone.containers import StandaloneContainers
 
@@ -183,9 +184,10 @@ class NodeContainersService(NodeContainersServicer):
 
     async def Export(self, request: ContainerRequest, context: Any) -> AsyncIterator[containers.FileChunk]:
         container = self._standalone.find(request.reference).container
-        with footprint.streaming():
-            async for piece in self._engine.backends.images.export(container.id):
-                yield containers.FileChunk(data=piece)
+        with footprint.streaming(), callers_pipe(request.pipe) if request.pipe else nullcontext() as output:
+            async with aclosing(self._engine.backends.images.export(container.id, output)) as pieces:
+                async for piece in pieces:
+                    yield containers.FileChunk(data=piece)
         container.emit("export")
 
     # ------------------------------------------------------------------------------------ their networks and volumes

@@ -125,6 +125,9 @@ async def test_an_export_is_a_plain_archive(base: Path, authority: Authority) ->
     archive = b"".join([piece async for piece in images.export(MINE)])
     with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
         assert {"-odd name", "bin", "bin/busybox", "old/file"} <= set(tar.getnames())
+    with (base / "exported").open("wb") as output:
+        assert [piece async for piece in images.export(MINE, output)] == [b""]
+    assert (base / "exported").read_bytes() == archive
 
 
 async def test_the_same_without_overlays(base: Path, authority: Authority) -> None:

@@ -20,6 +20,7 @@ import os
 import shutil
 from collections.abc import AsyncGenerator
 from pathlib import Path
+from typing import IO
 
 from swarm.basics.errors import InternalError, NotFound, SwarmError, is_disk_full, is_host_exhausted
 from swarm.host import durable
@@ -204,25 +205,28 @@ async def copy_tree(tree: Path, target: Path) -> None:
         raise _copy_error(done.complaint, target)
 
 
-async def archive_of(root: Path, subject: str) -> AsyncGenerator[bytes, None]:
-    """Yields a tar archive of a root filesystem. Names have no leading dot, as in Docker."""
+async def archive_of(root: Path, subject: str, output: IO[bytes] | None = None) -> AsyncGenerator[bytes, None]:
+    """Yields a tar archive of a root filesystem. Names have no leading dot, as in Docker.
+
+    If `output` takes the archive instead, it yields one empty chunk when the writing has begun."""
     names = "\0".join(sorted(await asyncio.to_thread(os.listdir, root)))
     process = await start_helper(
         *("tar", "--create", "--numeric-owner", "--one-file-system", "--sparse", "--warning=none"),
         *("--null", "--verbatim-files-from", "--files-from=-"),
         cwd=root,
         stdin=asyncio.subprocess.PIPE,
-        stdout=asyncio.subprocess.PIPE,
+        stdout=output or asyncio.subprocess.PIPE,
         limit=4 * _CHUNK_BYTES,
         start_new_session=True,
     )
-    assert process.stdin is not None and process.stdout is not None
+    assert process.stdin is not None
     try:
         process.stdin.write(names.encode(errors="surrogateescape"))
         process.stdin.close()
         try:
-            while True:  # a pipe holds little, and each chunk becomes a message
+            while process.stdout is not None:  # a pipe holds little, and each chunk becomes a message
                 yield await process.stdout.readexactly(_CHUNK_BYTES)
+            yield b""
         except asyncio.IncompleteReadError as end:
             yield end.partial
         if await process.wait() > 1:  # 1: a file changed while it was read

@@ -98,8 +98,14 @@ async def export(call: Call) -> Document:
     request = containers.ContainerRequest(reference=await lookup.reference(call))
 
     async def parts() -> AsyncGenerator[bytes, None]:
-        async for chunk in call.node.containers.Export(request):
-            yield chunk.data
+        with Pipe() as pipe:
+            request.pipe = pipe.path
+            responses: Any = call.node.containers.Export(request)
+            async with aclosing(responses):
+                await anext(responses)
+                while part := await pipe.read():
+                    yield part
+                await anext(responses, None)  # raises if the archive is not complete
 
     return await streamed(parts(), TAR)
 

@@ -259,6 +259,22 @@ async def test_a_stream_without_options_is_refused(tmp_path: Path) -> None:
             await collected(serve.Import(pieces(*messages), None))
 
 
+def test_an_archive_goes_only_into_a_pipe_without_a_name(tmp_path: Path) -> None:
+    reading, writing = os.pipe()
+    with (
+        os.fdopen(reading, "rb", 0) as source,
+        os.fdopen(writing),
+        archives.callers_pipe(f"/proc/self/fd/{reading}") as pipe,
+    ):
+        assert pipe.write(b"tar") and source.read(3) == b"tar"
+    (tmp_path / "file").write_text("kept")
+    os.mkfifo(tmp_path / "named")
+    for name in ("file", "named", "missing"):
+        with pytest.raises(InvalidArgument, match="is not a pipe"):
+            archives.callers_pipe(str(tmp_path / name))
+    assert (tmp_path / "file").read_text() == "kept"
+
+
 async def test_saved_archives_need_no_disk(tmp_path: Path) -> None:
     serve, _ = service(tmp_path)
     answers = await collected(serve.Save(node.SaveImageRequest(references=["web"]), None))
