@@ -99,4 +99,4 @@ async def test_the_registry_tells_the_size_of_a_manifest(images: BuildahImages) 
     with serving(replies := replies_for(IMAGE.config, *IMAGE.layers)) as name:
         manifest = replies["latest"].body
         assert await images.manifest_size(name, digest(manifest)) == len(manifest)
-    assert await images.manifest_size(name, digest(manifest)) == 0
+        assert await images.manifest_size(name, digest(b"unknown")) == 0
