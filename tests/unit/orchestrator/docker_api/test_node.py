@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncIterator
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
@@ -313,6 +314,16 @@ async def test_a_push_tells_the_size_of_the_manifest(api: Any, host: Any) -> Non
     host.images.List = AsyncMock(return_value=node.ListImagesResponse(images=[node.ImageInfo(names=["r.test/a:1"])]))
     *_, said, result = await streamed(api, "POST", "/images/r.test/a/push", tag="1")
     assert said["status"] == "1: digest: sha256:d size: 528" and result["aux"]["Size"] == 528
+
+
+async def test_an_export_comes_through_a_pipe(api: Any, host: Any) -> None:
+    async def export(request: Any) -> AsyncIterator[containers.FileChunk]:
+        Path(request.pipe).write_bytes(b'{"in": "the pipe"}')
+        yield containers.FileChunk()
+
+    await created(api)
+    host.containers.Export = export
+    assert await streamed(api, "GET", "/containers/web/export") == [{"in": "the pipe"}]
 
 
 async def test_the_removal_of_an_image_is_one_call(api: Any, host: Any) -> None:
