@@ -14,6 +14,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker.authority import tls_info
+from orchestrator.docker.desired_states import desired_state
 from orchestrator.docker.info import MACHINES, drivers, joined_at
 from orchestrator.docker.parts import PORTS, Json, generic_resource, ignored
 from orchestrator.docker.service_spec import shown_spec, with_current_replicas
@@ -183,13 +184,6 @@ def task(each: types.Task, spec: types.ServiceSpec, networks: Networks) -> Json:
     if each.run:
         found["JobIteration"] = {"Index": each.run}
     return found
-
-
-def desired_state(each: types.Task) -> str:
-    """Here the last task of a slot stays desired after its end. In Docker only the completed task of a job does."""
-    if each.status.state <= types.TASK_STATE_RUNNING or each.desired_state > types.TASK_STATE_RUNNING:
-        return _task_state(each.desired_state)
-    return "complete" if each.run and each.status.state == types.TASK_STATE_COMPLETE else "shutdown"
 
 
 def _task_status(each: types.Task) -> Json:

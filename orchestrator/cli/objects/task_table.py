@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
 from operator import itemgetter
@@ -23,6 +23,7 @@ from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import Managers
 from orchestrator.cli.objects.like_docker import docker_objects, docker_rows
 from orchestrator.client.calls import read_ahead, task_pages
+from orchestrator.docker.desired_states import DesiredStates, desired_state
 from orchestrator.wording import words
 from orchestrator.wording.objects import problem_of
 
@@ -48,14 +49,20 @@ class Line:
     history: bool
 
 
-def print_tasks(managers: Managers, wanted: list[control.Filter], options: TaskListOptions) -> None:
-    """Fetches the matching tasks and prints them."""
-
+def print_tasks(
+    managers: Managers, scope: Iterable[control.Filter], options: TaskListOptions, chosen: Sequence[control.Filter] = ()
+) -> None:
+    """Fetches the matching tasks and prints them. `chosen` are the user's filters, which mean what Docker's mean."""
+    desired = DesiredStates(each.value for each in chosen if each.key == DesiredStates.KEY)
+    wanted = [*scope, *(each for each in chosen if each.key != DesiredStates.KEY)]
+    wanted += (control.Filter(key=DesiredStates.KEY, value=value) for value in desired.for_managers())
     found: list[tuple[types.Task, control.TaskNames]] = []
     rows: dict[str, list[str | Cell]] = {}  # built while the next page loads; a task that should run is never history
     now = time.time()
     for page in read_ahead(task_pages(managers, wanted)):
         for task, given in zip(page.tasks, page.names, strict=True):
+            if not desired.selects(task):
+                continue
             names = _ids(task, given) if options.no_resolve else given
             found.append((task, names))
             if not options.quiet and _rank(task) != _GONE:
@@ -154,17 +161,17 @@ def task_row(line: Line, whole: bool, now: float) -> list[str | Cell]:
         Cell(f" \\_ {name}" if line.history else name, "dim" if line.history else "bold"),
         Cell(names.image, short=words.short_image(names.image)),
         names.node or words.short_id(task.node_id, whole),
-        words.enum_word(types.TaskState.DESCRIPTOR, _desired(task)).capitalize(),
+        _desired(task).capitalize(),
         Cell(f"{state.capitalize()}{age}{_health(task)}", _style(line)),
         Cell(words.shorten(problem_of(task) or names.node_problem or names.held_up, MAX_ERROR, whole), colour),
         ports.describe(task.host_ports) if task.host_ports and _has_ports(task) else "",
     ]
 
 
-def _desired(task: types.Task) -> types.TaskState.ValueType:
+def _desired(task: types.Task) -> str:
     """The desired state. A job's task should complete."""
-    to_complete = task.run and task.desired_state == types.TASK_STATE_RUNNING
-    return types.TASK_STATE_COMPLETE if to_complete else task.desired_state
+    state = desired_state(task)
+    return "complete" if task.run and state == "running" else state
 
 
 def _has_ports(task: types.Task) -> bool:

@@ -13,6 +13,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker import swarm_objects
+from orchestrator.docker.desired_states import DesiredStates
 from orchestrator.docker.parts import Json
 from orchestrator.docker_api.remote import Managers
 
@@ -130,18 +131,15 @@ async def tasks_with_specs(managers: Managers, filters: Filters) -> AsyncIterato
     """With the spec that each task was made with. The labels of tasks are those of their service."""
     filters = dict(filters)
     only_current = filters.pop("_up-to-date", ["false"]) == ["true"]  # Docker's client waits until enough of these run
-    desired = set(filters.pop("desired-state", ()))  # the managers' filter knows only their own desired states
-    if "running" in desired:
-        desired.add("ready")
-    if desired == {"running", "ready"}:
-        filters["desired-state"] = ["running"]  # most tasks are history
+    desired = DesiredStates(filters.get(DesiredStates.KEY, ()))
+    filters[DesiredStates.KEY] = desired.for_managers()
     found = await services(managers, {"label": filters.pop("label", [])})
     known = {summary.service.id: summary.service for summary in found}
     specs = _Specs(managers, known)
     async for page in pages(managers.control.ListTasks, filters, request=control.ListTasksRequest()):
         for task, names in zip(page.tasks, page.names, strict=True):
             service = known.get(task.service_id)
-            if service is None or (desired and swarm_objects.desired_state(task) not in desired):
+            if service is None or not desired.selects(task):
                 continue
             if not only_current or names.is_kept or task.revision_id == service.revision_id:
                 yield task, await specs.of(task)

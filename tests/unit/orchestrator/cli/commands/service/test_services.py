@@ -388,6 +388,22 @@ def test_ps_shows_history_below_the_newest(script: Script, swarmctl: Run) -> Non
     assert script.only("ListTasks").filters[0] == control.Filter(key="service", value=ID)
 
 
+@pytest.mark.parametrize(
+    ("value", "shown", "asked"),
+    [("running", "Running", ["running"]), ("Running", "Running", ["running"]), ("shutdown", "Shutdown", [])],
+)
+def test_ps_counts_an_exited_task_as_shut_down_like_docker(
+    script: Script, swarmctl: Run, value: str, shown: str, asked: list[str]
+) -> None:
+    tasks = [task(1), task(2, types.TASK_STATE_FAILED)]
+    assert tasks[1].desired_state == types.TASK_STATE_RUNNING
+    script.answers["GetService"] = control.GetServiceResponse(summary=summary())
+    script.answers["ListTasks"] = control.ListTasksResponse(tasks=tasks, names=[control.TaskNames()] * 2)
+    _, row = swarmctl("service", "ps", "--filter", f"desired-state={value}", "web").lines
+    assert shown in row and ("Failed" in row) == (shown == "Shutdown")
+    assert [each.value for each in script.only("ListTasks").filters if each.key == "desired-state"] == asked
+
+
 def test_ps_shows_ids_instead_of_names_on_request(script: Script, swarmctl: Run) -> None:
     script.answers["GetService"] = control.GetServiceResponse(summary=summary())
     names = [control.TaskNames(task="web.1", node="m1", image="nginx:1")]
