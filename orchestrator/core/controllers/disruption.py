@@ -2,6 +2,7 @@
 
 Each slot that does not serve counts against the update's parallelism, whatever the reason. So nothing completes an outage
 that a lost host has begun. A task that does not serve may always stop, so that a fix still goes out.
+Only a slot that the update itself has added does not count while it fits no node.
 
 A rollback needs only that another slot keeps serving. No change waits for vacant slots, so it ends while a host is down.
 
@@ -22,7 +23,14 @@ from typing import NamedTuple
 from swarm.basics.names import QUORUM_LABEL
 from swarm.specs.scheduling.modes import is_job
 from swarm.text.advice import swarmctl
-from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, TASK_STATE_COMPLETE, TASK_STATE_READY, Service, Task
+from swarm.v1.types_pb2 import (
+    AVAILABILITY_DRAIN,
+    TASK_STATE_COMPLETE,
+    TASK_STATE_READY,
+    UPDATE_STATE_UPDATING,
+    Service,
+    Task,
+)
 
 from orchestrator.core.controllers.majority import Standing, is_short, needed_members, standings_of
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
@@ -218,6 +226,8 @@ class Disruptions:
             return False
         if service.update_status.state in IN_PROGRESS and failed_task(service, slot.tasks, state.now) is not None:
             return False  # the update's settings tolerate this failure, or it would have ended
+        if slot.newest.opens_slot and is_unplaceable(slot.newest) and _is_of_update(state, slot.newest):
+            return False  # the update has added this replica, which may need the room of an old task
         is_kept_off = is_unplaceable(slot.newest) and not _last_node(slot)
         if not slot.newest.slot and (is_kept_off or state.node_condition(slot.newest) is not NodeCondition.OK):
             # A global service misses a node only if that node is lost with data, which a quorum may need.
@@ -225,6 +235,10 @@ class Disruptions:
             if not is_lost or not any(local_volumes(state.snapshot, state.whole_spec, with_fresh=False)):
                 return False
         return slot.newest.status.state != TASK_STATE_COMPLETE
+
+
+def _is_of_update(state: ServiceState, task: Task) -> bool:
+    return state.service.update_status.state == UPDATE_STATE_UPDATING and not state.is_dirty(task)
 
 
 def _last_node(slot: Slot) -> str:

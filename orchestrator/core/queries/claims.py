@@ -2,20 +2,31 @@
 
 A task holds its reservations and host ports until it exits. Its slot then claims them for the next task, so that a task that
 waits for the same room does not get it. While the exited task awaits its restart, the node's tally holds the claim (`tallies`).
-Once the successor exists, the scheduler does (`scheduler.successors`).
+Once the successor exists, the scheduler does (`scheduler.successors`). If the successor belongs to an update and needs less,
+the slot claims the rest for a rollback (`scheduler.rollback_room`).
 
 No claim is stored. It follows from the slot's tasks, so a new leader knows it too.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from itertools import pairwise
 
+from swarm.specs.comparison import concerns_room
 from swarm.specs.networking.ports import PortKey, port_key
-from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, Resources, Task
+from swarm.v1.types_pb2 import (
+    TASK_STATE_ASSIGNED,
+    UPDATE_STATE_ROLLBACK_COMPLETED,
+    UPDATE_STATE_ROLLBACK_STARTED,
+    Resources,
+    Service,
+    Task,
+)
 
-from orchestrator.core.queries.pods import listed_sidecars, whole_pod
+from orchestrator.core.queries.pods import listed_sidecars, pod_of_task, whole_pod
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.restarts import restart_at
 from orchestrator.core.queries.update_status import IN_PROGRESS
@@ -60,7 +71,11 @@ def claim_for(snapshot: Snapshot, successor: Task) -> Claim | None:
 def last_placed(snapshot: Snapshot, task: Task) -> Task | None:
     """The newest task of this task's slot that got a node."""
     slot = snapshot.tasks.in_slot(task.service_id, slot_key(task))
-    return next((each for each in reversed(slot) if each.node_id and each.status.state >= TASK_STATE_ASSIGNED), None)
+    return next(filter(_was_placed, reversed(slot)), None)
+
+
+def _was_placed(task: Task) -> bool:
+    return bool(task.node_id) and task.status.state >= TASK_STATE_ASSIGNED
 
 
 def claims_on(snapshot: Snapshot, node_id: str) -> Iterator[Claim]:
@@ -83,6 +98,42 @@ def _gets_successor(snapshot: Snapshot, exited: Task) -> bool:
     slot = snapshot.tasks.in_slot(service.id, slot_key(exited))
     policy = snapshot.revisions[exited.revision_id].spec.task.restart
     return service.update_status.state in IN_PROGRESS or restart_at(exited, slot, policy) is not None
+
+
+def given_up_by(snapshot: Snapshot, service: Service) -> Iterator[Claim]:
+    """What the slots of an updated service have held with the revision that a rollback runs, and hold no more."""
+    is_rollback = service.update_status.state in (UPDATE_STATE_ROLLBACK_STARTED, UPDATE_STATE_ROLLBACK_COMPLETED)
+    served = service.revision_id if is_rollback else service.previous_revision_id
+
+    def is_change(old: Task, new: Task) -> bool:
+        if old.revision_id == new.revision_id:  # other ports make no revision
+            return old.revision_id in (served, service.revision_id) and old.host_ports != new.host_ports
+        return old.revision_id == served
+
+    if not any(concerns_room(name) for edit in service.edits for name in edit.settings):
+        return
+    for _, slot in snapshot.tasks.slots(service.id):
+        placed = list(filter(_was_placed, slot))
+        replaced = [old for old, new in pairwise(placed) if is_change(old, new)]
+        claim = claim_of(snapshot, replaced[-1]) if replaced and not holds_place(replaced[-1]) else None
+        if claim and (rest := _not_needed_by(snapshot, placed[-1], claim)):
+            yield rest if placed[-1].node_id == claim.task.node_id else claim
+
+
+def _not_needed_by(snapshot: Snapshot, successor: Task, claim: Claim) -> Claim | None:
+    """The part of a claim that exceeds the needs of the successor. None if there is none."""
+    pod = pod_of_task(snapshot, successor)
+    old, new = claim.resources, pod.spec.task.reservations if pod else Resources()
+    rest = Resources(
+        nano_cpus=max(0, old.nano_cpus - new.nano_cpus), memory_bytes=max(0, old.memory_bytes - new.memory_bytes)
+    )
+    needed = Counter(each.kind for each in new.generic for _ in range(each.count))
+    for each in old.generic:
+        if each.count > needed[each.kind]:
+            rest.generic.add(kind=each.kind, count=each.count - needed[each.kind])
+        needed[each.kind] = max(0, needed[each.kind] - each.count)
+    ports = [port for port in claim.ports if port not in map(port_key, successor.host_ports)]
+    return replace(claim, resources=rest, ports=ports) if rest.ByteSize() or ports else None
 
 
 def seniority(claim: Claim) -> tuple[int, str]:

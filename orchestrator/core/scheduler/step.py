@@ -3,7 +3,7 @@
 The scheduler groups tasks by revision and filters the nodes once for each group. If no node has room for a task, the task
 may still get the node of its predecessor in the slot. Then it starts after its predecessor has stopped (desired state READY),
 even if the service's tasks should start first. Only in that place may it use the memory that the host reserves (`reserve`).
-If the predecessor has exited, the slot still claims its place (`successors`).
+If the predecessor has exited, the slot still claims its place (`successors`), and the room for a rollback (`rollback_room`).
 
 A task with volumes or host directories returns to the node where its slot ran last, because its data is there. If that node
 cannot run it, a task with data there waits, and others get another node (`slots`). No constraint changes that. A new task
@@ -25,6 +25,7 @@ next step. A loose sidecar goes to a node with a task of its partner. These are 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from itertools import groupby
@@ -62,6 +63,7 @@ from orchestrator.core.scheduler.avoidance import break_deadlock
 from orchestrator.core.scheduler.members import Crowds, destinations
 from orchestrator.core.scheduler.node_cache import STEP, NodeCache
 from orchestrator.core.scheduler.reserve import node_with_reserve, with_reserve
+from orchestrator.core.scheduler.rollback_room import RollbackRoom
 from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree, avoided_nodes, failing_node
 from orchestrator.core.scheduler.successors import Groups, Successors
 from orchestrator.core.scheduler.yielding import displaced_by
@@ -117,7 +119,7 @@ def step(
     members: dict[MemberId, str] = {}
     tried: set[str] = set()  # no task may stop for one that was set aside
     wakes: list[float] = []
-    successors = Successors(snapshot, cache)
+    successors, rollback_room = Successors(snapshot, cache), RollbackRoom(snapshot, cache, faults)
     early = successors.hold_claims(groups, faults)
     for turn, (revision, alike) in enumerate((*early, *groups)):
         if not (tasks := [task for task in alike if task.id not in tried]):
@@ -126,7 +128,8 @@ def step(
             successors.release_claims(tasks)
             shared = (sharing or companions(snapshot, [revision]))[revision.id]
             group = _Group(snapshot, revision, cache, now, shared, dict(new_primaries), members)
-            decided = list(group.place(tasks))
+            with nullcontext() if turn < len(early) else rollback_room.closed_to(revision, tasks):
+                decided = list(group.place(tasks))
             if turn < len(early) and successors.held:  # those that wait try again when the other claims have ended
                 decided = [change for change in decided if not isinstance(change, SetTaskStatus)]
                 tried.update(id_ for _, id_ in map(key_of_change, decided))

@@ -45,6 +45,11 @@ def changed_in_tasks(one: ServiceSpec, other: ServiceSpec) -> set[str]:
     return set(_differing(one.task, other.task, "task.")) - {RESTART}
 
 
+def concerns_room(name: str) -> bool:
+    """Whether this setting may change what a task holds of its node."""
+    return name.startswith(("reservations.", "port "))
+
+
 def with_settings(spec: ServiceSpec, source: ServiceSpec, names: Collection[str]) -> ServiceSpec:
     """A copy of `spec` that has these settings as `source` has them. One that `source` lacks is removed."""
     made = deepcopy(spec)

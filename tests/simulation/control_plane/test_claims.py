@@ -12,6 +12,8 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.update_status import was_rolled_back
 from orchestrator.core.store import Update, copy_of
+from orchestrator.stacks.model import Stack
+from tests.simulation.control_plane.stacks import OWN, StackWorld
 from tests.simulation.control_plane.world import World
 
 MEMORY = {"reserve-memory": "3G"}
@@ -68,6 +70,109 @@ def test_a_rollback_finds_the_room_of_the_failed_task(flags: dict) -> None:
     world.update_service(world.shop, lambda spec: setattr(spec.task.container, "image", "crashing"))
     world.run(60)
     assert was_rolled_back(world.snapshot.services[world.shop]) and world.holders() == ["shop"]
+
+
+def _need_less(spec: types.ServiceSpec) -> None:
+    reservations = spec.task.reservations
+    reservations.memory_bytes //= 4
+    reservations.nano_cpus //= 4
+    del reservations.generic[:], spec.ports[:]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("need", ["memory", "CPUs", "device"])  # only the rollback of a stack restores ports
+def test_a_rollback_finds_the_room_that_its_update_gave_up(need: str) -> None:
+    def change(spec: types.ServiceSpec) -> None:
+        _need_less(spec)
+        spec.task.container.image = "crashing"
+
+    world = FullNode(NEEDS[need], {"update-failure-action": "rollback", "update-order": "stop-first"})
+    world.update_service(world.shop, change)
+    world.run(60)
+    assert was_rolled_back(world.snapshot.services[world.shop]) and world.holders() == ["shop"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("need", NEEDS)
+def test_the_room_that_an_update_gave_up_is_free_when_it_has_ended(need: str) -> None:
+    world = FullNode(NEEDS[need], {"update-monitor": "20s", "update-order": "stop-first"})
+    world.update_service(world.shop, _need_less)
+    world.run(15)
+    world.new_leader()
+    assert world.holders() == ["shop"]
+    world.run(30)
+    assert world.holders() == ["shop", "report"]
+
+
+def _in_shop(name: str, image: str, flags: dict) -> types.ServiceSpec:
+    spec = new_spec(image, (), flags, SettingContext())
+    spec.name = f"shop_{name}"
+    spec.labels.update(OWN)
+    return spec
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("failing", ["web", "worker"])
+@pytest.mark.parametrize("need", ["memory", "host port"])
+def test_the_rollback_of_a_stack_finds_the_room_that_its_release_gave_up(need: str, failing: str) -> None:
+    world = StackWorld(1, nodes=1)
+    world.deploy(Stack("shop", services=[_in_shop("web", "good", NEEDS[need]), _in_shop("worker", "good", {})]))
+    world.finish()
+    report = world.create_service("report", new_spec("good", (), NEEDS[need], SettingContext()))
+    world.run(10)
+    specs = [_in_shop(name, "crashing" if name == failing else "good", {}) for name in ("web", "worker")]
+    world.deploy(Stack("shop", services=specs))
+    world.finish()
+    world.run(10)
+    assert world.task_ids("web") and not world.serving(report)
+
+
+@pytest.mark.slow
+def test_a_release_may_hand_a_host_port_to_a_new_service_at_once() -> None:
+    world = StackWorld(1, nodes=1)
+    world.deploy(Stack("shop", services=[_in_shop("web", "good", NEEDS["host port"])]))
+    world.finish()
+    web = _in_shop("web", "better", {"update-monitor": "1h", "update-order": "stop-first"})
+    world.deploy(Stack("shop", services=[web, _in_shop("proxy", "good", NEEDS["host port"])]))
+    world.run(20)
+    assert world.task_ids("proxy")
+
+
+def test_an_update_may_use_the_room_that_it_gave_up() -> None:
+    def change(spec: types.ServiceSpec) -> None:
+        spec.task.reservations.memory_bytes //= 2
+        spec.mode.replicated.replicas = 2
+
+    world = FullNode(MEMORY)
+    world.update_service(world.shop, change)
+    world.run(90)
+    assert world.snapshot.services[world.shop].update_status.state == types.UPDATE_STATE_COMPLETED
+    assert world.holders() == ["shop", "shop"]
+
+
+def test_updates_that_both_give_up_room_do_not_wait_for_each_other() -> None:
+    slow = {"update-monitor": "1h", "update-order": "stop-first", "update-parallelism": "0"}
+    world = FullNode(MEMORY, slow)
+    other = world.create("other", {**NEEDS["CPUs"], **slow})
+    world.run(10)
+    for id_ in (world.shop, other):
+        world.update_service(id_, _need_less)
+    world.run(20)
+    world.update_service(other, lambda spec: setattr(spec.task.reservations, "memory_bytes", 2 << 30))
+    world.run(20)
+    assert [task.revision_id for task in world.serving(other)] == [world.snapshot.services[other].revision_id]
+
+
+@pytest.mark.slow
+def test_the_room_that_a_release_gave_up_is_free_when_it_has_served() -> None:
+    world = StackWorld(1, nodes=1)
+    world.deploy(Stack("shop", services=[_in_shop("web", "good", MEMORY)]))
+    world.finish()
+    report = world.create_service("report", new_spec("good", (), MEMORY, SettingContext()))
+    world.deploy(Stack("shop", services=[_in_shop("web", "good", {})]))
+    world.finish()
+    world.run(3)
+    assert world.serving(report)
 
 
 def test_a_task_returns_to_its_room_after_a_reboot() -> None:

@@ -1,0 +1,83 @@
+"""Keeps the room that an update has given up from other services until that update has ended, so that its rollback finds it.
+
+An update gives up room if its tasks reserve less than those before them, or drop a host port or a device. The update of a
+stack's service lasts as long as its release, and all services of that stack may take the room. So may any other update that
+has given up room itself, so that two updates never wait for each other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import cached_property
+
+from swarm.basics.names import STACK_LABEL
+from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec, Task
+
+from orchestrator.core.queries.claims import Claim, given_up_by
+from orchestrator.core.queries.update_status import IN_PROGRESS
+from orchestrator.core.scheduler.node_cache import STEP, NodeCache
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.faults import Faults
+from orchestrator.stacks.states import has_outcome, has_run
+
+
+@dataclass
+class RollbackRoom:
+    """The room that unfinished updates have given up, during one step of the scheduler."""
+
+    snapshot: Snapshot
+    cache: NodeCache
+    faults: Faults
+
+    @contextmanager
+    def closed_to(self, revision: ServiceRevision, tasks: Sequence[Task]) -> Iterator[None]:
+        """Counts that room in the tallies while these tasks are placed, unless they may take it."""
+        needs_room = revision.spec.task.reservations.ByteSize() or any(task.host_ports for task in tasks)
+        held = []
+        for claim in self._claims_against(revision) if needs_room else ():
+            found = self.cache.tallies.get(claim.task.node_id)
+            if found is not None and (devices := found.hold(claim)) is not None:
+                held.append((found, claim, devices))
+                self.cache.changed(found.node.id)
+        try:
+            yield
+        finally:
+            for found, claim, devices in held:
+                found.release(claim, devices)
+                self.cache.changed(found.node.id)
+
+    def _claims_against(self, revision: ServiceRevision) -> Iterable[Claim]:
+        if not self._given_up or self._change_of(revision.spec) in self._given_up:
+            return ()
+        return (claim for _, claims in sorted(self._given_up.items()) for claim in claims)
+
+    @cached_property
+    def _given_up(self) -> dict[tuple[str, str], list[Claim]]:
+        found: dict[tuple[str, str], list[Claim]] = {}
+        for service in self.snapshot.services:
+            if service.update_status.state:
+                with self.faults.guard(STEP, kinds.SERVICE, service.id):
+                    if self._may_be_undone(service) and (claims := list(given_up_by(self.snapshot, service))):
+                        found.setdefault(self._change_of(service.spec), []).extend(claims)
+        return found
+
+    @cached_property
+    def _releasing(self) -> dict[str, int]:
+        """The stacks with an unfinished release, each with the number of its last release that has served."""
+        releases = self.snapshot.releases
+        stacks = {each.stack for each in releases if not has_outcome(each) and not each.HasField("rehearsal")}
+        return {
+            name: max((each.number for each in releases.named(name) if has_run(each)), default=0) for name in stacks
+        }
+
+    def _may_be_undone(self, service: Service) -> bool:
+        served = self._releasing.get(service.spec.labels.get(STACK_LABEL, ""))
+        is_released = served is not None and any(edit.release > served for edit in service.edits)
+        return is_released or service.update_status.state in IN_PROGRESS
+
+    def _change_of(self, spec: ServiceSpec) -> tuple[str, str]:
+        """Names what is undone together: a stack during its release, or else one service."""
+        stack = spec.labels.get(STACK_LABEL, "")
+        return ("stack", stack) if stack in self._releasing else ("service", spec.name)
