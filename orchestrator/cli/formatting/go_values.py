@@ -11,6 +11,9 @@ from binascii import a2b_base64
 from collections.abc import Container
 from typing import Any
 
+from google.protobuf.timestamp_pb2 import Timestamp
+from swarm.basics.errors import InvalidArgument
+
 _DURATIONS = (
     *("Delay", "Monitor", "Window", "StopGracePeriod", "Interval", "Timeout", "StartPeriod", "StartInterval"),
     *("HeartbeatPeriod", "NodeCertExpiry"),
@@ -19,6 +22,7 @@ _BYTES = ("CertIssuerSubject", "CertIssuerPublicKey")
 _BASE64 = re.compile(r"(?i)([a-z0-9+/]{4})*([a-z0-9+/]{2}==|[a-z0-9+/]{3}=)?", re.ASCII)
 _UTC = re.compile(r"([-0-9]+)T([:0-9]+)(\.[0-9]*[1-9])?\.?0*Z")
 _SECOND = 10**9  # nanoseconds
+_UNIX_UNITS = {"Unix": _SECOND, "UnixMilli": 10**6, "UnixMicro": 10**3, "UnixNano": 1}
 
 
 class Time(str):
@@ -28,6 +32,18 @@ class Time(str):
 
     def __str__(self) -> str:
         return _UTC.sub(r"\1 \2\3 +0000 UTC", self[:])
+
+    def member(self, name: str) -> int | Time:
+        """The result of one of Go's methods, as in `{{.CreatedAt.Unix}}`. Raises InvalidArgument."""
+        if name == "UTC":
+            return self
+        if name not in _UNIX_UNITS:
+            raise InvalidArgument(
+                f"the format names .{name} of a time, which has only .UTC, .{', .'.join(_UNIX_UNITS)}"
+            )
+        moment = Timestamp()
+        moment.FromJsonString(self[:])
+        return moment.ToNanoseconds() // _UNIX_UNITS[name]
 
 
 class Duration(int):

@@ -12,7 +12,7 @@ from typing import Any
 
 from swarm.basics.errors import InvalidArgument
 
-from orchestrator.cli.formatting.go_values import typed
+from orchestrator.cli.formatting.go_values import Time, typed
 from orchestrator.cli.formatting.messages import Fields, UserKeys
 
 _MEMBERS = ("service", "network", "spec", "meta", "image", "description")  # their fields also count as the object's
@@ -66,6 +66,8 @@ def of_ours(document: Mapping[str, Any]) -> Record:
 
 def field_of(value: Any, name: str) -> Any:
     """None if a part lacks the field. Raises InvalidArgument if a record lacks it."""
+    if isinstance(value, Time):
+        return value.member(name)
     found = _found(value, name)
     if found is _MISSING and name == "Label":  # `{{.Label "KEY"}}` in lists
         return lambda key: (labels_of(value) or {}).get(key, "")

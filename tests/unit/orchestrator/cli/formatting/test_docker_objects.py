@@ -50,6 +50,7 @@ def shown(template: str, service: control.ServiceSummary) -> str:
         ("{{.Spec.EndpointSpec.Mode}} {{(index .Endpoint.VirtualIPs 0).Addr}}", "vip 10.0.0.2/24"),
         ("{{.Spec.UpdateConfig.Delay}} {{json .Spec.UpdateConfig.Delay}}", "1m30s 90000000000"),
         ("{{.CreatedAt}} {{.Version.Index}}", "1970-01-01 00:01:00.5 +0000 UTC 7"),
+        ("{{.CreatedAt.Unix}} {{.CreatedAt.UTC.UnixMilli}}", "60 60500"),
         ("{{.Spec.Labels.Delay}} {{.Spec.Labels.delay}}", "a <no value>"),
         ("{{(index .Spec.TaskTemplate.ContainerSpec.Secrets 0).File.Mode}}", "-r--r--r--"),
         # Settings that are not set.
