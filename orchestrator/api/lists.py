@@ -20,6 +20,7 @@ from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.controllers.progress import TaskCounts
 from orchestrator.core.controllers.service_view import ServiceState
 from orchestrator.core.controllers.stall_reason import reason_of
+from orchestrator.core.queries.closed_ports import drop_outdated_remark
 from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_ended, is_live, is_wanted
@@ -141,7 +142,8 @@ def list_tasks(snapshot: Snapshot, request: control_pb2.ListTasksRequest, now: f
     page = control_pb2.ListTasksResponse(next_page_token=token)
     is_kept = _kept_tasks(snapshot, now)
     for task in shown:  # the constructor would serialize and parse each one
-        page.tasks.add().CopyFrom(task)
+        (copy := page.tasks.add()).CopyFrom(task)
+        drop_outdated_remark(services.get(task.service_id), copy)
         names_of(snapshot, task, now, page.names.add()).is_kept = is_kept(task)
     return page
 

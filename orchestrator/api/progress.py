@@ -12,6 +12,7 @@ from orchestrator.api.listing import fitting
 from orchestrator.core.controllers.own_progress import measure_own
 from orchestrator.core.controllers.progress import RolloutProgress, TaskCounts, measure, measure_canary
 from orchestrator.core.controllers.user_waits import awaits_user
+from orchestrator.core.queries.closed_ports import drop_outdated_remark
 from orchestrator.core.services.edits import change_at, change_by
 from orchestrator.core.store import Snapshot
 
@@ -61,7 +62,7 @@ def shown_progress(
     arrived = {task.id for task in progress.arrived}
     tasks = fitting([*progress.failed, *progress.pending, *progress.arrived], MAX_TASKS)
     tasks.sort(key=lambda task: (task.slot, task.node_id))
-    return control_pb2.ServiceProgress(
+    shown = control_pb2.ServiceProgress(
         summary=summarize(TaskCounts(snapshot), service),
         tasks=tasks,
         converged=progress.outcome == control_pb2.OUTCOME_CONVERGED,
@@ -71,6 +72,9 @@ def shown_progress(
         arrived_count=len(arrived),
         watching=None if progress.stable_in is None else duration(progress.stable_in),
     )
+    for task in shown.tasks:
+        drop_outdated_remark(service, task)
+    return shown
 
 
 def comparison(snapshot: Snapshot, service: types_pb2.Service, traffic: Traffic) -> control_pb2.Comparison:

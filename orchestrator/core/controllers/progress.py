@@ -20,7 +20,6 @@ from swarm.basics.clock import seconds_of
 from swarm.basics.names import task_name
 from swarm.network.listeners import STARTED_ALTHOUGH
 from swarm.rules.restores import is_isolated
-from swarm.rules.task_causes import started_with_closed_port
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.scheduling.schedules import next_firing, show_time
 from swarm.text.advice import swarmctl
@@ -58,6 +57,7 @@ from orchestrator.core.controllers.runs import has_timed_out
 from orchestrator.core.controllers.service_view import ServiceState, Slot
 from orchestrator.core.controllers.stall_reason import is_of_earlier_run, remark_on, stall_reason
 from orchestrator.core.controllers.updates import failures
+from orchestrator.core.queries.closed_ports import has_closed_port
 from orchestrator.core.queries.pods import main_of, pods_of
 from orchestrator.core.queries.restarts import exited_by_itself, restart_at
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
@@ -336,7 +336,10 @@ def _outcome(state: ServiceState, progress: RolloutProgress, before: UpdateStatu
     remark = (
         "its update is still paused"
         if is_paused(service)
-        else vacancy(progress.vacant) or _ended(progress.arrived) or closed_port(progress.arrived) or _no_node(state)
+        else vacancy(progress.vacant)
+        or _ended(progress.arrived)
+        or closed_port(service, progress.arrived)
+        or _no_node(state)
     )
     return OUTCOME_CONVERGED, f"service {name} {verb}" + (f": {remark}" if remark else "")
 
@@ -370,10 +373,10 @@ def vacancy(tasks: Sequence[Task]) -> str:
     return ""
 
 
-def closed_port(tasks: Sequence[Task]) -> str:
+def closed_port(service: Service, tasks: Sequence[Task]) -> str:
     """Names a task that counts as running although the port of its route was closed."""
     for task in tasks:
-        if started_with_closed_port(task.status):
+        if has_closed_port(service, task):
             problem = task.status.message.rpartition(STARTED_ALTHOUGH)[2]
             return f"when {task_name(task.service_name, task.slot, task.node_id)} started: {problem}"
     return ""

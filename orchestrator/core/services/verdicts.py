@@ -16,12 +16,13 @@ from math import inf
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import STACK_LABEL, task_name
-from swarm.rules.task_causes import cause_of, started_with_closed_port
+from swarm.rules.task_causes import cause_of
 from swarm.specs.containers.health import start_timeout
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Release
 
+from orchestrator.core.queries.closed_ports import has_closed_port
 from orchestrator.core.queries.restarts import exited_by_itself, failures_up_to, restart_at, running_seconds
 from orchestrator.core.queries.servers import is_server
 from orchestrator.core.queries.update_status import is_paused, is_rollback
@@ -158,11 +159,13 @@ def _why_not_restarted(task: types.Task, policy: types.RestartPolicy) -> str:
 def is_held_back(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether a paused update has left tasks that are old or do not work. Otherwise restarts have completed it."""
     tasks = filter(is_wanted, snapshot.tasks.of_service(service.id))
-    return is_paused(service) and not all(task.revision_id == service.revision_id and _works(task) for task in tasks)
+    return is_paused(service) and not all(
+        task.revision_id == service.revision_id and _works(service, task) for task in tasks
+    )
 
 
-def _works(task: types.Task) -> bool:
-    return is_serving(task) and not task.verdict.failure and not started_with_closed_port(task.status)
+def _works(service: types.Service, task: types.Task) -> bool:
+    return is_serving(task) and not task.verdict.failure and not has_closed_port(service, task)
 
 
 def has_crashed(task: types.Task) -> bool:

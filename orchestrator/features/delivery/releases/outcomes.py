@@ -61,7 +61,11 @@ def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> Outco
         later = snapshot.releases.numbered(release.stack, taken[name]) or stacks.Release(number=taken[name])
         return Outcome(stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"{with_user(later)} replaced service {name}"))
     is_partial = any(is_held_back(snapshot, each.service) for each in measured)
-    notes = (note for each in measured for note in (closed_port(each.progress.arrived), vacancy(each.progress.vacant)))
+    notes = (
+        note
+        for each in measured
+        for note in (closed_port(each.service, each.progress.arrived), vacancy(each.progress.vacant))
+    )
     warnings = list(filter(None, notes))
     return Outcome(stacks.RELEASE_STATE_PAUSED if is_partial else stacks.RELEASE_STATE_SERVED, warnings=warnings)
 

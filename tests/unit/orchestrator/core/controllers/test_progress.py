@@ -11,6 +11,7 @@ from swarm.rpc.channels import MAX_MESSAGE_BYTES
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.api.lists import list_tasks
 from orchestrator.api.progress import shown_progress
 from orchestrator.core.controllers.progress import RolloutProgress, TaskCounts, measure
 from orchestrator.core.store import Create, Snapshot
@@ -91,6 +92,20 @@ def test_all_slots_running_is_converged() -> None:
     found = measured(service(), task(1), task(2))
     assert (found.outcome, found.message) == (control.OUTCOME_CONVERGED, "service web converged")
     assert TaskCounts(snapshot(service(), task(1), task(2))).of(service())[:3] == (2, 2, 2)
+
+
+@pytest.mark.parametrize(("port", "is_named"), [(8080, True), (8000, False)])
+def test_a_closed_port_is_named_only_until_the_route_is_corrected(port: int, is_named: bool) -> None:
+    subject, running = service(1), task(1)
+    subject.spec.routes.add(domain="shop.test", port=port)
+    running.status.message = "running; when it started: port 8080 is closed"
+    running.status.cause, running.status.open_ports[:] = types.TASK_CAUSE_ROUTE_CLOSED, [8000]
+    found, state = measured(subject, running), snapshot(subject, running)
+    [watched], [listed] = (
+        shown_progress(state, subject, found).tasks,
+        list_tasks(state, control.ListTasksRequest(), NOW).tasks,
+    )
+    assert ["8080" in text for text in (found.message, watched.status.message, listed.status.message)] == [is_named] * 3
 
 
 @pytest.mark.parametrize(

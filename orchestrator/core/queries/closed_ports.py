@@ -1,0 +1,29 @@
+"""Says whether it still matters that a port of a task was closed when it started. Pure.
+
+A change of a route replaces no task, so the task's status may name a port to which no route leads any more.
+"""
+
+from __future__ import annotations
+
+from swarm.network.listeners import STARTED_ALTHOUGH
+from swarm.rules.task_causes import started_with_closed_port
+from swarm.v1.types_pb2 import TASK_CAUSE_ROUTE_CLOSED, Service, Task
+
+
+def has_closed_port(service: Service, task: Task) -> bool:
+    return started_with_closed_port(task.status) and not _is_corrected(service, task)
+
+
+def drop_outdated_remark(service: Service | None, shown: Task) -> None:
+    """Changes `shown`, which must be a copy."""
+    if service is not None and _is_corrected(service, shown):
+        shown.status.message = shown.status.message.rpartition(STARTED_ALTHOUGH)[0]
+        shown.status.ClearField("cause")
+
+
+def _is_corrected(service: Service, task: Task) -> bool:
+    """Whether the task has opened the ports of all routes that the service has now."""
+    status = task.status
+    return status.cause == TASK_CAUSE_ROUTE_CLOSED and all(
+        route.port in status.open_ports for route in service.spec.routes
+    )
