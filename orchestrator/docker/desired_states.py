@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.syntax.wording import enum_word
 from swarm.v1 import types_pb2 as types
+
+_STATES = types.TaskState.DESCRIPTOR.values_by_name
 
 
 def desired_state(task: types.Task) -> str:
@@ -21,7 +24,10 @@ class DesiredStates:
     KEY = "desired-state"
 
     def __init__(self, values: Iterable[str]) -> None:
+        """Raises InvalidArgument."""
         self._states = {value.lower() for value in values}
+        if unknown := sorted(each for each in self._states if f"TASK_STATE_{each.upper()}" not in _STATES):
+            raise InvalidArgument(f"the filter {self.KEY} knows no state {unknown[0]!r}; write running or shutdown")
         if "running" in self._states:
             self._states.add("ready")
 

@@ -404,6 +404,12 @@ def test_ps_counts_an_exited_task_as_shut_down_like_docker(
     assert [each.value for each in script.only("ListTasks").filters if each.key == "desired-state"] == asked
 
 
+def test_ps_refuses_an_unknown_desired_state(script: Script, swarmctl: Run) -> None:
+    script.answers["GetService"] = control.GetServiceResponse(summary=summary())
+    result = swarmctl("service", "ps", "--filter", "desired-state=runing", "web")
+    assert result.code == 2 and "no state 'runing'" in result.err
+
+
 def test_ps_shows_ids_instead_of_names_on_request(script: Script, swarmctl: Run) -> None:
     script.answers["GetService"] = control.GetServiceResponse(summary=summary())
     names = [control.TaskNames(task="web.1", node="m1", image="nginx:1")]
