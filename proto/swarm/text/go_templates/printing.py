@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable, Iterator, Mapping
-from decimal import Decimal
 from typing import Any, NamedTuple
 
 NO_VALUE = "<no value>"
@@ -194,12 +193,18 @@ def _integer(value: int, directive: _Directive) -> str:
     return _padded(digits and sign + prefix + digits, directive._replace(flags=flags.replace("0", "")))
 
 
+def _shortest(value: float) -> str:
+    """The fewest digits that identify the number. Go writes an exponent from a million on, and Python only from 10¹⁶ on."""
+    if not 1e6 <= value < 1e16:
+        return repr(value).removesuffix(".0")
+    digits = repr(value).replace(".", "").rstrip("0")
+    return f"{value:.{len(digits) - 1}e}"
+
+
 def _float(value: float, directive: _Directive) -> str:
     verb, _, _, precision = directive
-    if precision is None and verb in "vgG" and math.isfinite(value):  # the fewest digits that identify the number
-        exact = Decimal(repr(abs(value))).normalize()
-        is_plain = -4 <= exact.adjusted() < 6
-        digits = f"{exact:f}" if is_plain else f"{abs(value):.{len(exact.as_tuple().digits) - 1}e}"
+    if precision is None and verb in "vgG" and math.isfinite(value):
+        digits = _shortest(abs(value))
     else:
         digits = format(abs(value), f".{6 if precision is None else precision}{verb.replace('v', 'g')}")
     return _padded(digits.upper() if verb == "G" else digits, directive, _sign(math.copysign(1, value) < 0, directive))
