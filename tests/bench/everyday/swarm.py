@@ -62,9 +62,8 @@ def cluster(inputs: Inputs) -> Iterator[Step]:
         yield Row(f"{kind} inspect {kind}$n", read=objects)
         yield Row(f"{kind} ls")
         yield Row(f"{kind} rm {kind}$n", shown_by=f"{kind} ls -q")
-    overlays = "network ls -q -f driver=overlay"
-    yield Row("network create -d overlay net-$n", "an overlay", shown_by=overlays)
-    yield Row("network rm net-$n", "an overlay", shown_by=overlays)
+    yield Row("network create -d overlay net-$n", "an overlay", shown_by=_overlays)
+    yield Row("network rm net-$n", "an overlay", shown_by=_overlays)
     yield Row("node ls")
     yield Row("node inspect self", read=objects)
     yield Row("node update --label-add round=$n $node", shown_by="node inspect -f {{.Spec.Labels}} self", read=str)
@@ -72,6 +71,11 @@ def cluster(inputs: Inputs) -> Iterator[Step]:
     limit = "info -f {{.Swarm.Cluster.Spec.Orchestration.TaskHistoryRetentionLimit}}"
     yield Row("swarm update --task-history-limit 1$n", shown_by=limit, read=str)
     yield Row("swarm ca", read=lambda output: output.count("BEGIN CERTIFICATE"))
+
+
+def _overlays(turn: Turn) -> int:
+    """Docker's filter by name misses overlays, and the two products have other built-in networks."""
+    return turn.docker("network ls --format {{.Name}}").count("net-")
 
 
 def short_lists(inputs: Inputs) -> Iterator[Step]:
