@@ -165,6 +165,7 @@ SHARED = {
     "join attachable networks": "AttachmentRequest: container_id network names address attempt",
     "describe an image": """
         InspectImageResponse: architecture os layers config document layer_sizes node_id named_ago is_private
+        InspectImageResponse: document_bytes
         ImageInfo: id names digest size_bytes created_at containers labels
     """,
 }
