@@ -159,7 +159,7 @@ def list_tasks(snapshot: Snapshot, request: control_pb2.ListTasksRequest, now: f
     is_kept = _kept_tasks(snapshot, now)
     for task in shown:  # the constructor would serialize and parse each one
         (copy := page.tasks.add()).CopyFrom(task)
-        drop_outdated_remark(services.get(task.service_id), copy)
+        drop_outdated_remark(snapshot.services.get(task.service_id), copy)
         names_of(snapshot, task, now, page.names.add()).is_kept = is_kept(task)
     if request.with_related:
         related.attach(page, related.of_tasks(snapshot, shown))
