@@ -149,6 +149,12 @@ def _desired_tasks(summary: control.ServiceSummary) -> int:
     return max(0, summary.desired - summary.completed) if mode.HasField("global_job") else summary.desired
 
 
+def previous_spec(current: Json, previous: types.ServiceSpec | None) -> Json:
+    """The spec to which `docker service update --rollback` returns. Without one it is the current spec, because
+    Shepherd reads it after an update that changed nothing."""
+    return current if previous is None else shown_spec(previous)
+
+
 def with_prefix(address: str, of: types.Network | None) -> str:
     """Clients refuse addresses without the length of their network's prefix."""
     return f"{address}/{of.subnet.partition('/')[2] if of is not None and of.subnet else 32}"

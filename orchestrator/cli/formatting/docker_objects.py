@@ -44,7 +44,8 @@ def service(
     shown, ours = swarm_objects.service(summary, networks), as_json(summary)
     if revisions is not None:
         ours["service_status"] = shown.pop("ServiceStatus")
-        shown["PreviousSpec"] = swarm_objects.previous_spec(shown["Spec"], revisions)
+        previous = next((each.spec for each in revisions.revisions if each.id == revisions.previous_id), None)
+        shown["PreviousSpec"] = swarm_objects.previous_spec(shown["Spec"], previous)
         shown["Spec"] = with_defaults(shown["Spec"])
     own = ours["service"]
     places = {

@@ -25,7 +25,6 @@ from orchestrator.docker.parts import CONTAINER_SPEC, Json, mount_warnings
 from orchestrator.docker.service_spec import (
     ignored_settings,
     read_spec,
-    shown_spec,
     updated_spec,
     with_current_replicas,
     with_defaults,
@@ -54,8 +53,7 @@ async def service(call: Call) -> Json:
     current, previous = await lookup.service_with_previous(call.managers, call.name)
     found = swarm_objects.service(*current)
     del found["ServiceStatus"]
-    # Shepherd reads it even after an update that changed nothing.
-    found["PreviousSpec"] = found["Spec"] if previous is None else shown_spec(previous)
+    found["PreviousSpec"] = swarm_objects.previous_spec(found["Spec"], previous)
     return {**found, "Spec": with_defaults(found["Spec"])} if call.flag("insertDefaults") else found
 
 
