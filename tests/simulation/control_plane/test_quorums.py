@@ -79,7 +79,7 @@ def test_a_bad_image_stops_at_the_first_member_and_rolls_back(shape, size):
 @pytest.mark.slow
 def test_a_paused_update_stays_at_the_first_member_until_it_is_corrected(shape):
     world = running(shape, size=5)
-    world.release("B", "crashing", parallelism=5, order=types.UPDATE_ORDER_STOP_FIRST)
+    world.release("B", "crashing", parallelism=5, failure_action=types.FAILURE_ACTION_PAUSE)
     world.run(60)
     assert world.served().count("A") == 4 and "update-paused" in kinds_of(world)
     world.release("C")
