@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import IO, NamedTuple, Protocol
 
 from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec, Platform
@@ -76,6 +76,7 @@ class ImageDetails:
     document: dict[str, object] = field(default_factory=dict)  # the whole configuration
     layer_sizes: tuple[int, ...] = ()  # bytes, of each of `layers`
     digests: tuple[str, ...] = ()  # of its manifests and indexes
+    document_bytes: int = 0  # the size of the configuration as it is stored
 
 
 class RootSize(NamedTuple):
@@ -114,6 +115,15 @@ class Pruned:
 
 
 HOST_NETWORK = Path("host")  # instead of the path of a network namespace
+
+
+@dataclass(frozen=True)
+class Removed:
+    """What `ImageStore.remove` has done to one image."""
+
+    id: str
+    names: tuple[str, ...]  # those that it has lost
+    is_deleted: bool  # users see it no more; its files stay while containers use them
 
 
 class Result(str):
@@ -187,20 +197,22 @@ class ImageStore(Protocol):
         """Returns the ids of the tasks that have a root filesystem here."""
         ...
 
+    async def root_sizes(self, container_ids: Sequence[str]) -> dict[str, RootSize]:
+        """Returns the sizes by container id. It leaves out the containers that have no root filesystem here."""
+        ...
+
     # The next ones are for standalone containers. They mount the root filesystem if it is not mounted.
 
     async def image_of(self, container_id: str) -> ImageDetails:
         """The image below a container's root filesystem. Raises NotFound."""
         ...
 
-    async def root_size(self, container_id: str) -> RootSize: ...
-
     async def changes(self, container_id: str) -> list[Change]:
         """Returns how the container's files differ from its image, sorted by path."""
         ...
 
-    def export(self, container_id: str) -> AsyncIterator[bytes]:
-        """Yields a tar archive of the whole root filesystem, without volumes."""
+    def export(self, container_id: str, output: IO[bytes] | None = None) -> AsyncGenerator[bytes, None]:
+        """Yields a tar archive of the whole root filesystem, without volumes. With `output`, see `rootfs.archive_of`."""
         ...
 
     async def commit(
@@ -230,9 +242,13 @@ class ImageStore(Protocol):
 
     # The last line of `pull` is the image's id. The last line of `push` is the digest in the registry.
 
-    def pull(self, reference: str, auth: str = "") -> AsyncIterator[str]: ...
+    def pull(self, reference: str, auth: str = "", *, verify: bool = False) -> AsyncIterator[str]: ...
 
     def push(self, reference: str, auth: str = "") -> AsyncIterator[str]: ...
+
+    async def manifest_size(self, reference: str, digest: str, auth: str = "") -> int:
+        """The bytes of a manifest in the reference's repository. 0 if the registry does not tell quickly."""
+        ...
 
     async def push_index(self, reference: str, digests: Sequence[str], auth: str = "") -> str:
         """Pushes an index of images that are in the reference's repository already. Returns its digest."""
@@ -285,7 +301,7 @@ class ImageStore(Protocol):
         pruned while their deployment may still be submitted."""
         ...
 
-    async def remove(self, reference: str, *, force: bool) -> str: ...
+    async def remove(self, reference: str, *, force: bool) -> Removed: ...
 
     async def disk_usage(self) -> list[system.DiskUsage]:
         """Returns the disk usage of images and of the build cache."""
@@ -315,4 +331,6 @@ class ImageStore(Protocol):
         """Adds an image from its configuration and the archives of its missing layers. Returns its id. Raises NotFound."""
         ...
 
-    async def save(self, references: list[str], archive: Path) -> None: ...
+    def save(self, references: Sequence[str]) -> AsyncGenerator[bytes, None]:
+        """Yields one archive of the images in Docker's format, in pieces of at most 1 MiB."""
+        ...

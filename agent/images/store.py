@@ -1,6 +1,6 @@
 """The image store of a node.
 
-buildah pulls, pushes and unpacks images. Everything else works without it, because starting buildah is slow.
+buildah pulls and pushes images. Everything else works without it, because starting buildah is slow.
 `layers` reads the store's files, `rootfs` mounts the root filesystems of containers, `build` builds images, and `registry`
 queries registries.
 
@@ -15,19 +15,23 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager, nullcontext
+from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import cache, cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import IO, TYPE_CHECKING, Any, TypeVar
 
-from swarm.basics.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError
+from swarm.basics.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    SwarmError,
+)
 from swarm.concurrency.cancellation import run_shielded
 from swarm.host.process import run
 from swarm.identity.peers import TlsFiles
-from swarm.images.documents import digest_of
 from swarm.specs.images.platforms import also_runs
 from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec
@@ -37,8 +41,19 @@ from agent.host.layout import Owner
 from agent.images.build.builder import Builder
 from agent.images.changes import Change
 from agent.images.container_files import ContainerFiles
-from agent.images.interface import Image, ImageDetails, MayPrune, Pruned, ResolvedImage, Result, RootSize, StoredImage
+from agent.images.interface import (
+    Image,
+    ImageDetails,
+    MayPrune,
+    Pruned,
+    Removed,
+    ResolvedImage,
+    RootSize,
+    StoredImage,
+)
 from agent.images.messages import NoVariant, explain_login
+from agent.images.outgoing import Outgoing
+from agent.images.peers.documents import leads_to
 from agent.images.peers.peers import Origin, Peers
 from agent.images.peers.progress import OnProgress, progress_lines
 from agent.images.pulls import OnStall, Pulls, Step, unreachable, uses_proxy_or_mirror, watched
@@ -53,8 +68,8 @@ from agent.images.storage.buildah import LOGIN_TIMEOUT, PULL_TIMEOUT, RETRY_OPTI
 from agent.images.storage.directory import Storage
 from agent.images.storage.importing import add_image
 from agent.images.storage.indexes import push_index
-from agent.images.storage.layer_archives import configuration
-from agent.images.storage.layers import KEPT, Layers, Record
+from agent.images.storage.layer_archives import configuration, documents
+from agent.images.storage.layers import Layers, Record
 from agent.images.storage.usage import disk_usage
 from agent.images.teams.access import TeamAccess
 
@@ -101,6 +116,7 @@ class BuildahImages:
         self.verifier = Verifier(state_dir, self._signatures, lambda: self.storage.reference("any").registry)
         self._files = ContainerFiles(self.storage, self.mount)
         self._removal = Removal(self.storage, self.builder)
+        self._outgoing = Outgoing(self.storage, self.reserve, self.discard)
         self.peers = Peers(self.storage, self._tls)
         self.teams = TeamAccess(self.storage)
         self._pulls_of = cache(lambda team: Pulls(partial(self._get_outside, team=team)))
@@ -240,14 +256,14 @@ class BuildahImages:
     async def image_of(self, container_id: str) -> ImageDetails:
         return await self._files.image_of(container_id)
 
-    async def root_size(self, container_id: str) -> RootSize:
-        return await self._files.root_size(container_id)
+    async def root_sizes(self, container_ids: Sequence[str]) -> dict[str, RootSize]:
+        return await self._files.root_sizes(container_ids)
 
     async def changes(self, container_id: str) -> list[Change]:
         return await self._files.changes(container_id)
 
-    def export(self, container_id: str) -> AsyncIterator[bytes]:
-        return self._files.export(container_id)
+    def export(self, container_id: str, output: IO[bytes] | None = None) -> AsyncGenerator[bytes, None]:
+        return self._files.export(container_id, output)
 
     async def commit(
         self,
@@ -311,18 +327,20 @@ class BuildahImages:
 
     # ------------------------------------------------------------------------------------------------------- for users
 
-    async def pull(self, reference: str, auth: str = "", *, team: str = "") -> AsyncIterator[str]:
-        """Pulls an image even if it is stored here, and so repairs it. The last line is the image's id, `sha256:…`."""
+    async def pull(self, reference: str, auth: str = "", *, team: str = "", verify: bool = False) -> AsyncIterator[str]:
+        """Asks for the image even if it is stored here. The last line is the image's id, `sha256:…`.
+
+        It repairs the stored layers that are known to be damaged. With `verify`, it reads all to find out."""
         wanted = self.storage.reference(reference)
         layers = await self.storage.intact_layers()
-        integrity, earlier = await self.storage.integrity(), set(layers.complete())  # a pull reuses these unread
+        integrity, earlier = await self.storage.integrity(), set(layers.complete() if verify else ())
         for may_repeat in (True, False):
             if own := await self.peers.own_image(reference, for_team=bool(team)):
                 async with aclosing(progress_lines(partial(self._fetch_by_name, reference, own.digest))) as lines:
                     async for line in lines:
                         yield line
                 yield f"Got {wanted.familiar} from the swarm"
-            else:
+            elif team or not await self._is_current(layers, wanted, auth):
                 async for step in self._pull_steps(wanted, auth, team=team):
                     if (step.line or step.problem) and not _BARE_ID.fullmatch(step.line):
                         yield step.line or str(step.problem)
@@ -337,6 +355,16 @@ class BuildahImages:
                 yield f"sha256:{record.id}"
                 return
             yield f"The stored files of {wanted.familiar} were damaged; getting them again"
+
+    async def _is_current(self, layers: Layers, wanted: Reference, auth: str) -> bool:
+        """Whether the registry has just confirmed the image that has this name here. Only a pull applies a policy."""
+        if layers.by_name(wanted.pullable) is None or restricts_images():
+            return False
+        digest = await self._registries.current_digest(*self._registry_access(wanted, auth))
+        record = layers.by_name(wanted.pullable)
+        return record is not None and leads_to(
+            digest, record.id, documents(layers, record).values(), os.uname().machine
+        )
 
     async def _pull_steps(self, wanted: Reference, auth: str, *, team: str) -> AsyncIterator[Step]:
         """Pulls. May try again with the host's login, and for the 32-bit architecture that this host also runs."""
@@ -394,40 +422,17 @@ class BuildahImages:
 
     async def push(self, reference: str, auth: str = "") -> AsyncIterator[str]:
         """Pushes an image. The `Result` is its digest in the registry, `sha256:…`."""
-        wanted = self.storage.reference(reference)
         image = await self.require(reference)
-        digest_file = self._buildah.temporary / f"digest-{secrets.token_hex(16)}"
-        try:
-            async with self._without_patches(image.id.removeprefix("sha256:")) as image_id:
-                with self._buildah.auth_file(await self.logins.file(wanted.registry, auth)) as credentials:
-                    words = ["push", "--digestfile", str(digest_file), *RETRY_OPTIONS, *self._buildah.policy_options()]
-                    words += [*self._buildah.registry_options(wanted), *credentials, image_id]
-                    words.append(f"docker://{wanted.pullable}")
-                    async for line in self.storage.stream(words, f"image {wanted}", PULL_TIMEOUT):
-                        yield line
-            yield Result(digest_file.read_text().strip())
-        finally:
-            digest_file.unlink(missing_ok=True)
+        async with aclosing(self._outgoing.push(image.id.removeprefix("sha256:"), reference, auth)) as lines:
+            async for line in lines:
+                yield line
 
-    @asynccontextmanager
-    async def _without_patches(self, image_id: str) -> AsyncIterator[str]:
-        """Yields the id of the image that may leave the swarm: this one, or a temporary one (`flattening`)."""
-        from agent.images.storage import flattening  # loads tarfile
-
-        layers = await self.storage.intact_layers()
-        if not flattening.has_patches(layers.document(image_id)):
-            yield image_id
-            return
-        user = f"export-{secrets.token_hex(8)}"
-        try:
-            async with self.holding(), disk.scratch(self._buildah.temporary) as directory:
-                config, archives = await flattening.flatten(layers, image_id, directory)
-                flat_id = digest_of(config).removeprefix("sha256:")
-                if not await self.reserve(user, flat_id):  # with this name, it goes when its last user does
-                    await add_image(self.storage, config, archives, [self.storage.reference(f"{KEPT}{flat_id}")])
-            yield flat_id
-        finally:
-            await run_shielded(self.discard(user))
+    async def manifest_size(self, reference: str, digest: str, auth: str = "") -> int:
+        """See `ImageStore`."""
+        wanted = self.storage.reference(reference).with_digest(digest)
+        with suppress(FailedPrecondition):  # this host pulls nothing from there
+            return await self._registries.manifest_size(*self._registry_access(wanted, auth))
+        return 0
 
     async def push_index(self, reference: str, digests: Sequence[str], auth: str = "") -> str:
         """See `ImageStore`."""
@@ -436,15 +441,18 @@ class BuildahImages:
     async def images(self, *, nameless: bool = False) -> list[StoredImage]:
         """See `ImageStore`."""
         layers, filesystems = await self.storage.open()
-        records, users = layers.records(), filesystems.image_users()
+        records = layers.records()
+        users = (
+            {} if all(record.names for record in records) else filesystems.image_users()
+        )  # a file for each container
         # An image that has only hidden names was removed.
         wanted = [record for record in records if record.visible_names or (not record.names and users.get(record.id))]
         if not nameless:
             return layers.stored(wanted)
         others = [*pruning.nameless(records, layers.parents()), *await _nameless_results(layers, records)]
         wanted = list(dict.fromkeys([*wanted, *others]))
-        stored = zip(wanted, layers.stored(wanted), strict=True)
-        return [replace(image, labels=layers.labels(record)) for record, image in stored]
+        stored, labels = zip(wanted, layers.stored(wanted), strict=True), layers.listed_labels(wanted)
+        return [replace(image, labels=labels.get(record.id, {})) for record, image in stored]
 
     async def inspect(self, reference: str) -> ImageDetails:
         """See `ImageStore`."""
@@ -459,7 +467,7 @@ class BuildahImages:
         layers, _ = await self.storage.open()
         async with self._in_use_lock:
             record = lookup.by_text(layers, source, self.storage.reference)
-            await self._buildah.run(layers.driver, ["tag", record.id, wanted.pullable], f"image {source}")
+            await self.storage.add_names({wanted.pullable: record.id})
         return f"sha256:{record.id}", str(wanted)
 
     async def note_name(self, reference: str, at: float) -> None:
@@ -471,7 +479,7 @@ class BuildahImages:
     def is_private(self, reference: str) -> bool:
         return self.storage.is_private(reference)
 
-    async def remove(self, reference: str, *, force: bool) -> str:
+    async def remove(self, reference: str, *, force: bool) -> Removed:
         return await self._removal.remove(reference, force=force)
 
     async def remove_superseded(self) -> None:
@@ -544,7 +552,7 @@ class BuildahImages:
         """See `loading.load`."""
         from agent.images import loading  # costs 1 MB, and most hosts never load an archive
 
-        return await loading.load(self.storage, archive, self.tag)
+        return await loading.load(self.storage, archive)
 
     async def missing_layers(self, diff_ids: Sequence[str]) -> list[str]:
         """See `ImageStore`."""
@@ -561,19 +569,8 @@ class BuildahImages:
             layers.record_use(image_id.removeprefix("sha256:"))
             return image_id
 
-    async def save(self, references: list[str], archive: Path) -> None:
-        """Writes the images to one archive in Docker's format."""
-        if not references:
-            raise InvalidArgument("name at least one image to save")
-        from agent.images import saving  # costs 1 MB, and few nodes need it
-
-        layers = await self.storage.intact_layers()
-        async with self.storage.prune_lock.shared(), AsyncExitStack() as stack:
-            images: dict[str, saving.Names] = {}
-            for stored, names in saving.chosen(layers, references, self.storage.reference).items():
-                image_id = await stack.enter_async_context(self._without_patches(stored))
-                images[image_id] = {**images.get(image_id, {}), **names}
-            await saving.save(layers, images, archive)
+    def save(self, references: Sequence[str]) -> AsyncGenerator[bytes, None]:
+        return self._outgoing.save(references)
 
 
 async def _nameless_results(layers: Layers, records: Sequence[Record]) -> list[Record]:

@@ -51,6 +51,10 @@ class DataPlane(Protocol):
         """
         ...
 
+    def after_clean_up(self, callback: Callable[[], None]) -> None:
+        """Calls back when no flow leads to a backend that the applied views have withdrawn. That may be at once."""
+        ...
+
     def mesh_status(self) -> types.MeshStatus:
         """This node's part in the encrypted mesh. The message is shared: never modify it."""
         ...
@@ -126,6 +130,10 @@ class DataPlane(Protocol):
 
     async def connections(self, task_id: str) -> int:
         """Counts the TCP connections that others made to the task, except idle ones. Draining waits for them."""
+        ...
+
+    async def tracked_connections(self) -> dict[str, int]:
+        """Counts the conntrack entries of each container, by what messages call it. Raises SwarmError."""
         ...
 
     async def called(self, task_id: str) -> Counter[str]:

@@ -1,18 +1,20 @@
-"""Writes uploaded archives to files, up to a size limit."""
+"""Writes uploaded archives to files, up to a size limit, and opens the pipes through which local callers take archives."""
 
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
 from io import FileIO
 from pathlib import Path
 
-from swarm.basics.errors import ResourceExhausted, SwarmError
+from swarm.basics.errors import InvalidArgument, SwarmError
+from swarm.host import footprint
+from swarm.images.limits import MAX_ARCHIVE_BYTES, check_archive_size
 
 from agent.host.disk import check_room, disk_error
 
-MAX_ARCHIVE_BYTES = 16 << 30
 DISCARD_TIMEOUT = 10.0  # seconds
 
 
@@ -30,20 +32,29 @@ async def drain_on_error(requests: AsyncIterator[object]) -> AsyncIterator[None]
         raise
 
 
-async def receive(pieces: AsyncIterator[bytes], path: Path, limit: int) -> int:
+async def receive(pieces: AsyncIterator[bytes], path: Path, limit: int = MAX_ARCHIVE_BYTES) -> int:
     """Writes the pieces to `path` and returns their total size in bytes.
 
     Raises ResourceExhausted if they exceed `limit` or the disk is full.
     """
     total = 0
-    with path.open("wb", buffering=0) as stream:  # unbuffered, so that closing the file cannot fail on a full disk
+    # Unbuffered, so that closing the file cannot fail on a full disk.
+    with path.open("wb", buffering=0) as stream, footprint.streaming():
         async for piece in pieces:
             total += len(piece)
-            if total > limit:
-                raise ResourceExhausted(f"the archive is larger than the {limit >> 20} MiB that are allowed")
+            check_archive_size(total, limit)
             check_room(path.parent, len(piece))
             await asyncio.to_thread(_write, stream, piece)
     return total
+
+
+def callers_pipe(path: str) -> FileIO:
+    """Opens /proc/PID/fd/N for writing. Raises InvalidArgument unless it is a pipe without a name."""
+    with suppress(OSError, ValueError), ExitStack() as stack:
+        stack.callback(os.close, found := os.open(path, os.O_PATH))
+        if (own := Path(f"/proc/self/fd/{found}")).readlink().parts[0].startswith("pipe:"):
+            return FileIO(own, "w")
+    raise InvalidArgument(f"{path[:80]!r} is not a pipe of a process on this node")
 
 
 def _write(stream: FileIO, piece: bytes) -> None:

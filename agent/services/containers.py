@@ -7,10 +7,11 @@ containers of tasks.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
 from typing import Any
 
 from swarm.basics.clock import seconds_of
+from swarm.host import footprint
 from swarm.rpc.servers import first_request
 from swarm.text.escaping import as_text
 from swarm.text.signals import parse_signal
@@ -23,6 +24,7 @@ from agent.containers.container import Container, Controller
 from agent.containers.engine import Engine
 from agent.containers.events import network_attributes
 from agent.exec import files
+from agent.services.archives import callers_pipe
 from agent.standalone import changes
 from agent.standalone.containers import StandaloneContainers
 
@@ -39,11 +41,20 @@ class NodeContainersService(NodeContainersServicer):
     # ----------------------------------------------------------------------------------------------- every container
 
     async def Get(self, request: ContainerRequest, context: Any) -> LocalContainer:
-        return await self._engine.search(request.reference, tasks=request.tasks).inspect(sizes=request.sizes)
+        (found,) = await self._inspected([self._engine.search(request.reference, tasks=request.tasks)], request.sizes)
+        return found
 
     async def List(self, request: containers.ListContainersRequest, context: Any) -> containers.ListContainersResponse:
-        found = [await one.inspect(sizes=request.sizes) for one in self._engine.listed(tasks=request.tasks)]
+        found = await self._inspected(self._engine.listed(tasks=request.tasks), request.sizes)
         return containers.ListContainersResponse(containers=found)
+
+    async def _inspected(self, chosen: list[Container], with_sizes: bool) -> list[LocalContainer]:
+        sizes = await self._engine.backends.images.root_sizes([one.id for one in chosen]) if with_sizes else {}
+        found = [await one.inspect() for one in chosen]
+        for one, view in zip(chosen, found, strict=True):
+            if one.id in sizes:
+                view.rewritten_bytes, view.root_bytes = sizes[one.id]
+        return found
 
     async def Stop(self, request: containers.StopContainerRequest, context: Any) -> LocalContainer:
         container, controller = self._find(request.reference)
@@ -105,7 +116,7 @@ class NodeContainersService(NodeContainersServicer):
     ) -> AsyncIterator[containers.LocalEvent]:
         since = request.since.ToNanoseconds() if request.HasField("since") else None
         until = request.until.ToNanoseconds() if request.HasField("until") else None
-        async for event in self._engine.backends.events.watch(since, until):
+        async for event in self._engine.backends.events.watch(since, until, batches=request.batches):
             yield event
 
     async def ReportEvent(self, request: containers.LocalEvent, context: Any) -> containers.ReportEventResponse:
@@ -173,8 +184,10 @@ class NodeContainersService(NodeContainersServicer):
 
     async def Export(self, request: ContainerRequest, context: Any) -> AsyncIterator[containers.FileChunk]:
         container = self._standalone.find(request.reference).container
-        async for piece in self._engine.backends.images.export(container.id):
-            yield containers.FileChunk(data=piece)
+        with footprint.streaming(), callers_pipe(request.pipe) if request.pipe else nullcontext() as output:
+            async with aclosing(self._engine.backends.images.export(container.id, output)) as pieces:
+                async for piece in pieces:
+                    yield containers.FileChunk(data=piece)
         container.emit("export")
 
     # ------------------------------------------------------------------------------------ their networks and volumes

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from swarm.basics.clock import seconds_of, timestamp
 from swarm.basics.errors import InvalidArgument, NotFound
+from swarm.host import footprint
 from swarm.rpc.streams import first_of
 from swarm.rules.filters import matches
 from swarm.specs.images.uploads import parse_configuration
@@ -35,18 +36,16 @@ from agent.services import archives
 if TYPE_CHECKING:
     from agent.services.builds import Builds
 
-CHUNK_BYTES = 1 << 20
-
 
 class ImagesService(ImagesServicer):
-    """`containers_of` returns how many containers use an image. `emit` gets the events of images: an action, an id or
-    reference, and a name. `network` provides the network that a build asks for. `node_id` is empty outside a swarm."""
+    """`users` counts the containers by the digest or the id of their image. `emit` gets the events of images: an action, an
+    id or reference, and a name. `network` provides the network that a build asks for. `node_id` is empty outside a swarm."""
 
     def __init__(
         self,
         images: BuildingStore,
         state: Path,
-        containers_of: Callable[[StoredImage], int],
+        users: Callable[[], Mapping[str, int]],
         emit: Callable[[str, str, str], Awaitable[None]] = lambda _action, _subject, _name: asyncio.sleep(0),
         network: Callable[[str], AbstractAsyncContextManager[Path | None]] = lambda _: nullcontext(),
         *,
@@ -57,7 +56,7 @@ class ImagesService(ImagesServicer):
         self._emit = emit
         self._images = images
         self._uploads = state / "uploads"
-        self._containers_of = containers_of
+        self._users = users
         self._network = network
 
     @cached_property
@@ -97,13 +96,16 @@ class ImagesService(ImagesServicer):
         return node.ImageProgress(image_id=image.id, digest=image.digest, reference=image.reference)
 
     async def Pull(self, request: node.ImageRequest, context: Any) -> AsyncIterator[node.ImageProgress]:
-        async for line in self._images.pull(request.reference, request.registry_auth):
+        async for line in self._images.pull(request.reference, request.registry_auth, verify=request.verify):
             yield node.ImageProgress(line=line)
         await self._emit("pull", request.reference, request.reference)
         yield await self._named(request.reference)
 
     async def Push(self, request: node.ImageRequest, context: Any) -> AsyncIterator[node.ImageProgress]:
-        async for message in self._pushed(request.reference, request.registry_auth):
+        reference, auth = request.reference, request.registry_auth
+        async for message in self._pushed(reference, auth):
+            if message.digest and request.with_manifest_size:
+                message.manifest_bytes = await self._images.manifest_size(reference, message.digest, auth)
             yield message
 
     async def PushIndex(self, request: PushIndexRequest, context: Any) -> node.ImageProgress:
@@ -113,16 +115,14 @@ class ImagesService(ImagesServicer):
 
     async def List(self, request: node.ListImagesRequest, context: Any) -> node.ListImagesResponse:
         found = await self._images.images(nameless=request.nameless)
-        return node.ListImagesResponse(images=[self._counted(image) for image in found])
-
-    def _counted(self, image: StoredImage) -> node.ImageInfo:
-        return _information(image, self._containers_of(image))
+        users = self._users()
+        return node.ListImagesResponse(images=[_information(image, users) for image in found])
 
     async def Inspect(self, request: node.InspectImageRequest, context: Any) -> node.InspectImageResponse:
         if request.HasField("rights"):
             await self._images.teams.require_image(request.rights, request.reference)
         details = await self._images.inspect(request.reference)
-        image = self._counted(details.image)
+        image = _information(details.image, self._users())
         if details.built_here:
             image.digest = ""  # no registry has this digest, so a service pinned to it could run only here
         named_at = self._images.named_at(request.reference, image.id)
@@ -136,6 +136,7 @@ class ImagesService(ImagesServicer):
             layers=details.layers,
             config=json.dumps(details.config),
             document=json.dumps(details.document),
+            document_bytes=details.document_bytes,
             layer_sizes=details.layer_sizes,
         )
 
@@ -147,13 +148,11 @@ class ImagesService(ImagesServicer):
         return node.TagImageResponse(image_id=image_id, reference=reference)
 
     async def Remove(self, request: node.RemoveImageRequest, context: Any) -> node.RemoveImageResponse:
-        image_id = await self._images.remove(request.reference, force=request.force)
-        await self._emit("untag", image_id, request.reference)
-        try:
-            await self._images.inspect(image_id)
-        except NotFound:
-            await self._emit("delete", image_id, image_id)
-        return node.RemoveImageResponse(image_id=image_id)
+        removed = await self._images.remove(request.reference, force=request.force)
+        await self._emit("untag", removed.id, request.reference)
+        if removed.is_deleted:
+            await self._emit("delete", removed.id, removed.id)
+        return node.RemoveImageResponse(image_id=removed.id, untagged=removed.names, is_deleted=removed.is_deleted)
 
     async def Prune(self, request: node.PruneImagesRequest, context: Any) -> node.PruneImagesResponse:
         until = seconds_of(request.until) if request.HasField("until") else math.inf
@@ -168,7 +167,7 @@ class ImagesService(ImagesServicer):
             for name in image.names:
                 await self._emit("untag", image.id, name)
             await self._emit("delete", image.id, image.id)
-        removed = [_information(image, 0) for image in pruned.images]
+        removed = [_information(image, {}) for image in pruned.images]
         reclaimed = pruned.reclaimed_bytes + sum(record.size_bytes for record in pruned.cache)
         return node.PruneImagesResponse(removed=removed, reclaimed_bytes=reclaimed)
 
@@ -197,7 +196,7 @@ class ImagesService(ImagesServicer):
 
                 await pack_busybox(archive)
             else:
-                await archives.receive(_pieces(requests, "archive"), archive, archives.MAX_ARCHIVE_BYTES)
+                await archives.receive(_pieces(requests, "archive"), archive)
             yield node.ImageProgress(line=f"importing {options.reference}")
             async with self._images.holding():
                 changes = list(options.changes)
@@ -214,9 +213,10 @@ class ImagesService(ImagesServicer):
     async def Load(self, requests: AsyncIterator[node.ImageChunk], context: Any) -> AsyncIterator[node.ImageProgress]:
         async with archives.drain_on_error(requests), scratch(self._uploads) as directory:
             archive = directory / "images.tar"
-            await archives.receive(_pieces(requests, "data"), archive, archives.MAX_ARCHIVE_BYTES)
-            for reference in await self._images.load(archive):
-                await self._emit("load", await self._id_of(reference), reference)
+            await archives.receive(_pieces(requests, "data"), archive)
+            loaded = [(await self._id_of(reference), reference) for reference in await self._images.load(archive)]
+            await asyncio.gather(*(self._emit("load", *each) for each in loaded))  # so their notes share a write
+            for _, reference in loaded:
                 yield node.ImageProgress(line=f"loaded {reference}", reference=reference)
 
     async def FindLayers(self, request: FindLayersRequest, context: Any) -> FindLayersResponse:
@@ -238,16 +238,12 @@ class ImagesService(ImagesServicer):
         yield node.ImageProgress(image_id=image_id)
 
     async def Save(self, request: node.SaveImageRequest, context: Any) -> AsyncIterator[node.ImageChunk]:
-        if not request.references:
-            raise InvalidArgument("name at least one image to save")
-        async with scratch(self._uploads) as directory:
-            archive = directory / "images.tar"
-            await self._images.save(list(request.references), archive)
-            for reference in request.references:
-                await self._emit("save", await self._id_of(reference), reference)
-            with archive.open("rb") as stream:
-                while piece := await asyncio.to_thread(stream.read, CHUNK_BYTES):
+        with footprint.streaming():
+            async with aclosing(self._images.save(request.references)) as pieces:
+                async for piece in pieces:
                     yield node.ImageChunk(data=piece)
+        for reference in request.references:
+            await self._emit("save", await self._id_of(reference), reference)
 
     async def _id_of(self, reference: str) -> str:
         """The reference itself if it names no single image now."""
@@ -293,14 +289,15 @@ def _cache_records(records: list[CacheRecord]) -> cache.BuildCacheRecords:
     )
 
 
-def _information(image: StoredImage, containers: int) -> node.ImageInfo:
+def _information(image: StoredImage, users: Mapping[str, int]) -> node.ImageInfo:
+    names = {image.digest, image.id} - {""}  # services pin the swarm's own images by their id
     return node.ImageInfo(
         id=image.id,
         names=image.names,
         digest=image.digest,
         size_bytes=image.size_bytes,
         created_at=timestamp(image.created_at),
-        containers=containers,
+        containers=sum(users.get(name, 0) for name in names),
         labels=image.labels,
     )
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import ipaddress
 from collections.abc import Iterable, Mapping
 
 from swarm.basics.names import PREDEFINED_NETWORKS, VXLAN_PORT
@@ -14,6 +13,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker.authority import tls_info
+from orchestrator.docker.desired_states import desired_state
 from orchestrator.docker.info import MACHINES, drivers, joined_at
 from orchestrator.docker.parts import PORTS, Json, generic_resource, ignored
 from orchestrator.docker.service_spec import shown_spec, with_current_replicas
@@ -149,15 +149,15 @@ def _desired_tasks(summary: control.ServiceSummary) -> int:
     return max(0, summary.desired - summary.completed) if mode.HasField("global_job") else summary.desired
 
 
-def previous_spec(spec: Json, revisions: control.ListRevisionsResponse) -> Json:
-    """The spec to which `docker service update --rollback` returns. Without one it is `spec`, the current one, because
+def previous_spec(current: Json, previous: types.ServiceSpec | None) -> Json:
+    """The spec to which `docker service update --rollback` returns. Without one it is the current spec, because
     Shepherd reads it after an update that changed nothing."""
-    return next((shown_spec(each.spec) for each in revisions.revisions if each.id == revisions.previous_id), spec)
+    return current if previous is None else shown_spec(previous)
 
 
 def with_prefix(address: str, of: types.Network | None) -> str:
     """Clients refuse addresses without the length of their network's prefix."""
-    return f"{address}/{ipaddress.ip_network(of.subnet).prefixlen if of is not None and of.subnet else 32}"
+    return f"{address}/{of.subnet.partition('/')[2] if of is not None and of.subnet else 32}"
 
 
 def task(each: types.Task, spec: types.ServiceSpec, networks: Networks) -> Json:
@@ -183,13 +183,6 @@ def task(each: types.Task, spec: types.ServiceSpec, networks: Networks) -> Json:
     if each.run:
         found["JobIteration"] = {"Index": each.run}
     return found
-
-
-def desired_state(each: types.Task) -> str:
-    """Here the last task of a slot stays desired after its end. In Docker only the completed task of a job does."""
-    if each.status.state <= types.TASK_STATE_RUNNING or each.desired_state > types.TASK_STATE_RUNNING:
-        return _task_state(each.desired_state)
-    return "complete" if each.run and each.status.state == types.TASK_STATE_COMPLETE else "shutdown"
 
 
 def _task_status(each: types.Task) -> Json:

@@ -75,6 +75,9 @@ async def main(state_dir: Path, run_dir: Path, resolv_conf: Path) -> None:
             called = getattr(parts[part], name)
             found = called(*args, **kwargs)
             result: tuple[int, bool, Any] = (number, True, await found if asyncio.iscoroutine(found) else found)
+            cleaned = asyncio.Event()  # the tests expect the flows to follow the call at once
+            plane.after_clean_up(cleaned.set)
+            await cleaned.wait()
         except Exception as error:
             logging.error("%s failed: %s", method, error, exc_info=not isinstance(error, SwarmError))
             result = (number, False, f"{type(error).__name__}: {error}")

@@ -10,6 +10,7 @@ import json
 import tomllib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -63,7 +64,7 @@ def sources_of(wanted: Reference, texts: Iterable[str]) -> list[Source]:
     try:
         registries: dict[str, Any] = {}
         for text in texts:  # within one file, the first entry for a prefix counts
-            registries |= {_prefix(entry): entry for entry in reversed(tomllib.loads(text).get("registry", []))}
+            registries |= {_prefix(entry): entry for entry in reversed(_registries_in(text))}
         name = wanted.pullable
         fitting = [prefix for prefix in registries if _rest(name, prefix) is not None]
         if not fitting:
@@ -77,6 +78,12 @@ def sources_of(wanted: Reference, texts: Iterable[str]) -> list[Source]:
         raise FailedPrecondition(
             f"image {wanted}: this host's configuration of registries is wrong: {error}"
         ) from error
+
+
+@lru_cache(maxsize=32)
+def _registries_in(text: str) -> Any:
+    """Callers must not change the result. Debian's long list of short names would slow each lookup."""
+    return tomllib.loads(text).get("registry", [])
 
 
 def _prefix(registry: dict[str, Any]) -> str:
@@ -109,12 +116,14 @@ def _source(wanted: Reference, endpoint: dict[str, Any], rest: str) -> Source:
     return Source(parse(f"{location}{rest}"), bool(endpoint.get("insecure")))
 
 
-def restricts_images(host: Path = HOST_CONFIGURATION) -> bool:
-    """Whether the host's policy requires signatures or rejects some images. Only a pull from a registry can apply it."""
+def restricts_images(host: Path = HOST_CONFIGURATION, *, transport: str = "docker") -> bool:
+    """Whether the host's policy requires signatures or rejects some images. Only buildah can apply it.
+
+    `transport` is the policy's name for a kind of source; `docker` means registries."""
     places = (user_home() / USER_CONFIGURATION / "policy.json", host / "policy.json")
     try:
         policy: Any = next((json.loads(path.read_bytes()) for path in places if path.exists()), {})
-        rules = [policy.get("default", []), *policy.get("transports", {}).get("docker", {}).values()]
+        rules = {"": policy.get("default", []), **policy.get("transports", {}).get(transport, {})}.values()
         return any(rule["type"] != "insecureAcceptAnything" for each in rules for rule in each)
     except (OSError, ValueError, KeyError, TypeError, AttributeError):
         return True  # buildah says what is wrong with the file

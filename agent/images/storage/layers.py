@@ -17,7 +17,7 @@ import asyncio
 import base64
 import json
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -97,6 +97,8 @@ class Layers:
         self.layer_list = root / f"{driver}-layers" / "layers.json"
         self.images = Listing(self.image_list, lambda entry: _record(entry, pins.names(self.directory_of(entry["id"]))))
         self.layers = Listing(self.layer_list, _layer)
+        self.suspects: set[str] = set()  # the ids of layers that could not be read; the next pull checks them
+        self._listed_labels: dict[str, dict[str, str]] = {}
 
     @property
     def _images_directory(self) -> Path:
@@ -202,7 +204,10 @@ class Layers:
 
     def by_name(self, name: str) -> Record | None:
         """Finds an image by its fully qualified name with a tag or digest."""
-        return next((record for record in self.records() if name in record.names), None)
+        return self.images.view(_by_name).get(name)
+
+    def names(self) -> Collection[str]:
+        return self.images.view(_by_name).keys()
 
     def by_digest(self, digest: str) -> Record | None:
         own = self.images.current().items.get(digest.removeprefix("sha256:")) if ":" in digest else None
@@ -226,6 +231,14 @@ class Layers:
         except InternalError:
             return {}
 
+    def listed_labels(self, records: Iterable[Record]) -> Mapping[str, dict[str, str]]:
+        """Returns the labels of the undamaged ones. An id is the digest of the configuration, so the last list's still hold."""
+        known, self._listed_labels = self._listed_labels, {}
+        for id_ in (record.id for record in records):
+            with suppress(InternalError):
+                self._listed_labels[id_] = known[id_] if id_ in known else self._configuration(id_).labels
+        return self._listed_labels
+
     def _configuration(self, image_id: str) -> ImageConfig:
         try:
             return parse_configuration(self.document(image_id))
@@ -234,18 +247,21 @@ class Layers:
 
     def document(self, image_id: str) -> dict[str, Any]:
         """Returns the image's whole configuration. Raises InternalError."""
+        return self._sized_document(image_id)[0]
+
+    def _sized_document(self, image_id: str) -> tuple[dict[str, Any], int]:
         path = self.big_data(image_id, f"sha256:{image_id}")
         try:
-            document = json.loads(path.read_bytes())
+            document = json.loads(content := path.read_bytes())
         except (OSError, ValueError) as error:
             raise _damaged(image_id, error) from error
         if not isinstance(document, dict):
             raise _damaged(image_id, "its configuration is not an object")
-        return document
+        return document, len(content)
 
     def details(self, record: Record) -> ImageDetails:
         """Returns the image with details from its configuration."""
-        document, sizes = self.document(record.id), self.sizes()
+        (document, document_bytes), sizes = self._sized_document(record.id), self.sizes()
         return ImageDetails(
             self._stored(record, sizes),
             architecture=str(document.get("architecture") or ""),
@@ -254,6 +270,7 @@ class Layers:
             config=dict(document.get("config") or {}),
             built_here=not record.pins and self._is_uncompressed(record.id),
             document=document,
+            document_bytes=document_bytes,
             digests=tuple(sorted({*record.digests, *(name.partition("@")[2] for name in record.pins)} - {""})),
             layer_sizes=tuple(reversed([sizes[layer][1] for layer in chain(record.layer, sizes)])),
         )
@@ -271,6 +288,10 @@ class Layers:
         records = self.records() if records is None else records
         sizes = self.sizes()
         return [self._stored(record, sizes) for record in records]
+
+    def size_of(self, record: Record) -> int:
+        """Returns the bytes of the image's layers."""
+        return self._size(record.layer, self.sizes())
 
     def _stored(self, record: Record, sizes: Mapping[str, tuple[str, int]]) -> StoredImage:
         size = self._size(record.layer, sizes)
@@ -303,7 +324,7 @@ class Layers:
 
     def stored_chain(self, diff_ids: Iterable[str]) -> list[str]:
         """Returns the ids of an image's layers from the bottom up, as far as they are stored on top of each other."""
-        known = {(layer.parent, layer.diff_id): layer.id for layer in self.complete()}
+        known = self.layers.view(_complete_by_origin)
         found, top = [], ""
         for diff_id in diff_ids:
             if not (top := known.get((top, diff_id), "")):
@@ -340,9 +361,8 @@ class Layers:
             lower = directory / "lower"
             below = lower.read_text().strip().split(":") if lower.exists() else []
         except OSError as error:
-            raise InternalError(
-                f"the layer {layer[:12]} of the image is damaged; remove and pull it again: {error}"
-            ) from error
+            self.suspects.add(layer)
+            raise InternalError(f"the layer {layer[:12]} of the image is damaged; pull it again: {error}") from error
         return [f"l/{link}", *(name for name in below if name)]
 
     def tree(self, layer: str) -> Path:
@@ -357,12 +377,21 @@ def chain(layer: str, sizes: Mapping[str, tuple[str, int]]) -> Iterator[str]:
         layer = sizes[layer][0]
 
 
+def _by_name(records: Mapping[str, Record]) -> dict[str, Record]:
+    """If two images have the same pin, the older one counts."""
+    return {name: record for record in reversed(list(records.values())) for name in record.names}
+
+
 def _sizes(layers: Mapping[str, Layer]) -> dict[str, tuple[str, int]]:
     return {layer.id: (layer.parent, layer.size) for layer in layers.values()}
 
 
 def _sizes_by_digest(layers: Mapping[str, Layer]) -> dict[str, int]:
     return {layer.diff_id: layer.size for layer in layers.values() if layer.diff_id}
+
+
+def _complete_by_origin(layers: Mapping[str, Layer]) -> dict[tuple[str, str], str]:
+    return {(layer.parent, layer.diff_id): layer.id for layer in layers.values() if layer.is_complete}
 
 
 def _damaged(image_id: str, reason: object) -> InternalError:

@@ -13,21 +13,24 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import TypeVar
 
 from swarm.basics.errors import InternalError
 
 from agent.host.layout import Owner
-from agent.network.container import connections, interfaces
+from agent.network.container import calls, connections, interfaces
 from agent.network.container.interfaces import Tools
-from agent.network.container.rules import Rules, rebalancing
+from agent.network.container.rules import BackendChanges, Rules, rebalancing
 from agent.network.host import devices, verification
-from agent.network.kernel import conntrack, namespaces
-from agent.network.kernel.namespaces import NamespaceThreads
+from agent.network.kernel import namespaces
 from agent.network.kernel.ruleset import Table, difference, replacement
 from agent.network.kernel.tcp_sockets import TcpSocket, list_tcp, list_with_activity
 from agent.network.layout import is_port, rotation, subject
 from agent.network.wiring import Interface, Wiring
 
+T = TypeVar("T")
+
+CONCURRENT_BUILDS = 3  # each takes a thread; further containers wait here, and not ahead of the next view
 REBALANCE_BATCH = 64  # containers whose virtual IPs change in one job; each takes a file descriptor
 
 
@@ -39,6 +42,7 @@ class Sandbox:
     inode: int
     rules: Rules | None = None
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    calls_known_at: float = 0.0  # the event loop's time from which its record of `calls` is complete
 
     def tables(self) -> tuple[Table, ...]:
         return self.rules.tables() if self.rules is not None else ()
@@ -81,6 +85,7 @@ class Sandboxes:
         self._threads = tools.threads
         self._detached_ports: list[str] = []
         self._removing = asyncio.Lock()
+        self._builds = asyncio.Semaphore(CONCURRENT_BUILDS)
 
     def namespace(self, container_id: str) -> Path:
         return self._paths(container_id).namespaces / container_id
@@ -140,7 +145,8 @@ class Sandboxes:
         path = self.namespace(container_id)
         if container_id not in self.attached:
             with as_swarm_error(f"{self.subject(container_id)}: its network namespace cannot be made"):
-                await self._threads.run(interfaces.reserve, self._tools, path)
+                async with self._builds:
+                    await self._threads.run(interfaces.reserve, self._tools, path)
         return path
 
     async def build(self, wiring: Wiring, sysctls: Mapping[str, str], rules_of: RulesOf) -> None:
@@ -153,7 +159,8 @@ class Sandboxes:
         commands = "".join(replacement(table) for table in rules.tables())
         try:
             with as_swarm_error(f"{self.subject(container_id)}: its network cannot be set up"):
-                await self._threads.run(interfaces.build, self._tools, path, wiring, sysctls, commands)
+                async with self._builds:
+                    await self._threads.run(interfaces.build, self._tools, path, wiring, sysctls, commands)
                 # Write the record last: after a crash, the next agent removes namespaces that have no record.
                 inode = path.stat().st_ino
                 self._write(wiring)
@@ -182,6 +189,7 @@ class Sandboxes:
     async def _rebalance(self, container_ids: list[str], rules_of: RulesOf) -> list[str]:
         """Updates the containers in which only virtual IPs change. Returns the others."""
         rest: list[str] = []
+        changes = BackendChanges()
         transactions: dict[Path, bytes] = {}
         changing: dict[Path, tuple[Sandbox, Rules]] = {}
         async with contextlib.AsyncExitStack() as locks:
@@ -192,7 +200,7 @@ class Sandboxes:
                 old, new = attached.rules, rules_of(attached.wiring)
                 if old is None or not old.differs_only_in_backends(new):
                     rest.append(container_id)
-                elif messages := rebalancing(old.backends(), new.backends(), rotation(container_id)):
+                elif messages := rebalancing(*changes(old, new), rotation(container_id)):
                     path = self.namespace(container_id)
                     transactions[path], changing[path], attached.rules = messages, (attached, new), None
                 else:
@@ -212,6 +220,8 @@ class Sandboxes:
             rules = rules_of(attached.wiring)
             before = {table.identity: table for table in attached.tables()}
             commands = "".join(difference(before.get(table.identity), table) for table in rules.tables())
+            if not before:  # the record begins again
+                attached.calls_known_at = asyncio.get_running_loop().time() + calls.FLOW_LIFETIME
             if commands:
                 attached.rules = None
                 await self._threads.run(interfaces.program, self._tools, self.namespace(container_id), commands)
@@ -252,19 +262,6 @@ class Sandboxes:
             with as_swarm_error(f"{self.subject(container_id)}: its network namespace cannot be removed"):
                 await self._threads.run(namespaces.delete, path)
         self._standalone_ids.discard(container_id)
-
-    async def flush_flows(self, withdrawn: Mapping[str, set[str]]) -> None:
-        """Removes the conntrack entries of the containers' flows to backends. `withdrawn`: the backends by network."""
-        now = asyncio.get_running_loop().time
-        began = now()
-        for container_id in list(self.attached):
-            async with self._locked(container_id) as attached:
-                path = self.namespace(container_id)
-                if attached is None or not path.exists():  # it is being detached
-                    continue
-                gone = set().union(*(withdrawn.get(one.network_id, set()) for one in attached.wiring.interfaces))
-                if gone:
-                    await self._threads.run(_flush_inside, self._threads, path, gone, now() - began)
 
     @contextlib.asynccontextmanager
     async def _locked(self, container_id: str) -> AsyncIterator[Sandbox | None]:
@@ -307,6 +304,23 @@ class Sandboxes:
                         found.append(f"the nftables table {table.identity} of {self.subject(container_id)} was changed")
         return found
 
+    async def inside(self, jobs: Mapping[str, Callable[[], T]]) -> dict[str, T]:
+        """Runs a job in the namespace of each container, by its id. Leaves out those that are detached meanwhile."""
+        results = {}
+
+        def run_all(paths: Mapping[str, Path]) -> None:
+            for container_id, path in paths.items():
+                try:
+                    with self._threads.inside(path):
+                        results[container_id] = jobs[container_id]()
+                except OSError:
+                    if container_id in self.attached and path.exists():
+                        raise
+
+        if jobs:
+            await self._threads.run(run_all, {id_: self.namespace(id_) for id_ in jobs})
+        return results
+
     async def connections_in_use(self, container_id: str) -> int:
         if (attached := self.attached.get(container_id)) is None:
             return 0
@@ -317,7 +331,7 @@ class Sandboxes:
 
     async def _sockets(self, container_id: str, listing: Callable[[], list[TcpSocket]]) -> list[TcpSocket]:
         with as_swarm_error(f"{self.subject(container_id)}: its connections cannot be counted"):
-            return await self._threads.run(_list_inside, self._threads, self.namespace(container_id), listing)
+            return (await self.inside({container_id: listing})).get(container_id, [])
 
 
 def _adopted(paths: SandboxPaths) -> dict[str, Sandbox]:
@@ -344,16 +358,6 @@ def _read(record: Path, owner: Owner) -> Wiring | None:
 def _changed_parts(tools: Tools, namespace: Path, table: Table) -> list[str]:
     with tools.threads.inside(namespace), tools.contexts.open() as nft:
         return verification.differing_parts(nft, table)
-
-
-def _flush_inside(threads: NamespaceThreads, path: Path, backends: set[str], waited: float) -> None:
-    with threads.inside(path):
-        conntrack.flush(backends, waited=waited)
-
-
-def _list_inside(threads: NamespaceThreads, path: Path, listing: Callable[[], list[TcpSocket]]) -> list[TcpSocket]:
-    with threads.inside(path):
-        return listing()
 
 
 @contextlib.contextmanager

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import os
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
+from swarm.host import footprint
 from swarm.http.messages import Document
+from swarm.images.limits import check_archive_size
 from swarm.rules.filters import is_true
 from swarm.specs.images.platforms import check_image_platform, is_platform
 from swarm.v1 import node_pb2 as node
@@ -40,6 +43,7 @@ from orchestrator.docker_api.router import Routes, streamed
 routes = Routes()
 TAR = "application/x-tar"
 CHANGE_TIMEOUT = 300.0  # seconds for changes of the store, which may wait for pulls
+MESSAGE_BYTES = 512 << 10  # of an uploaded archive, at least
 _PRUNED = ("dangling", "label", "label!", "until")
 
 
@@ -141,7 +145,8 @@ async def _pulled(call: Call, name: str) -> AsyncGenerator[bytes, None]:
     with suppress(NotFound):
         before = (await call.node.images.Inspect(node.InspectImageRequest(reference=name))).image.id
     request = node.ImageRequest(reference=name, registry_auth=_registry_auth(call, call.query["fromImage"]))
-    begun = False
+    repository, _, tag = name.rpartition(":")
+    heading, begun = line_of({"status": f"Pulling from {repository or name}", "id": tag}), False
     try:
         last = node.ImageProgress()
         async for last in call.node.images.Pull(request):
@@ -149,8 +154,7 @@ async def _pulled(call: Call, name: str) -> AsyncGenerator[bytes, None]:
                 continue
             for document in transferred([last.line]):
                 if not begun:
-                    repository, _, tag = name.rpartition(":")
-                    yield line_of({"status": f"Pulling from {repository or name}", "id": tag})
+                    yield heading
                 begun = True
                 yield line_of(document)
     except SwarmError as error:
@@ -160,6 +164,8 @@ async def _pulled(call: Call, name: str) -> AsyncGenerator[bytes, None]:
             raise
         yield failure(str(error))
         return
+    if not begun:
+        yield heading
     if last.digest:
         yield line_of({"status": f"Digest: {last.digest}"})
     outcome = "Image is up to date" if last.image_id == before else "Downloaded newer image"
@@ -193,20 +199,21 @@ async def _published(call: Call, repository: str, names: list[str]) -> AsyncGene
             return
         for warning in published.warnings:
             yield line_of({"status": f"Warning: {warning}"})
-        for line in _push_result(name, published.image.id):
+        for line in _push_result(name, published.image.id, len(published.image.index) or found.document_bytes):
             yield line
 
 
-def _push_result(name: str, digest: str) -> Iterator[bytes]:
+def _push_result(name: str, digest: str, size: int) -> Iterator[bytes]:
+    """`size` is that of the document with this digest."""
     tag = name.rpartition(":")[2]
-    yield line_of({"status": f"{tag}: digest: {digest} size: 0"})
-    yield line_of({"progressDetail": {}, "aux": {"Tag": tag, "Digest": digest, "Size": 0}})
+    yield line_of({"status": f"{tag}: digest: {digest} size: {size}"})
+    yield line_of({"progressDetail": {}, "aux": {"Tag": tag, "Digest": digest, "Size": size}})
 
 
 async def _pushed(call: Call, repository: str, names: list[str]) -> AsyncGenerator[bytes, None]:
     yield line_of({"status": f"The push refers to repository [{repository}]"})
     for name in names:
-        request = node.ImageRequest(reference=name, registry_auth=_registry_auth(call, name))
+        request = node.ImageRequest(reference=name, registry_auth=_registry_auth(call, name), with_manifest_size=True)
         last = node.ImageProgress()
         try:
             async for last in call.node.images.Push(request):
@@ -216,7 +223,7 @@ async def _pushed(call: Call, repository: str, names: list[str]) -> AsyncGenerat
         except SwarmError as error:
             yield failure(str(error))
             return
-        for line in _push_result(name, last.digest):
+        for line in _push_result(name, last.digest, last.manifest_bytes):
             yield line
 
 
@@ -232,9 +239,26 @@ def new_name(call: Call) -> str:
     return name if ":" in name.rpartition("/")[2] else f"{name}:latest"
 
 
+def _check_size(call: Call) -> None:
+    """The node counts the bytes of a body without a length."""
+    check_archive_size(int(call.request.headers.get("content-length") or 0))
+
+
+async def _in_messages(parts: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
+    """Clients send small parts, and each message costs time in both processes."""
+    waiting = bytearray()
+    async for part in parts:
+        waiting += part
+        if len(waiting) >= MESSAGE_BYTES:
+            yield bytes(waiting)
+            waiting.clear()
+    yield bytes(waiting)
+
+
 async def _imported(call: Call) -> AsyncGenerator[bytes, None]:
     if call.query["fromSrc"] != "-":
         raise InvalidArgument("this host fetches no files; download the archive and send it with the request")
+    _check_size(call)
     options = node.ImportRequest.Options(
         reference=new_name(call),
         changes=call.query.every("changes"),
@@ -244,7 +268,7 @@ async def _imported(call: Call) -> AsyncGenerator[bytes, None]:
 
     async def requests() -> AsyncIterator[node.ImportRequest]:
         yield node.ImportRequest(options=options)
-        async for part in call.archive():
+        async for part in _in_messages(call.archive()):
             yield node.ImportRequest(archive=part)
 
     responses = [response async for response in call.node.images.Import(requests())]
@@ -253,10 +277,11 @@ async def _imported(call: Call) -> AsyncGenerator[bytes, None]:
 
 @routes.add("POST", "/images/load")
 async def load(call: Call) -> Document:
+    _check_size(call)
     registry = await default_registry(call)
 
     async def requests() -> AsyncIterator[node.ImageChunk]:
-        async for part in call.request.body:
+        async for part in _in_messages(call.request.body):
             yield node.ImageChunk(data=part)
 
     async def parts() -> AsyncGenerator[bytes, None]:
@@ -276,7 +301,7 @@ async def save(call: Call) -> Document:
     names = [call.name] if call.name else [name for text in call.query.every("names") for name in text.split(",")]
 
     async def parts() -> AsyncGenerator[bytes, None]:
-        with known(", ".join(names)):
+        with known(", ".join(names)), footprint.streaming():
             async for chunk in call.node.images.Save(node.SaveImageRequest(references=map(as_typed, names))):
                 yield chunk.data
 
@@ -298,17 +323,13 @@ async def tag(call: Call) -> None:
 
 @routes.add("DELETE", "/images/{image}")
 async def remove(call: Call) -> list[Json]:
-    registry, name = await default_registry(call), as_typed(call.name)
-    before = (await _found(call)).image
-    await call.node.images.Remove(
-        node.RemoveImageRequest(reference=name, force=call.flag("force")), timeout=CHANGE_TIMEOUT
-    )
-    try:
-        after = (await call.node.images.Inspect(node.InspectImageRequest(reference=before.id))).image
-    except NotFound:
-        after = node.ImageInfo()
-    gone = [{"Untagged": short_name(each, registry)} for each in before.names if each not in after.names]
-    return [*gone, *([] if after.id else [{"Deleted": before.id}])]
+    request = node.RemoveImageRequest(reference=as_typed(call.name), force=call.flag("force"))
+    with known(call.name):
+        removed, registry = await asyncio.gather(
+            call.node.images.Remove(request, timeout=CHANGE_TIMEOUT), default_registry(call)
+        )
+    gone = [{"Untagged": short_name(name, registry)} for name in removed.untagged]
+    return [*gone, *([{"Deleted": removed.image_id}] if removed.is_deleted else [])]
 
 
 @routes.add("POST", "/images/prune")

@@ -9,7 +9,7 @@ import asyncio
 import os
 import random
 from collections import Counter
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -35,6 +35,7 @@ from agent.images.interface import (
     ImageDetails,
     MayPrune,
     Pruned,
+    Removed,
     ResolvedImage,
     Result,
     StoredImage,
@@ -257,7 +258,7 @@ class FakeImages:
         yield BuildOutput(step=StepProgress(number=1, title="[1/1] RUN make", state=StepProgress.STATE_DONE))
         yield BuildOutput(result=BuildResult(image_id=self.image.id))
 
-    async def pull(self, reference: str, auth: str = "") -> AsyncIterator[str]:
+    async def pull(self, reference: str, auth: str = "", *, verify: bool = False) -> AsyncIterator[str]:
         yield f"pulling {reference}"
 
     async def push(self, reference: str, auth: str = "") -> AsyncIterator[str]:
@@ -291,8 +292,11 @@ class FakeImages:
         self.kept = set(used), set(published)
         return self.stored.intersection(published)
 
-    async def remove(self, reference: str, *, force: bool) -> str:
-        return self.image.id
+    async def remove(self, reference: str, *, force: bool) -> Removed:
+        return Removed(self.image.id, (reference,), is_deleted=False)
+
+    async def manifest_size(self, reference: str, digest: str, auth: str = "") -> int:
+        return 528
 
     async def disk_usage(self) -> list[system.DiskUsage]:
         item = system.DiskItem(name="web", size_bytes=2_000_000, tasks=sorted(self.rootfs))
@@ -329,8 +333,9 @@ class FakeImages:
     async def repair_networks(self) -> list[str]:
         return []
 
-    async def save(self, references: list[str], archive: Path) -> None:
-        archive.write_bytes(b"x" * 3_000_000)
+    async def save(self, references: Sequence[str]) -> AsyncGenerator[bytes, None]:
+        for _ in range(3):
+            yield b"x" * 1_000_000
 
 
 class FakeDataPlane:
@@ -397,6 +402,9 @@ class FakeDataPlane:
     async def port_users(self, ports: Collection[object]) -> dict[object, str]:
         return {}
 
+    def after_clean_up(self, callback: Callable[[], None]) -> None:
+        callback()
+
     def mesh_status(self) -> types.MeshStatus:
         return types.MeshStatus()
 
@@ -405,6 +413,9 @@ class FakeDataPlane:
 
     async def refused_destinations(self) -> set[tuple[str, str]]:
         return set()
+
+    async def tracked_connections(self) -> dict[str, int]:
+        return {}
 
     async def used_services(self) -> set[str]:
         await asyncio.sleep(0.5)

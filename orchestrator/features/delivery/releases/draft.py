@@ -30,12 +30,12 @@ from orchestrator.core.services.closed_paths import closed_notes
 from orchestrator.core.services.edits import with_edits
 from orchestrator.core.services.gate import Admitted, check_transaction
 from orchestrator.core.services.verdicts import is_held_back, last_served
-from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds, merge_changes
+from orchestrator.core.store import Change, Create, Key, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.core.store.changes import key_of_change, to_action
 from orchestrator.core.store.hidden import values_at
 from orchestrator.features.delivery.releases.contents import current_objects, service_named
 from orchestrator.features.delivery.releases.data import former_writer, last_opened
-from orchestrator.features.delivery.releases.history import TRANSACTION_BYTES
+from orchestrator.features.delivery.releases.history import TRANSACTION_BYTES, TRANSACTION_CHANGES
 from orchestrator.features.delivery.releases.hooks import event_of, without_undue_run
 from orchestrator.features.delivery.releases.outcomes import is_broken
 from orchestrator.features.delivery.releases.reverting import as_rollback
@@ -113,7 +113,7 @@ class Draft:
         )
         for step in steps:
             # Services stay together: the scheduler must know all that share a volume before it places one.
-            if step is first_service and self._size > TRANSACTION_BYTES / 4 and not self.is_trial:
+            if step is first_service and _fullness(self._size, self.changes) > 0.25 and not self.is_trial:
                 raise TransactionFull
             try:
                 lines = list(execute(self, [step]))
@@ -174,7 +174,7 @@ class Draft:
         for old in reversed(self.snapshot.table(kind).versions(new.spec.name)):
             is_same = values_at(old, kind.versioned) == values_at(new, kind.versioned)
             # The reaper may be removing a version that no revision names.
-            if is_same and any((kind, old.id) in kinds.used_by(each.spec) for each in self.snapshot.revisions):
+            if is_same and (kind, old.id) in self._used:
                 return Update(kind.message(id=old.id, meta=old.meta, spec=new.spec, number=new.number))
         return Create(new)
 
@@ -249,6 +249,11 @@ class Draft:
         self.release.warnings.extend(each for each in dict.fromkeys(warnings) if each not in self.release.warnings)
 
     @cached_property
+    def _used(self) -> set[Key]:
+        """The objects that stored revisions name."""
+        return {key for revision in self.base.revisions for key in kinds.used_by(revision.spec)}
+
+    @cached_property
     def _counts(self) -> TaskCounts:
         return TaskCounts(self.base)
 
@@ -268,7 +273,7 @@ class Draft:
         else:
             merged = merge_changes([*self.changes, *changes])
         if self.changes and changes and not self.is_trial:
-            if size > TRANSACTION_BYTES:
+            if _fullness(size, merged) > 1:
                 raise TransactionFull
             if len(merged) < len(self.changes) + len(changes):
                 try:  # a transaction writes each object once, so two services cannot exchange ports in it
@@ -278,3 +283,8 @@ class Draft:
         self._warn(closed_notes(self.snapshot, changes))
         self.snapshot, self.changes, self._size = after, merged, size
         self._keys |= keys
+
+
+def _fullness(size: int, changes: Sequence[Change]) -> float:
+    """The share of a transaction that changes of `size` bytes take."""
+    return max(size / TRANSACTION_BYTES, len(changes) / TRANSACTION_CHANGES)

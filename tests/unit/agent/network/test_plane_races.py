@@ -14,7 +14,7 @@ from swarm.basics.errors import InternalError
 from swarm.v1 import types_pb2 as types
 
 from agent.network import plane as plane_module
-from agent.network.container import interfaces, sandboxes
+from agent.network.container import interfaces
 from agent.network.dns.client import ResolverClient
 from agent.network.host import devices, verification
 from agent.network.kernel import namespaces
@@ -22,7 +22,8 @@ from agent.network.kernel.ruleset import Table
 from agent.network.overlay_plan import HostChanges, HostState
 from agent.network.plane import LinuxDataPlane
 from agent.network.wiring import Wiring
-from tests.unit.agent.network.cluster import BACKEND, endpoint, overlay, service, view
+from tests.support.waiting import until
+from tests.unit.agent.network.cluster import BACKEND, CLOSED, overlay, view
 
 ATTACHMENT = types.NetworkAttachment(network_id=BACKEND.id, address="10.0.16.5/20", mac="02:42:0a:00:10:05")
 
@@ -99,36 +100,25 @@ async def test_a_network_that_cannot_be_removed_gives_one_sentence(
 
 
 @pytest.mark.root
-async def test_flows_are_forgotten_while_a_task_is_being_detached(
+async def test_a_view_does_not_wait_behind_containers_that_are_being_built(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A service lost a task while a container of the host was removed: "the networks could not be brought up to date", and
-    names and ports of the whole host waited for the next attempt."""
-    plane = plane_on(Kernel(), tmp_path, monkeypatch)
-    loop, going = asyncio.get_running_loop(), threading.Event()
-    detaching: list[Any] = []
+    kernel = Kernel()
+    plane = plane_on(kernel, tmp_path, monkeypatch)
 
-    def delete(path: Path) -> None:
-        going.set()
-        time.sleep(0.2)  # the file is no namespace any more, but still there
-        path.unlink()
+    def build_slowly(*arguments: Any) -> None:
+        kernel.build(*arguments)
+        assert kernel.released.wait(30)
 
-    def forget(threads: Any, path: Path, *_: object) -> None:
-        if path.name == "t1":
-            raise OSError(errno.EINVAL, "setns: Invalid argument")
-        detaching.append(asyncio.run_coroutine_threadsafe(plane.detach("t1"), loop))
-        assert going.wait(10)
-
-    web = service(BACKEND, "web", "10.0.16.9")
-    await plane.apply(view(overlay(BACKEND, web, endpoint(BACKEND, "t2", "n2", "10.0.16.7"))))
-    for task_id in ("t0", "t1"):
-        await plane.attach(task_id, (ATTACHMENT,), hostname=task_id)
-    monkeypatch.setattr(namespaces, "delete", delete)
-    monkeypatch.setattr(interfaces, "remove_ports", lambda _: None)
-    monkeypatch.setattr(sandboxes, "_flush_inside", forget)
-    await plane.apply(view(overlay(BACKEND, web)))
-    await asyncio.wrap_future(detaching[0])
-    assert await plane.attached() == {"t0"}
+    monkeypatch.setattr(interfaces, "build", build_slowly)
+    await plane.apply(view(overlay(BACKEND)))
+    attaching = asyncio.gather(*(plane.attach(f"t{number}", (ATTACHMENT,), hostname="t") for number in range(20)))
+    await until(lambda: kernel.built_on)
+    async with asyncio.timeout(20):
+        await plane.apply(view(overlay(BACKEND), overlay(CLOSED)))
+    assert CLOSED.vni in kernel.bridges
+    kernel.released.set()
+    await attaching
 
 
 @pytest.mark.virtual_time

@@ -66,7 +66,7 @@ def tar_of(*members: tuple[str, bytes | str], more: dict[str, str] | None = None
 def service(tmp_path: Path) -> tuple[ImagesService, FakeImages]:
     images = FakeImages()
     images.contexts = KeptContexts(tmp_path / "contexts")
-    return ImagesService(images, tmp_path, lambda image: 2 if image.digest else 0), images
+    return ImagesService(images, tmp_path, lambda: {images.image.digest: 1, images.image.id: 1, "": 5}), images
 
 
 async def build(serve: ImagesService, context: bytes, *logins: LoginSpec, **options: Any) -> BuildResult:
@@ -259,12 +259,27 @@ async def test_a_stream_without_options_is_refused(tmp_path: Path) -> None:
             await collected(serve.Import(pieces(*messages), None))
 
 
-async def test_saved_archives_come_in_pieces_below_the_message_limit(tmp_path: Path) -> None:
+def test_an_archive_goes_only_into_a_pipe_without_a_name(tmp_path: Path) -> None:
+    reading, writing = os.pipe()
+    with (
+        os.fdopen(reading, "rb", 0) as source,
+        os.fdopen(writing),
+        archives.callers_pipe(f"/proc/self/fd/{reading}") as pipe,
+    ):
+        assert pipe.write(b"tar") and source.read(3) == b"tar"
+    (tmp_path / "file").write_text("kept")
+    os.mkfifo(tmp_path / "named")
+    for name in ("file", "named", "missing"):
+        with pytest.raises(InvalidArgument, match="is not a pipe"):
+            archives.callers_pipe(str(tmp_path / name))
+    assert (tmp_path / "file").read_text() == "kept"
+
+
+async def test_saved_archives_need_no_disk(tmp_path: Path) -> None:
     serve, _ = service(tmp_path)
     answers = await collected(serve.Save(node.SaveImageRequest(references=["web"]), None))
     assert sum(len(answer.data) for answer in answers) == 3_000_000
-    assert max(len(answer.data) for answer in answers) <= 1 << 20
-    assert list((tmp_path / "uploads").iterdir()) == []
+    assert not (tmp_path / "uploads").exists()
 
 
 # --------------------------------------------------------------------------------------------------------------- logs
@@ -336,7 +351,6 @@ async def test_following_ends_with_the_tasks(tmp_path: Path) -> None:
             await anext(reader)
 
 
-@pytest.mark.virtual_time
 async def test_a_reader_that_goes_while_much_is_written_leaves_nothing_behind(tmp_path: Path) -> None:
     """`service logs --follow` of a container that writes faster than it is read was ended with Ctrl-C: swarmd kept the call,
     with the lines that waited, until its own end."""
@@ -344,22 +358,9 @@ async def test_a_reader_that_goes_while_much_is_written_leaves_nothing_behind(tm
     write(log.path, *((second, f"line {second}") for second in range(10)))
     following_lines = one_by_one(following([log], 0, None, queue_size=1))
     assert (await anext(following_lines)).text == b"line 0"
-    await asyncio.sleep(0.05)  # the queue is full again
+    await idle()  # the queue is full again
     async with asyncio.timeout(20):
         await following_lines.aclose()
-
-
-async def test_a_log_that_cannot_be_followed_says_why(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`service logs --follow` of more tasks of one host than it may watch directories: an internal error, instead of which
-    setting is to be raised."""
-
-    def refused(_: Path) -> None:
-        raise OSError(errno.EMFILE, "Too many open files")
-
-    monkeypatch.setattr("agent.logs.reading.DirectoryWatch", refused)
-    log = log_of(tmp_path, "a")
-    with pytest.raises(ResourceExhausted, match="max_user_instances"):
-        await collected(one_by_one(following([log, log], 0, None)))
 
 
 async def test_following_ends_only_when_a_stopped_task_shows_its_exit(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncIterator
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
@@ -278,6 +279,12 @@ async def test_stats_have_two_cpu_samples(api: Any) -> None:
     assert used["precpu_stats"]["online_cpus"] == 0
 
 
+@pytest.mark.parametrize("path", ["/images/load", "/images/create"])
+async def test_an_archive_that_announces_too_many_bytes_is_refused(api: Any, path: str) -> None:
+    answer = await ask(api, "POST", path, headers={"content-length": str(17 << 30)}, fromSrc="-")
+    assert "larger than the 16384 MiB" in answer.json["message"]
+
+
 async def test_pulls(api: Any) -> None:
     lines = await streamed(api, "POST", "/images/create", fromImage="docker.io/library/alpine", tag="latest")
     assert [line["status"] for line in lines] == [
@@ -288,6 +295,42 @@ async def test_pulls(api: Any) -> None:
         "Status: Downloaded newer image for alpine:latest",
     ]
     assert (await ask(api, "POST", "/images/create", fromImage="nginx", tag="1")).status == 404
+
+
+async def test_a_pull_without_progress_still_names_its_repository(api: Any, host: Any) -> None:
+    async def pull(request: Any) -> AsyncIterator[node.ImageProgress]:
+        yield node.ImageProgress(image_id=IMAGE.id)
+
+    host.images.Pull = pull
+    lines = await streamed(api, "POST", "/images/create", fromImage="alpine", tag="3")
+    assert lines[0] == {"status": "Pulling from alpine", "id": "3"}
+
+
+async def test_a_push_tells_the_size_of_the_manifest(api: Any, host: Any) -> None:
+    async def push(request: Any) -> AsyncIterator[node.ImageProgress]:
+        yield node.ImageProgress(digest="sha256:d", manifest_bytes=528 if request.with_manifest_size else 0)
+
+    host.images.Push = push
+    host.images.List = AsyncMock(return_value=node.ListImagesResponse(images=[node.ImageInfo(names=["r.test/a:1"])]))
+    *_, said, result = await streamed(api, "POST", "/images/r.test/a/push", tag="1")
+    assert said["status"] == "1: digest: sha256:d size: 528" and result["aux"]["Size"] == 528
+
+
+async def test_an_export_comes_through_a_pipe(api: Any, host: Any) -> None:
+    async def export(request: Any) -> AsyncIterator[containers.FileChunk]:
+        Path(request.pipe).write_bytes(b'{"in": "the pipe"}')
+        yield containers.FileChunk()
+
+    await created(api)
+    host.containers.Export = export
+    assert await streamed(api, "GET", "/containers/web/export") == [{"in": "the pipe"}]
+
+
+async def test_the_removal_of_an_image_is_one_call(api: Any, host: Any) -> None:
+    removed = node.RemoveImageResponse(image_id=IMAGE.id, untagged=["docker.io/library/web:1"], is_deleted=True)
+    host.images.Remove = AsyncMock(side_effect=[removed, NotFound("image web:1 is not on this node")])
+    assert (await ask(api, "DELETE", "/images/web:1")).json == [{"Untagged": "web:1"}, {"Deleted": IMAGE.id}]
+    assert (await ask(api, "DELETE", "/images/web:1")).json["message"] == "No such image: web:1"
 
 
 async def test_another_platform_is_not_ignored(api: Any, host: Any) -> None:

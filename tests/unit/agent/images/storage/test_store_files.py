@@ -148,7 +148,7 @@ async def test_the_name_that_keeps_a_removed_image_is_not_seen(tmp_path: Path, m
     images, ran = images_of(tmp_path, monkeypatch)
     assert [image.names for image in await images.images()] == [("reg/web:1",)]
     assert (await images.inspect(IMAGE)).image.names == ("reg/web:1",)
-    assert await images.remove(IMAGE, force=False) == f"sha256:{IMAGE}"
+    assert (await images.remove(IMAGE, force=False)).id == f"sha256:{IMAGE}"
     assert not ran and Layers(tmp_path, "overlay").records() == []
     fill(tmp_path, [kept])
     assert await images.images() == []
@@ -192,9 +192,9 @@ async def test_a_digest_that_is_no_name_removes_no_image_under_a_container(
     fill(tmp_path, ["reg.test/web:1", "reg.test/web:2", "reg.test/other:1"])
     with pytest.raises(InUse, match=r"several names: reg\.test/web:1, reg\.test/web:2; remove"):
         await images.remove(f"reg.test/web@{MANIFEST}", force=False)
-    await images.remove(f"reg.test/web:2@{MANIFEST}", force=False)
+    assert (await images.remove(f"reg.test/web:2@{MANIFEST}", force=False)).names == ("reg.test/web:2",)
     await images.remove(f"reg.test/web@{MANIFEST}", force=True)
-    assert ran == [["rmi", "reg.test/web:2"], ["rmi", "reg.test/web:1", "reg.test/web:2"]]
+    assert [record.names for record in Layers(tmp_path, "overlay").records()] == [("reg.test/other:1",)] and not ran
 
 
 def test_damage_is_reported(tmp_path: Path) -> None:
@@ -313,21 +313,21 @@ def write_archive(path: Path, files: dict[str, bytes]) -> None:
 def test_the_names_of_images_in_an_archive(tmp_path: Path) -> None:
     manifest = json.dumps([{"RepoTags": ["reg/a:1", "b:2"]}, {"RepoTags": None}]).encode()
     write_archive(tmp_path / "packed", {"./index.json": b"{}", "./manifest.json": manifest})
-    assert archives.names(opened(tmp_path / "packed")) == [["reg/a:1", "b:2"], []]
+    assert archives.images(opened(tmp_path / "packed")) == [(["reg/a:1", "b:2"], None, []), ([], None, [])]
     write_archive(tmp_path / "oci", {"index.json": b"{}"})
-    assert archives.names(opened(tmp_path / "oci")) is None
+    assert archives.images(opened(tmp_path / "oci")) is None
     write_archive(tmp_path / "oci", {"blobs/x": b"", "./index.json": b"{}"})
-    assert archives.names(opened(tmp_path / "oci")) is None
+    assert archives.images(opened(tmp_path / "oci")) is None
 
 
 def test_archives_of_strangers_do_not_fill_the_memory(tmp_path: Path) -> None:
     manifest = json.dumps([{"RepoTags": ["a:1"]}]).encode()
     write_archive(tmp_path / "a", {"1": b"", "2": b"", "manifest.json": manifest})
-    assert archives.names(opened(tmp_path / "a")) == [["a:1"]]
+    assert archives.images(opened(tmp_path / "a")) == [(["a:1"], None, [])]
     with pytest.raises(InvalidArgument, match="more than 2 files"):
-        archives.names(opened(tmp_path / "a"), max_members=2)
+        archives.images(opened(tmp_path / "a"), max_members=2)
     with pytest.raises(InvalidArgument, match=r"manifest.json is larger"):
-        archives.names(opened(tmp_path / "a"), max_members=3, max_list_bytes=len(manifest) - 1)
+        archives.images(opened(tmp_path / "a"), max_members=3, max_list_bytes=len(manifest) - 1)
 
 
 @pytest.mark.parametrize(
@@ -345,7 +345,7 @@ def test_archives_of_strangers_do_not_fill_the_memory(tmp_path: Path) -> None:
 def test_a_file_that_is_no_image_archive_is_reported(tmp_path: Path, data: bytes, reason: str) -> None:
     (tmp_path / "file").write_bytes(data)
     with pytest.raises(InvalidArgument, match=rf"not an image archive: {reason}.*image save"):
-        archives.names(opened(tmp_path / "file"))
+        archives.images(opened(tmp_path / "file"))
 
 
 def test_truncated_and_foreign_tar_files_are_reported(tmp_path: Path) -> None:
@@ -355,21 +355,21 @@ def test_truncated_and_foreign_tar_files_are_reported(tmp_path: Path) -> None:
     for cut in (whole[:20_000], gzip.compress(whole)[:20_000]):
         path.write_bytes(cut)
         with pytest.raises(InvalidArgument, match="it is truncated"):
-            archives.names(opened(path))
+            archives.images(opened(path))
     for value in (1, [1], {"a": 1}, [{"RepoTags": 5}]):
         write_archive(path, {"manifest.json": json.dumps(value).encode()})
         with pytest.raises(InvalidArgument, match="is not a list of images"):
-            archives.names(opened(path))
+            archives.images(opened(path))
     write_archive(path, {"etc/passwd": b""})
     with pytest.raises(InvalidArgument, match=r"neither manifest.json nor index.json; .*image import"):
-        archives.names(opened(path))
+        archives.images(opened(path))
 
 
 def test_a_list_of_lists_of_lists_is_reported(tmp_path: Path) -> None:
     """`image load` of such an archive: "the node daemon failed unexpectedly"."""
     write_archive(tmp_path / "tar", {"manifest.json": b"[" * 100_000})
     with pytest.raises(InvalidArgument, match="is not a list of images"):
-        archives.names(opened(tmp_path / "tar"))
+        archives.images(opened(tmp_path / "tar"))
 
 
 @pytest.mark.parametrize(("data", "reason"), [(b"", "it is empty"), (b"hello", "it is not a tar file")])
@@ -421,3 +421,19 @@ def test_a_missing_helper_of_buildah_names_its_package() -> None:
         'Error: could not find "netavark" in one of [/usr/libexec/podman /usr/lib/podman].  To resolve this error, …'
     )
     assert str(explain("image w", complaint)).endswith("install the package netavark")
+
+
+async def test_a_list_reads_no_file_of_a_container_and_an_intact_configuration_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(tmp_path, ["docker.io/library/web:1"])
+    layers, images = Layers(tmp_path, "overlay"), BuildahImages(tmp_path, tmp_path, tmp_path)
+    monkeypatch.setattr(images.storage, "open", AsyncMock(return_value=(layers, None)))
+    configuration = layers.big_data(IMAGE, f"sha256:{IMAGE}")
+
+    found = []
+    for content in ("damaged", json.dumps({"config": {"Labels": {"a": "b"}}}), "not read"):
+        configuration.write_text(content)
+        found += [image.labels for image in await images.images(nameless=True)]
+
+    assert found == [{}, {"a": "b"}, {"a": "b"}]

@@ -50,8 +50,8 @@ def test_all_asks_for_the_images_without_a_name(script: Script, swarmctl: Run) -
 
 def test_pull_push_rm(script: Script, swarmctl: Run) -> None:
     script.answers["Pull"] = script.answers["Push"] = [node.ImageProgress(line="copying"), DONE]
-    assert swarmctl("image", "pull", "--creds", "u:p", "web").out == "r:5000/web:latest@sha256:def\n"
-    assert base64.b64decode(script.only("Pull").registry_auth) == b"u:p"
+    assert swarmctl("image", "pull", "--verify", "--creds", "u:p", "web").out == "r:5000/web:latest@sha256:def\n"
+    assert base64.b64decode(script.only("Pull").registry_auth) == b"u:p" and script.only("Pull").verify
     script.answers["GetState"] = node.LocalState(node_id="m1", default_registry="r:5000")
     assert swarmctl("image", "push", "-q", "web").err == ""
     script.answers["Remove"] = [NotFound('image "a" not found'), node.RemoveImageResponse(image_id="sha256:b")]
@@ -81,6 +81,16 @@ def test_import_load_save(script: Script, swarmctl: Run, tmp_path: Path) -> None
     assert swarmctl("image", "save", "-o", str(target), "web").code == 0
     assert target.read_bytes() == b"onetwo"
     assert swarmctl("image", "load", "-i", str(tmp_path / "none")).code == 2
+
+
+def test_an_oversized_archive_is_refused_before_it_is_sent(script: Script, swarmctl: Run, tmp_path: Path) -> None:
+    archive = tmp_path / "sparse.tar"
+    with archive.open("wb") as file:
+        file.truncate(17 << 30)
+    script.answers["GetCluster"] = WITH_REGISTRY
+    for words in (("load", "-i", str(archive)), ("import", str(archive), "base")):
+        assert "larger than the 16384 MiB" in swarmctl("image", *words).err
+    assert not script.asked("Load") and not script.asked("Import")
 
 
 def test_a_save_to_a_device_leaves_the_device_there(script: Script, swarmctl: Run, tmp_path: Path) -> None:
