@@ -1,17 +1,19 @@
-"""The loop that watches the resolver fails once, and then continues its work."""
+"""Each loop of the data plane fails once, and then continues its work."""
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from agent.host import processes
 from agent.host.processes import read_pid
 from agent.network.dns.protocol import PID
+from agent.network.flows import FlowCleaner
 from agent.network.plane import LinuxDataPlane
 from tests.support.supervision import FaultySupervisor
 from tests.support.waiting import TIMEOUT, until
@@ -37,3 +39,25 @@ async def test_the_restarted_loop_replaces_a_dead_resolver(tmp_path: Path, monke
         await plane.stop()
         await processes.stop(processes.adopt(read_pid(tmp_path / PID), tmp_path), TIMEOUT)
     supervisor.assert_failed_all_of("agent/network/plane.py")
+
+
+async def test_a_clean_up_of_flows_that_fails_unexpectedly_is_repeated() -> None:
+    supervisor, may_search = FaultySupervisor("swarmd"), asyncio.Event()
+
+    async def search(*_) -> set:
+        await may_search.wait()
+        return set()
+
+    threads = Mock(run=AsyncMock(side_effect=search))
+    cleaner = FlowCleaner(
+        threads, Mock(wirings=dict, attached={}, inside=AsyncMock(return_value={})), supervisor, AsyncMock()
+    )
+    cleaner.withdraw_from_ports([("10.0.0.2", "udp")], ())
+    await until(lambda: threads.run.called)
+    await supervisor.fail("clean-up of flows")
+    assert cleaner.is_pending("10.0.0.2")
+    may_search.set()
+    await cleaner.released(["10.0.0.2"])
+    assert threads.run.await_count == 2
+    await cleaner.stop()
+    supervisor.assert_failed_all_of("agent/network/flows.py")
