@@ -19,7 +19,7 @@ from swarm.specs.storage.writers import is_same_program
 from swarm.specs.templates import in_service
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.stacks.handover import overlap, port_conflicts, taken_data
+from orchestrator.stacks.handover import Entrances, overlap, port_conflicts, taken_data
 from orchestrator.stacks.model import KINDS, CurrentObjects, Kind, Stack, becomes_attachable
 from orchestrator.validation.quorums import failover_refusals
 from orchestrator.validation.rehearsals import check_backups
@@ -116,19 +116,22 @@ def _service_refusals(stack: Stack, current: CurrentObjects, *, prune: bool) -> 
                 f'service "{spec.name}" is {mode_name(stored)} and cannot become {mode_name(spec)}; '
                 f"remove it first (`swarmctl service rm {spec.name}`)"
             )
+    outside = Entrances(others.values())
     for spec in stack.services:
-        for (protocol, port), holder in port_conflicts(spec, others.values()):
+        for (protocol, port), holder in port_conflicts(spec, outside.rivals_of(spec)):
             if not (prune and stack.owns(holder)):
                 advice = _PRUNE if stack.owns(holder) else "choose another port or remove that one"
                 yield AlreadyExists(
                     f'service "{spec.name}": port {port}/{protocol} is already published by service "{holder.name}"; {advice}'
                 )
     secrets = {secret.name: secret for secret in stack.secrets}
-    for place, spec in enumerate(stack.services):
-        for conflict in route_conflicts(spec, [*stack.services[:place], *others.values()]):
+    earlier = Entrances()
+    for spec in stack.services:
+        for conflict in route_conflicts(spec, [*earlier.rivals_of(spec), *outside.rivals_of(spec)]):
             is_unused = conflict.holder.name in others and stack.owns(conflict.holder)
             if not (prune and is_unused) and conflict.holder.labels.get(CLONE_LABEL) != stack.name:  # clones yield
                 yield AlreadyExists(f'service "{spec.name}": {conflict}; {_PRUNE if is_unused else conflict.advice}')
+        earlier.add(spec)
         try:
             check_contents(spec.routes, secrets)
         except InvalidArgument as error:

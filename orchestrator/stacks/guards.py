@@ -20,6 +20,7 @@ from swarm.specs.https.closed import CLOSED_PORT, Parents, closed_route, closing
 from swarm.specs.https.guards import (
     Prefix,
     RouteTable,
+    deciding_about,
     guards_of,
     has_guards_of,
     prefix_of,
@@ -71,27 +72,34 @@ class Transition:
         self._closed = closed
         self._present = {spec.name: spec for spec in current}
         self._routes: dict[str, Sequence[Route]] = {}
-        self._holders: dict[Prefix, set[str]] = defaultdict(set)
+        self._holders: dict[Prefix, dict[str, Route]] = defaultdict(dict)  # with their routes, by their names
+        self._table = RouteTable(())
         for name, spec in self._present.items():
             self._set(name, spec.routes)
         self._wanted = wanted
         self._ends: dict[Prefix, list[Route]] = {}  # the old and the new route of guarded requests
+        self._guarded: dict[str, list[Prefix]] = defaultdict(
+            list
+        )  # these requests, by the domains that decide about them
         before, after = _table(self._routes), _table({**self._routes, **wanted})
         for prefix in prefixes(before, after):
             old, new = before.serving(prefix), after.serving(prefix)
             ends = [route for route in (old, new) if route is not None]
             if ends and all(map(guards_of, ends)):
                 self._ends[prefix] = ends
+                for domain in deciding_about(prefix.domain):
+                    self._guarded[domain].append(prefix)
 
     def taken_by(self, spec: ServiceSpec) -> list[Prefix]:
         """The routes of `spec` that other services have now."""
-        return [prefix for prefix in map(prefix_of, spec.routes) if self._holders[prefix] - {spec.name}]
+        return [prefix for prefix in map(prefix_of, spec.routes) if self._holders[prefix].keys() - {spec.name}]
 
     def write(self, name: str, routes: Sequence[Route]) -> list[Route]:
         """Gives a service these routes. Returns the placeholders that it needs besides."""
         if not (routes or self._routes.get(name)):
             return []
         own = set(map(prefix_of, routes))
+        affected = self._affected([*self._routes.get(name, ()), *routes])
         # A closed route stays until the service of its parent takes it.
         placeholders = [
             route
@@ -101,28 +109,35 @@ class Transition:
         for other in {holder for prefix in own for holder in self._holders[prefix]}:
             self._set(other, [route for route in self._routes[other] if prefix_of(route) not in own])
         self._set(name, [*routes, *placeholders])
-        table = _table(self._routes if self._ends else {})  # without guards, nothing can be exposed
-        while exposed := self._exposed(table):
+        while exposed := self._exposed(affected):
             placeholders.append(placeholder(self._present.get(name, ServiceSpec()), exposed, self._ends[exposed][0]))
-            table.add(placeholders[-1])
+            self._table.add(placeholders[-1])
         self._set(name, [*routes, *placeholders])
         return placeholders
 
     def _set(self, name: str, routes: Sequence[Route]) -> None:
-        for route in self._routes.get(name, ()):
-            self._holders[prefix_of(route)].discard(name)
+        for prefix in map(prefix_of, self._routes.get(name, ())):
+            self._holders[prefix].pop(name, None)
+            self._table.remove(prefix)
+            for route in self._holders[prefix].values():
+                self._table.add(route)
         for route in routes:
-            self._holders[prefix_of(route)].add(name)
+            self._holders[prefix_of(route)][name] = route
+            self._table.add(route)
         self._routes[name] = routes
 
     def can_remove(self, names: Iterable[str]) -> bool:
         """Whether the invariant holds while these services are removed, one after the other."""
-        routes = dict(self._routes)
-        for name in names:
-            held = routes.pop(name, ())
-            if any(prefix_of(route) in self._closed for route in held) or (held and self._exposed(_table(routes))):
-                return False
-        return True
+        held = {name: self._routes[name] for name in names if self._routes.get(name)}
+        try:
+            for name, routes in held.items():
+                self._set(name, ())
+                if any(prefix_of(route) in self._closed for route in routes) or self._exposed(self._affected(routes)):
+                    return False
+            return True
+        finally:
+            for name, routes in held.items():
+                self._set(name, routes)
 
     def leftovers(self, removed: Sequence[str]) -> list[tuple[str, list[Prefix]]]:
         """The routes to drop from each service, in a safe order, before the services in `removed` are removed."""
@@ -136,10 +151,15 @@ class Transition:
             return []
         return [(name, list(some)) for name, some in groupby(sorted(holders, key=widest_first), holders.__getitem__)]
 
-    def _exposed(self, table: RouteTable) -> Prefix | None:
-        for prefix, ends in self._ends.items():
-            route = table.serving(prefix)
-            if route is not None and not any(has_guards_of(route, end) for end in ends):
+    def _affected(self, routes: Iterable[Route]) -> list[Prefix]:
+        """The guarded requests that may go elsewhere if these routes come or go, the widest first."""
+        domains = {route.domain for route in routes}
+        return sorted({prefix for domain in domains for prefix in self._guarded.get(domain, ())}, key=widest_first)
+
+    def _exposed(self, affected: Iterable[Prefix]) -> Prefix | None:
+        for prefix in affected:
+            route = self._table.serving(prefix)
+            if route is not None and not any(has_guards_of(route, end) for end in self._ends[prefix]):
                 return prefix
         return None
 

@@ -8,7 +8,7 @@ route (`is_summary`) is the last resort. The gateway is the first address of the
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 from swarm.basics.names import endpoint_mac
 from swarm.network.mesh import asks_for_encryption
@@ -38,39 +38,40 @@ def needs_allocation(snapshot: Snapshot, network: Network) -> bool:
     return not is_complete or network.encrypted != is_encrypted(snapshot.cluster, network.spec)
 
 
-def allocate_network(
-    snapshot: Snapshot, network: Network, others: Iterable[Network], rotation: Rotation
-) -> Network | None:
-    """A copy of `network` with VNI, subnet and gateway. None if the address pools are exhausted.
+class NetworkPool:
+    """Gives out the free VNIs and subnets during one step. `networks` are those that hold some already."""
 
-    `others` contains all other networks, including the changes of this step."""
-    siblings = list(others)
-    vnis = {other.vni for other in siblings}
-    made = copy_of(network)
-    made.vni = network.vni or rotation.next("vni", FIRST_VNI, LAST_VNI, vnis.__contains__) or 0
-    made.tunnel_port = snapshot.cluster.spec.data_path_port if snapshot.cluster is not None else 0
-    made.encrypted = is_encrypted(snapshot.cluster, network.spec)
-    if not network.subnet:
-        subnet = (
-            ipaddress.IPv4Network(network.spec.subnet, strict=False)
-            if network.spec.subnet
-            else _free_subnet(snapshot, [ipaddress.IPv4Network(other.subnet) for other in siblings if other.subnet])
-        )
-        if subnet is None:
-            return None
-        made.subnet = str(subnet)
-    subnet = ipaddress.IPv4Network(made.subnet)
-    made.gateway = network.spec.gateway or str(subnet.network_address + 1)
-    return made
+    def __init__(self, snapshot: Snapshot, networks: Collection[Network], rotation: Rotation) -> None:
+        self._snapshot, self._rotation = snapshot, rotation
+        self._vnis = {each.vni for each in networks}
+        self._used = Ranges(ipaddress.IPv4Network(each.subnet) for each in networks if each.subnet)
+        self._free = self._free_subnets()
 
+    def allocate(self, network: Network) -> Network | None:
+        """A copy of `network` with VNI, subnet and gateway. None if the address pools are exhausted."""
+        cluster, made = self._snapshot.cluster, copy_of(network)
+        made.vni = network.vni or self._rotation.next("vni", FIRST_VNI, LAST_VNI, self._vnis.__contains__) or 0
+        made.tunnel_port = cluster.spec.data_path_port if cluster is not None else 0
+        made.encrypted = is_encrypted(cluster, network.spec)
+        if not network.subnet:
+            asked = network.spec.subnet
+            subnet = ipaddress.IPv4Network(asked, strict=False) if asked else next(self._free, None)
+            if subnet is None:
+                return None
+            made.subnet = str(subnet)
+            self._used.add(subnet)
+        made.gateway = network.spec.gateway or str(ipaddress.IPv4Network(made.subnet).network_address + 1)
+        self._vnis.add(made.vni)
+        return made
 
-def _free_subnet(snapshot: Snapshot, used: list[ipaddress.IPv4Network]) -> ipaddress.IPv4Network | None:
-    hosts = [*map(ipaddress.IPv4Network, addresses_of(snapshot.nodes)), *networks_of(snapshot.nodes)]
-    for avoided in (map(site_of, hosts), hosts, (one for one in hosts if not is_summary(one))):
-        taken = Ranges([*used, *avoided])
-        if subnet := next((one for one in _candidates(snapshot) if not taken.overlap(one)), None):
-            return subnet
-    return None
+    def _free_subnets(self) -> Iterator[ipaddress.IPv4Network]:
+        """The best first. Each is free at the moment when it is yielded."""
+        nodes = self._snapshot.nodes
+        hosts = [*map(ipaddress.IPv4Network, addresses_of(nodes)), *networks_of(nodes)]
+        for avoided in map(Ranges, (map(site_of, hosts), hosts, (one for one in hosts if not is_summary(one)))):
+            yield from (
+                one for one in _candidates(self._snapshot) if not (self._used.overlap(one) or avoided.overlap(one))
+            )
 
 
 def _candidates(snapshot: Snapshot) -> Iterator[ipaddress.IPv4Network]:

@@ -34,7 +34,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.allocator.attachments import attach_containers
-from orchestrator.core.allocator.networks import AddressPool, allocate_network, needs_allocation
+from orchestrator.core.allocator.networks import AddressPool, NetworkPool, needs_allocation
 from orchestrator.core.allocator.ports import host_mode_ports, publish
 from orchestrator.core.allocator.rotation import Rotation
 from orchestrator.core.queries.task_networks import needs_ingress, networks_of
@@ -123,14 +123,14 @@ def _networks(snapshot: Snapshot, rotation: Rotation, faults: Faults) -> list[Ch
     waiting = sorted(
         (network for network in snapshot.networks if needs_allocation(snapshot, network)), key=lambda n: n.id
     )
-    known = {network.id: network for network in snapshot.networks} if waiting else {}
+    if not waiting:
+        return []
+    pool = NetworkPool(snapshot, snapshot.networks, rotation)
     changes: list[Change] = []
     # Handle networks with a requested subnet first, so that chosen subnets do not overlap with these.
     for network in sorted(waiting, key=lambda network: not network.spec.subnet):
         with faults.guard(STEP, kinds.NETWORK, network.id):
-            others = [other for other in known.values() if other.id != network.id]
-            if (made := allocate_network(snapshot, network, others, rotation)) is not None:
-                known[network.id] = made
+            if (made := pool.allocate(network)) is not None:
                 changes.append(Update(made))
     return changes
 

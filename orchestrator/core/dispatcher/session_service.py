@@ -48,6 +48,7 @@ CATCH_UP_TIMEOUT = 1.5  # seconds that an agent waits until this replica has cau
 MAXIMUM_SESSIONS = 4_000
 MESSAGE_BYTES = 16 << 10  # bytes that count as one message
 STATUS_BATCH_LIMIT = 10_000  # status updates in one message
+STATUSES_PER_TURN = 500  # of the event loop: about 3 ms
 
 
 @dataclass(frozen=True)
@@ -224,7 +225,7 @@ class SessionServicer:
                 check_caller()
                 self._hub.alive(session)
                 await self._throttle(session.node_id, 1 + message.ByteSize() / MESSAGE_BYTES)
-                self._handle(session, source, message)
+                await self._handle(session, source, message)
         except ResourceExhausted as error:
             outbox.end(dispatcher.SESSION_END_REASON_OVERLOADED, str(error))
         except SwarmError as error:
@@ -244,13 +245,11 @@ class SessionServicer:
                 return
             await asyncio.sleep(wait)
 
-    def _handle(self, session: Session, source: str, message: dispatcher.AgentMessage) -> None:
+    async def _handle(self, session: Session, source: str, message: dispatcher.AgentMessage) -> None:
         """Handles one message of an agent. `source` is the IP address from which the node calls."""
         match message.WhichOneof("message"):
             case "statuses":
-                if len(message.statuses.updates) > STATUS_BATCH_LIMIT:
-                    raise InvalidArgument(f"a batch of statuses holds at most {STATUS_BATCH_LIMIT}")
-                self._hub.report(session, message.statuses)
+                await self._report(session, message.statuses)
             case "network_ack":
                 self._hub.programmed(session, message.network_ack.index)
             case "heartbeat":
@@ -272,3 +271,13 @@ class SessionServicer:
                 raise InvalidArgument("an agent says hello once in a session")
             case _:
                 pass  # a message of a newer version
+
+    async def _report(self, session: Session, batch: dispatcher.StatusBatch) -> None:
+        """Queues a large batch in parts. Only the last one has the sequence number, so the agent repeats all until then."""
+        if len(batch.updates) > STATUS_BATCH_LIMIT:
+            raise InvalidArgument(f"a batch of statuses holds at most {STATUS_BATCH_LIMIT}")
+        while len(batch.updates) > STATUSES_PER_TURN:
+            self._hub.report(session, dispatcher.StatusBatch(updates=batch.updates[:STATUSES_PER_TURN]))
+            del batch.updates[:STATUSES_PER_TURN]
+            await asyncio.sleep(0)
+        self._hub.report(session, batch)

@@ -30,19 +30,24 @@ from orchestrator.core.volumes.left_directories import inherited_directories
 
 
 def create_service(
-    snapshot: Snapshot, spec: types_pb2.ServiceSpec, *, ids: IdSource, take_routes: bool = False
+    snapshot: Snapshot,
+    spec: types_pb2.ServiceSpec,
+    *,
+    ids: IdSource,
+    take_routes: bool = False,
+    in_release: bool = False,
 ) -> Admitted:
     """Returns the changes that create a service and its first revision.
 
     `spec` must be valid. With `take_routes`, the service takes its routes from other services of its stack.
-    Raises NotFound, and what the gate raises."""
+    For `in_release` see `Proposal`. Raises NotFound, and what the gate raises."""
     stored = with_object_ids(snapshot, spec)
     service = types_pb2.Service(id=ids(), spec=stored, revision_id=ids(), waiting=bool(stored.depends_on))
     service.keeps_hostnames, service.created_by_level = True, SUPPORTED
     service.slot_data.extend(inherited_directories(snapshot, service))
     revision = types_pb2.ServiceRevision(id=service.revision_id, service_id=service.id, number=1, spec=stored)
     taken = release_routes(snapshot, stored) if take_routes else ()
-    return admit(snapshot, Proposal(types_pb2.Service(), service, [Create(revision)], taken))
+    return admit(snapshot, Proposal(types_pb2.Service(), service, [Create(revision)], taken, in_release=in_release))
 
 
 def update_service(
@@ -53,10 +58,11 @@ def update_service(
     *,
     ids: IdSource,
     take_routes: bool = False,
+    in_release: bool = False,
 ) -> Admitted:
     """Returns the changes that give a service a new spec, and a new revision if its task spec changes.
 
-    `spec`, `take_routes` and the errors are as in `create_service`. Also raises Conflict (the service changed since it was
+    The arguments and the errors are as in `create_service`. Also raises Conflict (the service changed since it was
     read), FailedPrecondition (it is being removed), InvalidArgument (name or mode changed)."""
     check_updatable(service, version)
     if service.spec.task.HasField("one_off"):
@@ -84,7 +90,7 @@ def update_service(
         if rolled_back and replicas_of(stored) == replicas_of(service.spec):
             # The user requested the spec that runs, so the rollback is no problem any more.
             changed.ClearField("update_status")
-        return admit(snapshot, Proposal(service, changed, taken=taken))
+        return admit(snapshot, Proposal(service, changed, taken=taken, in_release=in_release))
     revision = next_revision(snapshot, service, stored, ids)
     written: Change = Create(revision)
     if (tried := snapshot.revisions.get(service.canary.revision_id)) is not None and tried.spec.task == stored.task:
@@ -98,7 +104,7 @@ def update_service(
     changed.waiting = bool(stored.depends_on)
     changed.ClearField("update_status")  # a new update begins, even if the last one was paused
     remembered = remember_routes(current, service) if current else []
-    return admit(snapshot, Proposal(service, changed, [*remembered, written], taken))
+    return admit(snapshot, Proposal(service, changed, [*remembered, written], taken, in_release=in_release))
 
 
 def scale_sidecars(

@@ -15,11 +15,34 @@ from swarm.specs.networking.mentions import NO_PORT, Addresses, addresses_in, se
 from swarm.v1.types_pb2 import Config, Service
 
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.store.tables import ServiceTable
+from orchestrator.core.store.tables import ServiceTable, Table
 
-_Readers = list[tuple[Addresses, Sequence[Service]]]  # what each config mentions, with the services that mount it
 
-_READERS: WeakKeyDictionary[ServiceTable, dict[str, _Readers]] = WeakKeyDictionary()  # by stack
+class _Mentions:
+    """What the configs of one table mention. It learns of a config when it sees a service that mounts it, and only grows."""
+
+    def __init__(self) -> None:
+        self.by_host: dict[str, dict[str, Collection[int]]] = {}  # the ports, by the id of the config
+        self._services: dict[str, Service] = {}  # those that it has seen, by id
+        self._stacks: WeakKeyDictionary[ServiceTable, set[str]] = WeakKeyDictionary()  # those that it has seen whole
+        self._configs: set[str] = set()
+
+    def learn(self, snapshot: Snapshot, stack: str) -> None:
+        if stack in (stacks := self._stacks.setdefault(snapshot.services, set())):
+            return
+        seen = self._services
+        for service in snapshot.services.with_configs(stack):
+            if service.id in seen and seen[service.id] is service:
+                continue
+            for id_ in {each.id for each in service.spec.task.container.configs} - self._configs:
+                for host, ports in _addresses_in_config(snapshot, id_).items():
+                    self.by_host.setdefault(host, {})[id_] = ports
+                self._configs.add(id_)
+            seen[service.id] = service
+        stacks.add(stack)
+
+
+_MENTIONS: WeakKeyDictionary[Table[Config], _Mentions] = WeakKeyDictionary()
 _IN_CONFIGS: dict[str, tuple[Config, Addresses]] = {}  # by id
 
 
@@ -41,21 +64,12 @@ def _users(snapshot: Snapshot, stack: str, name: str, hosts: Sequence[str], port
     for host in hosts:
         for port in sorted(ports):
             yield from snapshot.services.mentioning(stack, host, port)
-    for addresses, readers in _readers(snapshot, stack):
-        if any(host in addresses and not ports.isdisjoint(addresses[host]) for host in hosts):
-            yield from readers
-
-
-def _readers(snapshot: Snapshot, stack: str) -> _Readers:
-    known = _READERS.setdefault(snapshot.services, {})
-    if stack not in known:
-        by_config: dict[str, list[Service]] = {}
-        for service in snapshot.services.with_configs(stack):
-            for each in service.spec.task.container.configs:
-                by_config.setdefault(each.id, []).append(service)
-        mentioned = ((_addresses_in_config(snapshot, id_), readers) for id_, readers in by_config.items())
-        known[stack] = [(addresses, readers) for addresses, readers in mentioned if addresses]
-    return known[stack]
+    mentions = _MENTIONS.setdefault(snapshot.table(kinds.CONFIG), _Mentions())
+    mentions.learn(snapshot, stack)
+    for host in hosts:
+        for config_id, mentioned in sorted(mentions.by_host.get(host, {}).copy().items()):  # another thread may add one
+            if not ports.isdisjoint(mentioned):
+                yield from snapshot.services.with_config(stack, config_id)
 
 
 def _addresses_in_config(snapshot: Snapshot, config_id: str) -> Addresses:

@@ -117,7 +117,9 @@ def _is_like_worker(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
 
 def _is_written_by_site(snapshot: Snapshot, spec: types.ServiceSpec, source: str) -> bool:
     """Whether a service of its stack that has a domain writes to this volume or path."""
-    stack, others = spec.labels.get(STACK_LABEL), (each.spec for each in snapshot.services.may_mount(source))
+    is_clone = clone_owning(snapshot, spec.name) is not None  # then only the originals have domains
+    mounting = snapshot.services.may_mount(source) if is_clone else snapshot.services.routed_with_mount(source)
+    stack, others = spec.labels.get(STACK_LABEL), (each.spec for each in mounting)
     sites = (each for each in others if each.labels.get(STACK_LABEL) == stack and _original_of(snapshot, each).routes)
     return bool(stack) and any(source in written_data(site) for site in sites)
 

@@ -56,6 +56,7 @@ class Proposal:
     revisions: Sequence[Change] = ()  # that are written with it
     taken: Sequence[Change] = ()  # other services lose the routes that it takes
     is_rollback: bool = False
+    in_release: bool = False  # that asks for the `split_warnings` of all its services together
 
 
 # Each raises a SwarmError.
@@ -118,8 +119,8 @@ def _warnings(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change])
     yield from _autoscale_warnings(snapshot, old, new)
     yield from health_warnings(old.spec, new.spec)
     yield from singleton_warnings(new.spec, old.spec)
-    if volume_mounts(new.spec.task):
-        yield from split_warnings(snapshot.with_changes(changes), new)
+    if volume_mounts(new.spec.task) and not proposal.in_release:
+        yield from split_warnings(snapshot.with_changes(changes), [new])
     if proposal.is_rollback and endangers_data(snapshot, old, new.spec):
         yield downgrade_warning(new.spec)
     if new.revision_id != old.revision_id:

@@ -2,27 +2,30 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+
 from swarm.basics.names import some_of
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
-from orchestrator.core.volumes.companions import linked_services
+from orchestrator.core.volumes.companions import linked_groups
 from orchestrator.core.volumes.homes import volumes_with_primary
 from orchestrator.core.volumes.slots import primary_of
 
 
-def split_warnings(snapshot: Snapshot, service: types.Service) -> list[str]:
-    """Warns if services that share volumes have their data on different nodes.
+def split_warnings(snapshot: Snapshot, services: Iterable[types.Service]) -> Iterator[str]:
+    """Warns if any of these services shares volumes with others, and they have their data on different nodes.
 
-    All services that are linked to each other get the same text."""
-    linked = linked_services(snapshot, service)
-    places = {(each.spec.name, node_id) for each in linked for node_id in _nodes_with_data(snapshot, each)}
-    if len({node_id for _, node_id in places}) < 2:
-        return []
-    shown = some_of(sorted(f"{name} on {snapshot.nodes.name_of(node_id)}" for name, node_id in places))
-    problem = f"services that share volumes have their data on different nodes ({shown}), so they see different files"
-    return [f"{problem}; constrain them to the node with the data that you need"]
+    All services that are linked to each other get one text."""
+    for linked in linked_groups(snapshot, services):
+        places = {(each.spec.name, node_id) for each in linked for node_id in _nodes_with_data(snapshot, each)}
+        if len({node_id for _, node_id in places}) > 1:
+            shown = some_of(sorted(f"{name} on {snapshot.nodes.name_of(node_id)}" for name, node_id in places))
+            yield (
+                f"services that share volumes have their data on different nodes ({shown}), so they see different files; "
+                "constrain them to the node with the data that you need"
+            )
 
 
 def _nodes_with_data(snapshot: Snapshot, service: types.Service) -> set[str]:

@@ -12,7 +12,6 @@ from copy import deepcopy
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.specs.containers.devices import is_cdi_kind
-from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.writers import shared_mounts
@@ -123,7 +122,7 @@ def has_loose_sidecar(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the service has a sidecar outside a pod.
 
     That sidecar joins a new task only after the old one has exited. The open ports may be its own."""
-    users = (other for other in snapshot.services.sidecars() if partner_of(other.spec.task) == service.spec.name)
+    users = snapshot.services.using_network_of(service.spec.name)
     return any(main_of(snapshot, other.id) is None for other in users)
 
 

@@ -10,7 +10,6 @@ AlreadyExists or Conflict if the change would break the rule. `orchestrator/core
 
 from __future__ import annotations
 
-from ipaddress import IPv4Network
 from typing import Any, cast
 
 from swarm.basics.errors import AlreadyExists, Conflict
@@ -18,7 +17,7 @@ from swarm.specs.https.conflicts import route_conflicts
 from swarm.v1.types_pb2 import TASK_STATE_ORPHANED, Cluster, Network, Node, Service, Task, Volume
 
 from orchestrator.core.store.states import is_confirmed_stopped, is_final
-from orchestrator.core.store.tables import Editor, ServiceTable, bare_address
+from orchestrator.core.store.tables import Editor, ServiceTable, bare_address, overlap_keys, subnet_of
 from orchestrator.core.store.task_table import TaskEditor
 
 
@@ -99,22 +98,13 @@ def check_network(networks: Editor[Network], old: Network | None, new: Network) 
         raise Conflict(f"VNI {new.vni} was given to another network in the meantime; repeat")
     if new.spec.ingress and _others(networks.find("ingress", True), new.id):
         raise AlreadyExists("there is an ingress network already; remove it first")
-    subnet = _subnet(new)
-    if subnet is None or (old is not None and _subnet(old) == subnet):
+    subnet = subnet_of(new)
+    if subnet is None or (old is not None and subnet_of(old) == subnet):
         return
-    for id_ in networks.find("subnet", True):
-        other = networks.get(id_)
-        taken = _subnet(other) if other is not None and id_ != new.id else None
-        if other is not None and taken is not None and taken.overlaps(subnet):
-            raise Conflict(
-                f'subnet {subnet} overlaps with {taken} of network "{other.spec.name}", made meanwhile; repeat'
-            )
-
-
-def _subnet(network: Network) -> IPv4Network | None:
-    """The allocated subnet, or the one that the spec asks for. None if the allocator will choose one."""
-    text = network.subnet or network.spec.subnet
-    return IPv4Network(text) if text else None
+    for id_ in (id_ for key in overlap_keys(subnet) for id_ in networks.find(*key)):
+        if id_ != new.id and (other := networks.get(id_)) is not None:
+            taken = f'{subnet_of(other)} of network "{other.spec.name}"'
+            raise Conflict(f"subnet {subnet} overlaps with {taken}, made meanwhile; repeat")
 
 
 def check_task(tasks: TaskEditor, old: Task | None, new: Task) -> None:

@@ -51,7 +51,18 @@ from orchestrator.core.store.teams import TeamTable
 class Snapshot:
     """The state after the entry `index`. It never changes."""
 
-    __slots__ = ("_tables", "cluster", "index", "networks", "nodes", "revisions", "services", "tasks", "volumes")
+    __slots__ = (
+        "__weakref__",
+        "_tables",
+        "cluster",
+        "index",
+        "networks",
+        "nodes",
+        "revisions",
+        "services",
+        "tasks",
+        "volumes",
+    )
 
     def __init__(self, index: int = 0, tables: Mapping[Kind[Any], Table[Any]] | None = None) -> None:
         self.index: Final = index

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from copy import copy
+from ipaddress import IPv4Network
 from typing import Any, Generic, TypeVar
 
 from swarm.basics.names import STACK_LABEL
@@ -19,6 +20,7 @@ from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import PortKey, port_key
 from swarm.specs.scheduling.declarations import Quorum, quorum_of
 from swarm.specs.storage.anonymous import Owner, owner_of_anonymous
+from swarm.specs.storage.volumes import is_single_writer
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     NODE_ROLE_MANAGER,
@@ -270,12 +272,18 @@ def anonymous_volumes(node: Node) -> dict[str, Owner]:
 
 
 class VolumeTable(Table[Volume]):
-    """Volumes, by name and by their primary node. A name does not lead to the objects of namesakes (`Volume.namesake`)."""
+    """Volumes, by name, nodes and set. A name does not lead to the objects of namesakes (`Volume.namesake`)."""
 
     __slots__ = ()
 
     def with_primary(self, node_id: str) -> tuple[Volume, ...]:
         return self._find("primary", node_id)
+
+    def with_copy_on(self, node_id: str) -> tuple[Volume, ...]:
+        return self._find("copy", node_id)
+
+    def in_set(self, copy_set: str) -> tuple[Volume, ...]:
+        return self._find("set", copy_set)
 
     def namesakes(self, name: str) -> tuple[Volume, ...]:
         return self._find("namesake", name)
@@ -297,6 +305,9 @@ class VolumeTable(Table[Volume]):
     def index_keys(obj: Volume) -> Iterable[IndexKey]:
         keys: list[IndexKey] = [("namesake" if obj.HasField("namesake") else "name", obj.spec.name)]
         keys += [("namesake of", service) for service in obj.namesake.services]
+        keys += [("copy", each.node_id) for each in obj.copies]
+        if obj.copy_set:
+            keys.append(("set", obj.copy_set))
         return [*keys, ("primary", obj.home.node_id)] if obj.home.node_id else keys
 
 
@@ -349,6 +360,10 @@ class ServiceTable(Table[Service]):
         """Those of `in_stack` that mount any config."""
         return self._find("configs", stack)
 
+    def with_config(self, stack: str, config_id: str) -> tuple[Service, ...]:
+        """Those of `in_stack` that mount this config."""
+        return self._find("config", (stack, config_id))
+
     def routed(self) -> tuple[Service, ...]:
         """The services that have routes."""
         return self._find("routed", True)
@@ -376,6 +391,14 @@ class ServiceTable(Table[Service]):
         """The services that mount this volume or host path, or any whose name has placeholders. One may be listed twice."""
         return self._find("mount", source) + self._find("mount", _ANY_SOURCE)
 
+    def routed_with_mount(self, source: str) -> tuple[Service, ...]:
+        """The `routed` services that mount this volume or host path."""
+        return self._find("routed mount", source)
+
+    def declares_single_writer(self, source: str) -> bool:
+        """Whether the mount of any service says that this volume has a single writer."""
+        return ("single writer", source) in self._index
+
     def is_virtual_ip(self, network_id: str, address: str) -> bool:
         return ("virtual ip", (network_id, address)) in self._index
 
@@ -388,12 +411,15 @@ class ServiceTable(Table[Service]):
             return [*keys, ("removing", obj.spec.name), ("being removed", True)]
         keys += [("name", obj.spec.name), ("lower name", obj.spec.name.lower())]
         keys += _mount_keys(obj.spec)
+        mounts = obj.spec.task.container.mounts
+        keys += [("single writer", mount.source) for mount in mounts if is_single_writer(mount.volume.spec)]
         if partner := partner_of(obj.spec.task):
             keys += [("sidecar", True), ("partner", partner)]
         if quorum := quorum_of(obj.spec):
             keys.append(("quorum", quorum))
         if obj.spec.routes:
             keys += [("routed", True), *(("domain", domain) for domain in {route.domain for route in obj.spec.routes})]
+            keys += [("routed mount", mount.source) for mount in mounts]
         for ports in (obj.spec.ports, obj.published_ports):
             keys += [
                 ("host port" if port.mode == PUBLISH_MODE_HOST else "port", port_key(port))
@@ -409,6 +435,7 @@ def _stack_keys(stack: str, spec: ServiceSpec) -> Iterator[IndexKey]:
     yield from (("host name", (stack, name)) for name in host_names(spec))
     for host, ports in addresses_in_settings(spec.task.container).items():
         yield from (("mention", (stack, host, port)) for port in ports)
+    yield from (("config", (stack, each.id)) for each in spec.task.container.configs)
     if spec.task.container.configs:
         yield "configs", stack
 
@@ -423,7 +450,7 @@ class VersionTable(Table[T]):
 
     The name refers to the newest version."""
 
-    __slots__ = ()
+    __slots__ = ("__weakref__",)
 
     def named(self, name: str) -> tuple[T, ...]:
         """The newest version of that name."""
@@ -509,7 +536,7 @@ class UnnamedTable(Table[T]):
 
 
 class NetworkTable(Table[Network]):
-    """Networks, by name and VNI."""
+    """Networks, by name, VNI and subnet."""
 
     __slots__ = ()
 
@@ -524,6 +551,28 @@ class NetworkTable(Table[Network]):
             keys.append(("vni", obj.vni))
         if obj.spec.ingress:
             keys.append(("ingress", True))
-        if obj.subnet or obj.spec.subnet:
-            keys.append(("subnet", True))
+        if subnet := subnet_of(obj):
+            keys += [("subnet", _bits(subnet)), *(("within", each) for each in _supernets(subnet))]
         return keys
+
+
+def subnet_of(network: Network) -> IPv4Network | None:
+    """The allocated subnet, or the one that the spec asks for. None if the allocator will choose one."""
+    text = network.subnet or network.spec.subnet
+    return IPv4Network(text) if text else None
+
+
+def overlap_keys(subnet: IPv4Network) -> list[IndexKey]:
+    """The keys of the networks that overlap with the subnet: they equal it, lie within it, or contain it."""
+    return [("subnet", _bits(subnet)), ("within", _bits(subnet)), *(("subnet", each) for each in _supernets(subnet))]
+
+
+def _bits(subnet: IPv4Network) -> str:
+    """The binary digits with which all its addresses begin."""
+    return f"{int(subnet.network_address):032b}"[: subnet.prefixlen]
+
+
+def _supernets(subnet: IPv4Network) -> list[str]:
+    """The `_bits` of each larger subnet that contains it."""
+    bits = _bits(subnet)
+    return [bits[:length] for length in range(len(bits))]

@@ -12,8 +12,8 @@ fail over to one moment (`sets`).
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from typing import NamedTuple
@@ -99,9 +99,14 @@ class _Facts:
         return {volume_named(self.snapshot, name).home.node_id for name in self.linking_names} - {""}
 
     @cached_property
+    def has_copies(self) -> bool:
+        """Whether any of these volumes has."""
+        return any(volume_named(self.snapshot, name).spec.copies.count for name in self.linking_names)
+
+    @cached_property
     def is_copied(self) -> bool:
         """False for members, which stay apart."""
-        return _has_copies(self.snapshot, self.linking_names) and not group_of(self.snapshot, self.service.spec)
+        return self.has_copies and not group_of(self.snapshot, self.service.spec)
 
     @cached_property
     def constraints(self) -> list[Constraint]:
@@ -118,6 +123,73 @@ class _Facts:
         return [(each.id, _shared_names(self.snapshot, each.spec), placed[each.id]) for each in revisions]
 
 
+class _Group:
+    """Services with some of their volumes. Each of them asks where the others are, so it sums up all of them only once."""
+
+    def __init__(self, services: Mapping[str, _Facts], volumes: set[str]) -> None:
+        self.services, self.volumes = services, volumes
+
+    def located(self, without: Collection[str] = (), without_volumes: Collection[str] = ()) -> Services:
+        """Where the services are, apart from those with these ids, and from tasks that mount only these of the volumes."""
+        dropped = {id_ for each in self._members(without) for id_, _, _ in each.revisions}
+        named = set(without_volumes)
+        dropped |= {id_ for name in named for id_, names in self._mounting.get(name, ()) if names <= named}
+        ids, revisions = frozenset(self.services).difference(without), frozenset(self._tasks) - dropped
+        if not self._live <= dropped:
+            return Services(ids, revisions)
+        return Services(
+            ids, revisions, next((each.node_id for each in self._ran if each.revision_id not in dropped), "")
+        )
+
+    def constraints(self, without: Collection[str] = ()) -> frozenset[Constraint]:
+        return frozenset(
+            self._constraints - Counter(one for each in self._members(without) for one in each.constraints)
+        )
+
+    def first_home(self, without: Collection[str]) -> str:
+        return min(self._homes - Counter(one for each in self._members(without) for one in each.homes), default="")
+
+    @cached_property
+    def has_copies(self) -> bool:
+        return any(each.has_copies for each in self.services.values())
+
+    def _members(self, ids: Iterable[str]) -> list[_Facts]:
+        return [self.services[id_] for id_ in ids if id_ in self.services]
+
+    @cached_property
+    def _tasks(self) -> dict[str, list[Task]]:
+        """The placed tasks of each revision that mounts any of the volumes."""
+        known = (revision for each in self.services.values() for revision in each.revisions)
+        return {id_: tasks for id_, names, tasks in known if not self.volumes.isdisjoint(names)}
+
+    @cached_property
+    def _mounting(self) -> dict[str, list[tuple[str, set[str]]]]:
+        """For each volume the revisions that mount it, each with all of the volumes that it mounts."""
+        found = defaultdict(list)
+        for id_, names, _ in (revision for each in self.services.values() for revision in each.revisions):
+            for name in (mounted := names & self.volumes):
+                found[name].append((id_, mounted))
+        return found
+
+    @cached_property
+    def _live(self) -> set[str]:
+        return {id_ for id_, tasks in self._tasks.items() if any(map(is_live, tasks))}
+
+    @cached_property
+    def _ran(self) -> list[Task]:
+        """The last one first."""
+        ran = (task for tasks in self._tasks.values() for task in tasks if task.status.HasField("running_since"))
+        return sorted(ran, key=lambda task: (seconds_of(task.status.running_since), task.id), reverse=True)
+
+    @cached_property
+    def _constraints(self) -> Counter[Constraint]:
+        return Counter(constraint for each in self.services.values() for constraint in each.constraints)
+
+    @cached_property
+    def _homes(self) -> Counter[str]:
+        return Counter(node_id for each in self.services.values() for node_id in each.homes)
+
+
 class _Sharing:
     """Who mounts which volume in one snapshot, including the services that the releases of `stacks` are about to create."""
 
@@ -130,7 +202,11 @@ class _Sharing:
                 self._unlisted.setdefault(name, []).append(service)
         self._facts: dict[str, _Facts] = {}  # by service id
         self._users: dict[str, list[Service]] = {}
-        self._with_copies: dict[str, list[Service]] = {}
+        self._mounters: dict[str, set[str]] = {}
+        self._using: dict[frozenset[str], _Group] = {}
+        self._linked: dict[str, _Group] = {}  # by service id
+        self._with_copies: dict[str, _Group] = {}
+        self._beside: dict[tuple[str, _Group], tuple[Services, frozenset[Constraint]]] = {}
 
     def of(self, service: Service) -> _Facts:
         if service.id not in self._facts:
@@ -143,13 +219,56 @@ class _Sharing:
             self._users[name] = [*stored.values(), *self._unlisted.get(name, ())]
         return self._users[name]
 
-    def with_copies(self, stack: str) -> list[Service]:
-        """The services of the stack that have volumes with copies."""
+    def using(self, volumes: set[str], asker: str) -> _Group:
+        """The users of these volumes. Those that only the service `asker` ever mounted do not count, so many get one answer."""
+        shared = frozenset(name for name in volumes if not self._ever_mounting(name) <= {asker})
+        if shared not in self._using:
+            users = {user.id: self.of(user) for name in shared for user in self.users(name)}
+            self._using[shared] = _Group(users, set(shared))
+        return self._using[shared]
+
+    def _ever_mounting(self, name: str) -> set[str]:
+        if name not in self._mounters:
+            earlier = (each.service_id for each in self._snapshot.revisions.may_mount([name]))
+            self._mounters[name] = {*earlier, *(each.id for each in self.users(name))}
+        return self._mounters[name]
+
+    def linked_to(self, service: Service) -> _Group:
+        """The service and all that volumes link to it."""
+        if (group := self._linked.get(service.id)) is None:
+            group = self._closure([service])
+            if service.id in self._snapshot.services and not service.removing:  # otherwise no link leads back to it
+                self._linked |= dict.fromkeys(group.services, group)
+        return group
+
+    def copied_beside(self, stack: str, linked: _Group) -> tuple[Services, frozenset[Constraint]]:
+        """The stack's services with copies that are not in `linked`, and their constraints."""
+        if (stack, linked) not in self._beside:
+            copied, own = self._copied(stack), linked.services
+            others = copied.located(own, linked.volumes)._replace(last_node=copied.first_home(own))
+            self._beside[stack, linked] = others, copied.constraints(own)
+        return self._beside[stack, linked]
+
+    def _copied(self, stack: str) -> _Group:
+        """The services of the stack that have volumes with copies, and all that volumes link to them."""
         if stack not in self._with_copies:
             coming = (each for each in self._unwritten if each.spec.labels.get(STACK_LABEL) == stack)
             services = (*self._snapshot.services.in_stack(stack), *coming)
-            self._with_copies[stack] = [each for each in services if not each.removing and self.of(each).is_copied]
+            copied = (each for each in services if not each.removing and self.of(each).is_copied)
+            self._with_copies[stack] = self._closure(copied)
         return self._with_copies[stack]
+
+    def _closure(self, services: Iterable[Service]) -> _Group:
+        linked = {service.id: self.of(service) for service in services}
+        names = {name for each in linked.values() for name in each.linking_names}
+        waiting = list(names)
+        while waiting:
+            for user in self.users(name := waiting.pop()):
+                if user.id not in linked and not user.removing and name in (more := self.of(user).linking_names):
+                    linked[user.id] = self.of(user)
+                    waiting += more - names
+                    names |= more
+        return _Group(linked, names)
 
 
 def companions(snapshot: Snapshot, revisions: Iterable[ServiceRevision]) -> Mapping[str, Companions]:
@@ -163,8 +282,15 @@ def companions(snapshot: Snapshot, revisions: Iterable[ServiceRevision]) -> Mapp
 
 def linked_services(snapshot: Snapshot, service: Service) -> list[Service]:
     """The services that must share a node, including `service`. Empty if it is alone."""
-    linked, _ = _linked_to([snapshot.services.get(service.id) or service], _Sharing(snapshot))
-    return [snapshot.services[id_] for id_ in sorted(linked) if len(linked) > 1 and id_ in snapshot.services]
+    return next(linked_groups(snapshot, [service]), [])
+
+
+def linked_groups(snapshot: Snapshot, services: Iterable[Service]) -> Iterator[list[Service]]:
+    """The `linked_services` of those that are not alone, each group once."""
+    sharing = _Sharing(snapshot)
+    for group in dict.fromkeys(sharing.linked_to(snapshot.services.get(each.id) or each) for each in services):
+        if len(group.services) > 1:
+            yield [snapshot.services[id_] for id_ in sorted(group.services) if id_ in snapshot.services]
 
 
 def _unwritten(snapshot: Snapshot, stacks: Iterable[str]) -> Iterator[Service]:
@@ -178,71 +304,25 @@ def _unwritten(snapshot: Snapshot, stacks: Iterable[str]) -> Iterator[Service]:
 
 
 def _companions(snapshot: Snapshot, revision: ServiceRevision, sharing: _Sharing) -> Companions:
-    mounted = _shared_names(snapshot, revision.spec)
-    direct = {user.id: sharing.of(user) for name in mounted for user in sharing.users(name)}
-    direct.pop(revision.service_id, None)
     own = snapshot.services.get(revision.service_id) or Service(id=revision.service_id, spec=revision.spec)
-    linked, names = _linked_to([own], sharing)  # not the revision, because scaling does not change that
-    together = _located(linked, names) if len(linked) > 1 else _replicas(snapshot, sharing.of(own), names)
+    direct = sharing.using(_shared_names(snapshot, revision.spec), own.id).located(without=[own.id])
+    linked = sharing.linked_to(own)  # not the revision, because scaling does not change that
+    together = linked.located() if len(linked.services) > 1 else _replicas(snapshot, own, linked)
     stack = own.spec.labels.get(STACK_LABEL)
-    is_copied = _has_copies(snapshot, names) and not group_of(snapshot, own.spec)
-    others = sharing.with_copies(stack) if stack and is_copied else ()
-    copied, copied_names = _linked_to((each for each in others if each.id not in linked), sharing)
-    home = min((node_id for each in copied.values() for node_id in each.homes), default="")
-    return Companions(
-        _located(direct, mounted),
-        together,
-        _constraints(linked.values() if together.ids else ()),
-        _located(copied, copied_names)._replace(last_node=home),
-        _constraints(copied.values()),
-    )
+    is_copied = linked.has_copies and not group_of(snapshot, own.spec)
+    copied = sharing.copied_beside(stack, linked) if stack and is_copied else (Services(), frozenset[Constraint]())
+    return Companions(direct, together, linked.constraints() if together.ids else frozenset(), *copied)
 
 
-def _linked_to(services: Iterable[Service], sharing: _Sharing) -> tuple[dict[str, _Facts], set[str]]:
-    """These services and all that volumes link to them, by id, and the names of those volumes."""
-    linked = {service.id: sharing.of(service) for service in services}
-    names = {name for each in linked.values() for name in each.linking_names}
-    waiting = list(names)
-    while waiting:
-        for user in sharing.users(name := waiting.pop()):
-            if user.id not in linked and not user.removing and name in (more := sharing.of(user).linking_names):
-                linked[user.id] = sharing.of(user)
-                waiting += more - names
-                names |= more
-    return linked, names
-
-
-def _replicas(snapshot: Snapshot, own: _Facts, volumes: set[str]) -> Services:
+def _replicas(snapshot: Snapshot, service: Service, alone: _Group) -> Services:
     """The service itself, if its new replicas join the node of its volumes. They do not if these are on several nodes."""
-    service = own.service
-    if not (volumes and wants_one_node(snapshot, service)):
+    if not (alone.volumes and wants_one_node(snapshot, service)):
         return Services()
-    found = _located({service.id: own}, volumes)
-    holders = nodes_with_files(snapshot, service, volumes)
+    found = alone.located()
+    holders = nodes_with_files(snapshot, service, alone.volumes)
     if len(holders | nodes_in_use(snapshot, service.id, found.revisions)) > 1:
         return Services()
     return found._replace(last_node=min(holders, default=""))
-
-
-def _has_copies(snapshot: Snapshot, names: Iterable[str]) -> bool:
-    """Whether any of these volumes has."""
-    return any(volume_named(snapshot, name).spec.copies.count for name in names)
-
-
-def _constraints(services: Iterable[_Facts]) -> frozenset[Constraint]:
-    return frozenset(constraint for each in services for constraint in each.constraints)
-
-
-def _located(services: Mapping[str, _Facts], volumes: set[str]) -> Services:
-    known = (revision for each in services.values() for revision in each.revisions)
-    mounting = {id_: tasks for id_, names, tasks in known if not volumes.isdisjoint(names)}
-    ids, revisions = frozenset(services), frozenset(mounting)
-    tasks = [task for placed in mounting.values() for task in placed]
-    ran = [task for task in tasks if task.status.HasField("running_since")]
-    if not ran or any(map(is_live, tasks)):
-        return Services(ids, revisions)
-    last = max(ran, key=lambda task: (seconds_of(task.status.running_since), task.id))
-    return Services(ids, revisions, last.node_id)
 
 
 def _shared_names(snapshot: Snapshot, spec: ServiceSpec, *, with_fresh: bool = True) -> set[str]:

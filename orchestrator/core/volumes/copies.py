@@ -7,7 +7,6 @@ its copy until enough others have complete ones.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import NamedTuple
@@ -17,7 +16,7 @@ from swarm.basics.names import DISK_FULL
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_READY, Node, Service, Volume
 
 from orchestrator.core.queries.node_filters import Demand, Refusals, whole_demand
-from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import zone_of
 from orchestrator.core.volumes.homes import copies_of, others_in_set, possible_users, users_of, volume_sets
 
@@ -29,7 +28,22 @@ class Chosen(NamedTuple):
     wake_at: float | None = None  # when to choose again even if nothing changes
 
 
-def choose_copies(snapshot: Snapshot, volume: Volume, now: float) -> Chosen:
+class Misfits:
+    """Remembers which nodes cannot run the tasks of a volume. Keep it for one round: each of a set asks for all others."""
+
+    def __init__(self) -> None:
+        self._known: dict[str, set[str]] = {}  # by the volume's id
+
+    def of(self, snapshot: Snapshot, volumes: Sequence[Volume]) -> set[str]:
+        """The ids of the nodes that cannot run the tasks of all these volumes."""
+        for volume in volumes:
+            if volume.id not in self._known:
+                demands = demands_on(snapshot, volume)
+                self._known[volume.id] = {node.id for node in snapshot.nodes if not can_run(node, demands)}
+        return {node_id for volume in volumes for node_id in self._known[volume.id]}
+
+
+def choose_copies(snapshot: Snapshot, volume: Volume, now: float, misfits: Misfits | None = None) -> Chosen:
     """The nodes that should hold copies of the volume. `now` is the wall-clock time."""
     wanted, primary = volume.spec.copies.count, volume.home.node_id
     present = [copy.node_id for copy in volume.copies if copy.node_id in snapshot.nodes and copy.node_id != primary]
@@ -48,10 +62,10 @@ def choose_copies(snapshot: Snapshot, volume: Volume, now: float) -> Chosen:
     good.sort(key=lambda node_id: (node_id in unfit, node_id not in followed))
     good = good[:wanted]
     if good and (good[-1] in unfit or (followed and good[-1] not in followed)):
-        others = {node.id for node in rank(snapshot, volume, {primary, *present}) if can_run(node, demands)}
+        others = {node.id for node in rank(snapshot, volume, {primary, *present}, misfits) if can_run(node, demands)}
         if others if good[-1] in unfit else others & followed:
             good.pop()  # the tasks could not run with this copy, or not with the rest of their set
-    ranked = rank(snapshot, volume, {primary, *present}) if len(good) < wanted else []
+    ranked = rank(snapshot, volume, {primary, *present}, misfits) if len(good) < wanted else []
     while len(good) < wanted and ranked:
         taken = {zone for node_id in (primary, *good) if (zone := zone_of(snapshot.nodes.get(node_id)))}
         # The first of the best.
@@ -72,17 +86,16 @@ def _followed(snapshot: Snapshot, volume: Volume) -> set[str]:
     return set() if first is volume else {copy.node_id for copy in first.copies}
 
 
-def rank(snapshot: Snapshot, volume: Volume, without: Collection[str]) -> list[Node]:
+def rank(snapshot: Snapshot, volume: Volume, without: Collection[str], misfits: Misfits | None = None) -> list[Node]:
     """The nodes that can receive the volume, best first.
 
     These can run its tasks and those of its set, hold copies of the tasks' other volumes, and have the fewest copies."""
     demands = demands_on(snapshot, volume)
-    of_set = [demand for other in others_in_set(snapshot, volume) for demand in demands_on(snapshot, other)]
-    held = Counter(copy.node_id for other in snapshot.table(kinds.VOLUME) for copy in other.copies)
+    unfit_for_set = (misfits or Misfits()).of(snapshot, others_in_set(snapshot, volume))
     beside = {copy.node_id for other in siblings(snapshot, volume) for copy in other.copies}
     nodes = [node for node in snapshot.nodes if node.id not in without and can_receive(node)]
-    nodes.sort(key=lambda node: (node.id not in beside, held[node.id], node.id))
-    return sorted(nodes, key=lambda node: (not can_run(node, demands), not can_run(node, of_set)))
+    nodes.sort(key=lambda node: (node.id not in beside, len(snapshot.volumes.with_copy_on(node.id)), node.id))
+    return sorted(nodes, key=lambda node: (not can_run(node, demands), node.id in unfit_for_set))
 
 
 def siblings(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:

@@ -11,6 +11,7 @@ from orchestrator.core.volumes.contents import (
     is_current,
 )
 from orchestrator.core.volumes.homes import (
+    possible_users,
     uses,
     volumes_with_primary,
 )
@@ -31,7 +32,7 @@ def _last_user(snapshot: Snapshot, volume: Volume) -> str:
     """The node of the newest task that uses the volume. It had no copies before. Empty if there is no such task."""
     users = [
         task
-        for service in snapshot.services
+        for service in (*possible_users(snapshot, volume.spec.name), *snapshot.services.being_removed())
         if uses(snapshot, service, volume)
         for task in snapshot.tasks.of_service(service.id)
         if task.node_id in snapshot.nodes

@@ -174,8 +174,7 @@ def copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[Copy]:
 
 def others_in_set(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
     """The other volumes in the volume's copy set. During a failover, some of them may have their new primary node already."""
-    volumes = snapshot.table(kinds.VOLUME) if volume.copy_set else ()
-    return [each for each in volumes if each.copy_set == volume.copy_set and each.id != volume.id]
+    return [each for each in snapshot.volumes.in_set(volume.copy_set) if each.id != volume.id]
 
 
 def recent_for(volume: Volume) -> float:

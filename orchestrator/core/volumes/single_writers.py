@@ -25,12 +25,17 @@ def check_writers(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
     A one-off command conflicts only with services that have tasks now."""
     is_one_off = spec.task.HasField("one_off")
     for mount in _written(spec):
+        declared = volume_named(snapshot, mount.source).spec
+        if not (
+            is_single_writer(declared, mount.volume.spec) or snapshot.services.declares_single_writer(mount.source)
+        ):
+            continue
         others = (
             service.spec
             for service in snapshot.services.may_mount(mount.source)
             if not is_one_off or any(map(is_live, snapshot.tasks.of_service(service.id)))
         )
-        check_sole_writer(spec, mount, volume_named(snapshot, mount.source).spec, others)
+        check_sole_writer(spec, mount, declared, others)
 
 
 def check_declaration(snapshot: Snapshot, volume: types.VolumeSpec) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
+from weakref import WeakKeyDictionary
 
 from swarm.rules.task_causes import cause_of
 from swarm.specs.scheduling.modes import mode_name
@@ -30,6 +31,8 @@ from orchestrator.core.volumes.slot_data import in_place_of, slot_numbers, tasks
 from orchestrator.core.volumes.slots import local_volumes, primary_of, volumes_of
 from orchestrator.core.volumes.writers import volume_names
 
+_STRANDED_ON: WeakKeyDictionary[Snapshot, dict[str, set[str]]] = WeakKeyDictionary()
+
 
 @dataclass(frozen=True)
 class Place:
@@ -41,10 +44,23 @@ class Place:
 
 def places_of(snapshot: Snapshot, name: str) -> list[Place]:
     """The numbered slots that have a volume of this name on some node, or wait for it there."""
-    return places_by_volume(snapshot, [name])[name]
+    return _places_by_volume(snapshot, [name])[name]
 
 
-def places_by_volume(snapshot: Snapshot, names: Collection[str]) -> dict[str, list[Place]]:
+def places_of_service(snapshot: Snapshot, service: Service, names: Collection[str]) -> Iterator[Place]:
+    """The `places_of` these volumes that belong to the service."""
+    return _places(snapshot, service, set(names).__contains__)
+
+
+def stranded_on(snapshot: Snapshot, names: Collection[str]) -> dict[str, set[str]]:
+    """The ids of the nodes on which stranded slots have each volume. Each waiting task asks, so the answer is kept."""
+    known = _STRANDED_ON.setdefault(snapshot, {})
+    for name, places in _places_by_volume(snapshot, [each for each in names if each not in known]).items():
+        known[name] = {each.data.node_id for each in places if is_stranded(snapshot, each)}
+    return {name: known[name] for name in names}
+
+
+def _places_by_volume(snapshot: Snapshot, names: Collection[str]) -> dict[str, list[Place]]:
     """`places_of` for several volumes. It reads the mounts of a service once for all of them."""
     found: dict[str, list[Place]] = {name: [] for name in names}
     services = {each.id: each for name in names for each in possible_users(snapshot, name)}

@@ -33,7 +33,7 @@ from orchestrator.core.volumes.homes import copies_of, to_allow, volumes_with_pr
 from orchestrator.core.volumes.members import caution, quorum_using
 from orchestrator.core.volumes.remedies import remedy_commands, to_move, to_unpin, volume_named, waits_for_move
 from orchestrator.core.volumes.slots import local_volumes, volumes_of
-from orchestrator.core.volumes.stranded import Place, has_one_place, is_stranded, places_by_volume
+from orchestrator.core.volumes.stranded import Place, has_one_place, is_stranded, places_of_service, stranded_on
 from orchestrator.core.volumes.waits import Way, awaits_data
 
 REMOVED = "was removed from the swarm"
@@ -94,8 +94,7 @@ def _waits(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData, probl
         places = [Place(*other) for other in directories_of_service(snapshot, each.service) if str(other) == str(each)]
         slot = f".{task.slot}" if _is_ambiguous(snapshot, places, data.node_id) else ""
         of_directories.append(f"{each.service.spec.name}{slot}:{each.data.name}")
-    of_volumes = [_named(snapshot, task, *each) for each in places_by_volume(snapshot, sorted(names)).items()]
-    empty = _to_release([*of_volumes, *of_directories])
+    empty = _to_release([*_named(snapshot, task, service, sorted(names)), *of_directories])
     if node is not None and node.status.state == NODE_STATE_READY:
         may_move = not directories and all(has_one_place(snapshot, volume_named(snapshot, name)) for name in names)
         ways = [*_with_data(snapshot, task, service, node, may_move=may_move)]
@@ -136,11 +135,14 @@ def _with_data(snapshot: Snapshot, task: Task, service: Service, node: Node, *, 
         yield "there: make that node fit for it"
 
 
-def _named(snapshot: Snapshot, task: Task, name: str, places: Sequence[Place]) -> str:
-    """How `volume promote` names the volume of this slot, and of no other node."""
-    own = (each for each in places if (each.service.id, each.data.slot) == (task.service_id, task.slot))
-    node_id = next((each.data.node_id for each in own), "")
-    return f"{task.service_name}.{task.slot}:{name}" if node_id and _is_ambiguous(snapshot, places, node_id) else name
+def _named(snapshot: Snapshot, task: Task, service: Service, names: Sequence[str]) -> Iterator[str]:
+    """How `volume promote` names these volumes of this slot, and of no other node."""
+    own: dict[str, str] = {}
+    for each in places_of_service(snapshot, service, names) if service.id else ():
+        if each.data.slot == task.slot:
+            own.setdefault(each.data.name, each.data.node_id)
+    for name, node_ids in stranded_on(snapshot, names).items():
+        yield f"{task.service_name}.{task.slot}:{name}" if own.get(name) and node_ids - {own[name]} else name
 
 
 def _is_ambiguous(snapshot: Snapshot, places: Sequence[Place], node_id: str) -> bool:

@@ -51,6 +51,12 @@ class Ranges:
         self._firsts = [first for first, _ in ranges]
         self._lasts = list(accumulate((last for _, last in ranges), max))  # the highest so far, because ranges may nest
 
+    def add(self, subnet: IPv4Network) -> None:
+        first, last = int(subnet.network_address), int(subnet.broadcast_address)
+        place = bisect_right(self._firsts, first)
+        self._firsts.insert(place, first)
+        self._lasts[place:] = accumulate([max([last, *self._lasts[place - 1 : place]]), *self._lasts[place:]], max)
+
     def overlap(self, subnet: IPv4Network) -> bool:
         before = bisect_right(self._firsts, int(subnet.broadcast_address))
         return before > 0 and self._lasts[before - 1] >= int(subnet.network_address)

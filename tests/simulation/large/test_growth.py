@@ -31,6 +31,7 @@ from tests.simulation.control_plane.stacks import OWN, StackWorld
 
 T = TypeVar("T")
 Shape = Callable[[types.ServiceSpec, int], object]  # completes the service with this number
+COPIED = "shop_copied"  # begins the names of volumes with copies
 
 
 def listener(spec: types.ServiceSpec, number: int) -> None:
@@ -52,14 +53,49 @@ def pair(spec: types.ServiceSpec, number: int) -> None:
         spec.depends_on.add(service=f"shop_{number - 1}")
 
 
+def sharer(spec: types.ServiceSpec, number: int) -> None:
+    spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="shop_shared", target="/shared")
+    spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=f"shop_data{number}", target="/data")
+
+
+def copied(spec: types.ServiceSpec, number: int) -> None:
+    spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=f"{COPIED}{number}", target="/data")
+
+
+def own_network(spec: types.ServiceSpec, number: int) -> None:
+    spec.task.networks.add(network=f"shop_net{number}")
+
+
+def sidecar(spec: types.ServiceSpec, number: int) -> None:
+    if number % 2:
+        del spec.task.networks[:]
+        spec.task.networks.add(network="none", container=f"shop_{number - 1}")
+
+
+def guarded_site(spec: types.ServiceSpec, number: int) -> None:
+    spec.routes.add(domain=f"site-{number}.test", port=80, allow=["10.0.0.0/8"])
+
+
+def reader(spec: types.ServiceSpec, number: int) -> None:
+    spec.task.container.configs.add(name=f"shop_settings{number}")
+
+
 def stack_of(size: int, shape: Shape, version: str = "") -> Stack:
-    stack = Stack("shop", networks=[types.NetworkSpec(name="shop_default", labels=OWN)])
+    """The stack also declares the networks, configs and volumes with copies that the services name."""
+    stack = Stack("shop")
     for number in range(size):
         spec = types.ServiceSpec(name=f"shop_{number}", labels=OWN, mode={"replicated": {"replicas": 1}})
         spec.task.networks.add(network="shop_default")
         spec.task.container.image, spec.task.container.env[:] = "good", [f"VERSION={version}"]
         shape(spec, number)
         stack.services.append(spec)
+    tasks = [spec.task for spec in stack.services]
+    for name in sorted({each.network for task in tasks for each in task.networks} - {"none"}):
+        stack.networks.append(types.NetworkSpec(name=name, labels=OWN))
+    for name in (each.name for task in tasks for each in task.container.configs):
+        stack.configs.append(types.FileSpec(name=name, labels=OWN, data=f"{name}:80 {version}".encode()))
+    for name in (each.source for task in tasks for each in task.container.mounts if each.source.startswith(COPIED)):
+        stack.volumes.append(types.VolumeSpec(name=name, labels=OWN, copies={"count": 1}))
     return stack
 
 
@@ -130,7 +166,9 @@ def assert_in_proportion(small: Counter[str], large: Counter[str], factor: int) 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("shape", [listener, site, writer, pair])
+@pytest.mark.parametrize(
+    "shape", [listener, site, writer, pair, sharer, copied, own_network, sidecar, guarded_site, reader]
+)
 def test_the_cost_grows_with_the_services(shape: Shape) -> None:
     assert_in_proportion(calls_for(18, shape), calls_for(90, shape), 5)
 

@@ -29,6 +29,7 @@ from orchestrator.core.services import changes as services
 from orchestrator.core.services.closed_paths import closed_notes
 from orchestrator.core.services.edits import with_edits
 from orchestrator.core.services.gate import Admitted, check_transaction
+from orchestrator.core.services.splits import split_warnings
 from orchestrator.core.services.verdicts import is_held_back, last_served
 from orchestrator.core.store import Change, Create, Key, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.core.store.changes import key_of_change, to_action
@@ -68,6 +69,7 @@ class Draft:
     def __post_init__(self) -> None:
         self.snapshot = self.base
         self._size, self._keys = 0, set(map(key_of_change, self.changes))
+        self._written: list[types.Service] = []
         self._entries: dict[str, ReleasedService] = {each.name: each for each in self.release.services}
 
     def run(self, steps: Sequence[plan.Step]) -> None:
@@ -77,6 +79,7 @@ class Draft:
         try:
             self._run(steps)
         finally:
+            self._warn(split_warnings(self.snapshot, self._written))
             self._check()
 
     def prune(self, stack: Stack) -> None:
@@ -206,17 +209,18 @@ class Draft:
             changes = with_edits(snapshot, changes, self.release.actor.user, self.release.number)
         self._add(changes)
         (new,) = self.snapshot.services.named(spec.name)
+        self._written.append(new)
         self._record(old, new, warnings)
         return new.spec != old.spec
 
     def _admitted(self, old: types.Service, spec: types.ServiceSpec, *, take_routes: bool) -> Admitted:
         if not old.id:
-            return services.create_service(self.snapshot, spec, ids=self.ids, take_routes=take_routes)
+            return services.create_service(self.snapshot, spec, ids=self.ids, take_routes=take_routes, in_release=True)
         if old.update_status.state == types.UPDATE_STATE_ROLLBACK_COMPLETED and old.spec.mode != spec.mode:
             old = copy_of(old)
             old.ClearField("update_status")  # services that wait for its new replicas would take that for a failure
         return services.update_service(
-            self.snapshot, old, spec, old.meta.version, ids=self.ids, take_routes=take_routes
+            self.snapshot, old, spec, old.meta.version, ids=self.ids, take_routes=take_routes, in_release=True
         )
 
     def _record(self, old: types.Service, new: types.Service, warnings: Sequence[str]) -> None:

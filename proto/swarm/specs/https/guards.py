@@ -65,6 +65,9 @@ class RouteTable:
     def add(self, route: Route) -> None:
         self.domains.setdefault(route.domain, {})[route.path] = route
 
+    def remove(self, prefix: Prefix) -> None:
+        self.domains.get(prefix.domain, {}).pop(prefix.path, None)
+
     def serving(self, prefix: Prefix) -> Route | None:
         """The route that leads these requests to tasks. None if they get 404 or a redirect."""
         paths, path = self.domains.get(prefix.domain) or self.domains.get(_wildcard(prefix.domain), {}), prefix.path
@@ -82,7 +85,12 @@ def table_with(spec: ServiceSpec, services: Iterable[Service]) -> RouteTable:
 
 def deciding_domains(*specs: ServiceSpec) -> set[str]:
     """The domains whose routes decide about the requests that the routes of these specs can get."""
-    return {name for spec in specs for route in spec.routes for name in (route.domain, _wildcard(route.domain))}
+    return {name for spec in specs for route in spec.routes for name in deciding_about(route.domain)}
+
+
+def deciding_about(domain: str) -> set[str]:
+    """The domains whose routes decide about the requests for this one."""
+    return {domain, _wildcard(domain)}
 
 
 def _wildcard(domain: str) -> str:

@@ -6,6 +6,7 @@ import gc
 import sys
 import weakref
 from contextlib import AsyncExitStack
+from unittest.mock import patch
 
 import grpc
 import pytest
@@ -15,6 +16,8 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayStub
 
+from orchestrator.core.dispatcher import session_service
+from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.leader.fitness import Fitness
 from orchestrator.core.dispatcher.session_service import NodeRates
 from orchestrator.core.store import Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
@@ -108,6 +111,22 @@ async def _one_task(swarm: Swarm, manager: str) -> None:
         await until(lambda: agent.acknowledged == 3)
         await swarm.transactions.commit([Remove(kinds.TASK, "t1")])
         await until(lambda: agent.mirror.names(TASK) == set())
+
+
+async def test_a_large_batch_of_statuses_is_queued_in_parts_and_acknowledged_whole(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(session_service, "STATUSES_PER_TURN", 2)
+    world, names = await initialized(), [f"t{number}" for number in range(5)]
+    async with swarm_of(world.store, "m1") as swarm, Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
+        await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
+        await swarm.transactions.commit([Create(task(name, "n1", state=types.TASK_STATE_ASSIGNED)) for name in names])
+        with patch.object(Dispatcher, "report", autospec=True, side_effect=Dispatcher.report) as report:
+            agent.report(7, **dict.fromkeys(names, types.TASK_STATE_RUNNING))
+            await until(lambda: agent.acknowledged == 7)
+        parts = [each.args[-1] for each in report.call_args_list]
+        assert [(len(each.updates), each.sequence) for each in parts] == [(2, 0), (2, 0), (1, 7)]
+        assert {task_state(swarm, name) for name in names} == {types.TASK_STATE_RUNNING}
 
 
 async def test_the_watermark_waits_for_every_node_on_the_network() -> None:
