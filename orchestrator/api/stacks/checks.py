@@ -121,7 +121,7 @@ def _changes(
     current = snapshot.services.by_name(part.name)
     check_switches(part, (current or types_pb2.Service()).spec)
     if current is None or current.removing:
-        return services.create_service(snapshot, part, ids=ids, take_routes=take_routes).changes
+        return services.create_service(snapshot, part, ids=ids, take_routes=take_routes, in_release=True).changes
     # The allocator will release the ports that the spec no longer has. Only those that it chose need to stay in the list.
     current = copy_of(current)
     named = {port_key(port) for port in current.spec.ports}
@@ -129,5 +129,5 @@ def _changes(
     del current.published_ports[:]
     current.published_ports.extend(kept)
     return services.update_service(
-        snapshot, current, part, current.meta.version, ids=ids, take_routes=take_routes
+        snapshot, current, part, current.meta.version, ids=ids, take_routes=take_routes, in_release=True
     ).changes

@@ -56,7 +56,7 @@ class Proposal:
     revisions: Sequence[Change] = ()  # that are written with it
     taken: Sequence[Change] = ()  # other services lose the routes that it takes
     is_rollback: bool = False
-    in_release: bool = False  # that asks for the `split_warnings` of all its services together
+    in_release: bool = False  # or in its check; a release asks for the `split_warnings` of all its services together
 
 
 # Each raises a SwarmError.

@@ -28,22 +28,29 @@ class Chosen(NamedTuple):
     wake_at: float | None = None  # when to choose again even if nothing changes
 
 
-class Misfits:
-    """Remembers which nodes cannot run the tasks of a volume. Keep it for one round: each of a set asks for all others."""
+class Demands:
+    """Remembers what the tasks of volumes demand. Keep it for one round, in which the volumes of a set ask for each other."""
 
     def __init__(self) -> None:
-        self._known: dict[str, set[str]] = {}  # by the volume's id
+        self._of_service: dict[str, Demand] = {}  # by id
+        self._unfit: dict[str, set[str]] = {}  # by the volume's id
 
-    def of(self, snapshot: Snapshot, volumes: Sequence[Volume]) -> set[str]:
+    def on(self, snapshot: Snapshot, volume: Volume) -> Sequence[Demand]:
+        """The demands of all services that use the volume."""
+        users, known = list(users_of(snapshot, volume)), self._of_service
+        known |= {each.id: demand_on(snapshot, each) for each in users if each.id not in known}
+        return [known[each.id] for each in users]
+
+    def unfit_nodes(self, snapshot: Snapshot, volumes: Sequence[Volume]) -> set[str]:
         """The ids of the nodes that cannot run the tasks of all these volumes."""
         for volume in volumes:
-            if volume.id not in self._known:
-                demands = demands_on(snapshot, volume)
-                self._known[volume.id] = {node.id for node in snapshot.nodes if not can_run(node, demands)}
-        return {node_id for volume in volumes for node_id in self._known[volume.id]}
+            if volume.id not in self._unfit:
+                demands = self.on(snapshot, volume)
+                self._unfit[volume.id] = {node.id for node in snapshot.nodes if not can_run(node, demands)}
+        return {node_id for volume in volumes for node_id in self._unfit[volume.id]}
 
 
-def choose_copies(snapshot: Snapshot, volume: Volume, now: float, misfits: Misfits | None = None) -> Chosen:
+def choose_copies(snapshot: Snapshot, volume: Volume, now: float, known: Demands | None = None) -> Chosen:
     """The nodes that should hold copies of the volume. `now` is the wall-clock time."""
     wanted, primary = volume.spec.copies.count, volume.home.node_id
     present = [copy.node_id for copy in volume.copies if copy.node_id in snapshot.nodes and copy.node_id != primary]
@@ -56,16 +63,17 @@ def choose_copies(snapshot: Snapshot, volume: Volume, now: float, misfits: Misfi
     copies = copies_of(snapshot, volume)
     complete = {copy.node.id for copy in copies if copy.held.generation == volume.home.generation}
     good.sort(key=lambda node_id: node_id not in complete)  # if there are too many, those with a complete copy stay
-    demands = demands_on(snapshot, volume) if wanted else ()
+    known = known or Demands()
+    demands = known.on(snapshot, volume) if wanted else ()
     unfit = [id_ for id_ in good if returns_by[id_] == float("inf") and not can_run(snapshot.nodes[id_], demands)]
     followed = _followed(snapshot, volume)
     good.sort(key=lambda node_id: (node_id in unfit, node_id not in followed))
     good = good[:wanted]
     if good and (good[-1] in unfit or (followed and good[-1] not in followed)):
-        others = {node.id for node in rank(snapshot, volume, {primary, *present}, misfits) if can_run(node, demands)}
+        others = {node.id for node in rank(snapshot, volume, {primary, *present}, known) if can_run(node, demands)}
         if others if good[-1] in unfit else others & followed:
             good.pop()  # the tasks could not run with this copy, or not with the rest of their set
-    ranked = rank(snapshot, volume, {primary, *present}, misfits) if len(good) < wanted else []
+    ranked = rank(snapshot, volume, {primary, *present}, known) if len(good) < wanted else []
     while len(good) < wanted and ranked:
         taken = {zone for node_id in (primary, *good) if (zone := zone_of(snapshot.nodes.get(node_id)))}
         # The first of the best.
@@ -86,12 +94,12 @@ def _followed(snapshot: Snapshot, volume: Volume) -> set[str]:
     return set() if first is volume else {copy.node_id for copy in first.copies}
 
 
-def rank(snapshot: Snapshot, volume: Volume, without: Collection[str], misfits: Misfits | None = None) -> list[Node]:
+def rank(snapshot: Snapshot, volume: Volume, without: Collection[str], known: Demands | None = None) -> list[Node]:
     """The nodes that can receive the volume, best first.
 
     These can run its tasks and those of its set, hold copies of the tasks' other volumes, and have the fewest copies."""
-    demands = demands_on(snapshot, volume)
-    unfit_for_set = (misfits or Misfits()).of(snapshot, others_in_set(snapshot, volume))
+    known = known or Demands()
+    demands, unfit_for_set = known.on(snapshot, volume), known.unfit_nodes(snapshot, others_in_set(snapshot, volume))
     beside = {copy.node_id for other in siblings(snapshot, volume) for copy in other.copies}
     nodes = [node for node in snapshot.nodes if node.id not in without and can_receive(node)]
     nodes.sort(key=lambda node: (node.id not in beside, len(snapshot.volumes.with_copy_on(node.id)), node.id))
@@ -120,8 +128,7 @@ def can_receive(node: Node | None) -> bool:
 
 
 def demands_on(snapshot: Snapshot, volume: Volume) -> Sequence[Demand]:
-    """The demands of all services that use the volume."""
-    return [demand_on(snapshot, each) for each in users_of(snapshot, volume)]
+    return Demands().on(snapshot, volume)
 
 
 def demand_on(snapshot: Snapshot, service: Service) -> Demand:

@@ -41,7 +41,7 @@ from orchestrator.core.volumes.contents import (
     has_unknown_backups,
     not_given,
 )
-from orchestrator.core.volumes.copies import Misfits, choose_copies
+from orchestrator.core.volumes.copies import Demands, choose_copies
 from orchestrator.core.volumes.failover import LossClock, leave_unfit, replace_lost
 from orchestrator.core.volumes.first_home import first_primary
 from orchestrator.core.volumes.homes import (
@@ -76,7 +76,7 @@ class VolumePrimaries:
             declared = apply_patterns(snapshot, new_id)
             snapshot, changes = snapshot.with_changes(declared) if declared else snapshot, declared
         wakes: list[float | None] = []
-        misfits = Misfits()
+        demands = Demands()
         volumes = sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.id)
         sets: Mapping[str, str] = {volume.id: volume.copy_set for volume in volumes}
         with faults.guard(VOLUMES_STEP):  # otherwise the sets stay as they are
@@ -90,7 +90,7 @@ class VolumePrimaries:
                 changed.copy_set = sets.get(volume.id, "")
                 waited = self._waited(volume, steady)
                 wakes.append(decide_primary(snapshot, changed, now, waited))
-                wakes.append(_renew_copies(snapshot, changed, now, misfits))
+                wakes.append(_renew_copies(snapshot, changed, now, demands))
                 if changed != volume:
                     snapshot = snapshot.with_changes([Update(changed)])  # the volume's siblings follow it
                     changes.append(Update(changed))
@@ -177,10 +177,10 @@ def _pause_move(snapshot: Snapshot, volume: Volume, node: Node | None, clock: Lo
     return earliest([wake_at, ends])
 
 
-def _renew_copies(snapshot: Snapshot, volume: Volume, now: float, misfits: Misfits) -> float | None:
+def _renew_copies(snapshot: Snapshot, volume: Volume, now: float, demands: Demands) -> float | None:
     if volume.home.node_id and (is_lost(snapshot, volume) or volume.home.conflict):
         return None  # no node can make a new copy, so keep all existing ones
-    chosen = choose_copies(snapshot, volume, now, misfits) if volume.home.node_id else None
+    chosen = choose_copies(snapshot, volume, now, demands) if volume.home.node_id else None
     nodes = [copy.node_id for copy in volume.copies]
     if chosen is None or list(chosen.nodes) != nodes:
         del volume.copies[:]

@@ -68,11 +68,10 @@ def former_writer(snapshot: Snapshot, old: types.ServiceSpec, new: types.Service
         is_of_stack = STACK_LABEL in new.labels and service.spec.labels.get(STACK_LABEL) == new.labels[STACK_LABEL]
         if not is_of_stack or service.removing or service.spec.name == new.name:  # its own order of updates decides
             continue
-        given_up = gained - written_data(service.spec)
         for task in snapshot.tasks.of_service(service.id):
             may_run = task.node_id and not task.run and not is_confirmed_stopped(task)
             revision = snapshot.revisions.get(task.revision_id)
-            if may_run and revision and (sources := given_up & written_data(revision.spec)):
+            if may_run and revision and (sources := gained & written_data(revision.spec) - written_data(service.spec)):
                 return service.spec.name, min(sources)
     return None
 
