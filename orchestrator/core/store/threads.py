@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from itertools import accumulate
 from typing import TypeVar
 
 from google.protobuf.message import Message
@@ -14,11 +15,17 @@ from orchestrator.core.store.snapshot import Snapshot
 T = TypeVar("T")
 
 LARGE = 1000  # objects; a scan of fewer takes some milliseconds at most
+LARGE_SERVICES = 32 << 10  # bytes together; a forecast for these may take a tenth of a second
 _READERS = cpu_threads("reader")
 
 
 async def in_thread(snapshot: Snapshot, scan: Callable[[Snapshot], T], *, about: Message | None = None) -> T:
     """Calls `scan`, on another thread if the snapshot is large, or the message that the scan is `about`."""
-    if snapshot.size() < LARGE and not is_large(about):
+    if not (is_large(about) or _is_large(snapshot)):
         return scan(snapshot)
     return await off_loop(partial(scan, snapshot), _READERS)
+
+
+def _is_large(snapshot: Snapshot) -> bool:
+    sizes = accumulate(each.ByteSize() for each in snapshot.services)
+    return snapshot.size() >= LARGE or any(total >= LARGE_SERVICES for total in sizes)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
+from threading import get_ident
 from typing import Any
 
 import pytest
@@ -113,6 +114,14 @@ def test_a_thread_decides_the_round_for_a_few_large_services() -> None:
     snapshot = Snapshot().with_changes(Create(types.Service(id=each, spec=service(each, 1000))) for each in "abcdefgh")
     core.touch_all(snapshot)
     assert core.effort(snapshot, -1.0) >= LARGE
+
+
+@pytest.mark.parametrize(("count", "is_on_loop"), [(1, True), (8, False)])
+async def test_a_thread_reads_a_few_large_services(count: int, is_on_loop: bool) -> None:
+    snapshot = Snapshot().with_changes(
+        Create(types.Service(id=each, spec=service(each, 1000))) for each in "abcdefgh"[:count]
+    )
+    assert (await in_thread(snapshot, lambda _: get_ident()) == get_ident()) == is_on_loop
 
 
 @pytest.mark.slow
