@@ -202,3 +202,15 @@ def test_a_transaction_of_a_release_has_a_limited_number_of_changes(monkeypatch:
     world.finish()
     per_entry = Counter(each.meta.created_index for each in world.snapshot.services)
     assert has_served(world.releases[-1]) and sorted(per_entry.values()) == [1, 2, 2]
+
+
+def test_a_release_warns_once_of_linked_services_whose_data_is_on_two_nodes() -> None:
+    def apart(spec: types.ServiceSpec, number: int) -> None:
+        spec.task.placement.constraints.append(f"node.id==n{number + 1}")
+        sharer(spec, number)
+
+    leader = CountedLeader()
+    for version in "AB":
+        leader.release(stack_of(2, apart, version))
+    warnings = leader.snapshot.releases.of_stack("shop")[-1].warnings
+    assert sum("have their data on different nodes" in each for each in warnings) == 1
