@@ -7,7 +7,6 @@ its copy until enough others have complete ones.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import NamedTuple
@@ -17,7 +16,7 @@ from swarm.basics.names import DISK_FULL
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_READY, Node, Service, Volume
 
 from orchestrator.core.queries.node_filters import Demand, Refusals, whole_demand
-from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import zone_of
 from orchestrator.core.volumes.homes import copies_of, others_in_set, possible_users, users_of, volume_sets
 
@@ -29,7 +28,29 @@ class Chosen(NamedTuple):
     wake_at: float | None = None  # when to choose again even if nothing changes
 
 
-def choose_copies(snapshot: Snapshot, volume: Volume, now: float) -> Chosen:
+class Demands:
+    """Remembers what the tasks of volumes demand. Keep it for one round, in which the volumes of a set ask for each other."""
+
+    def __init__(self) -> None:
+        self._of_service: dict[str, Demand] = {}  # by id
+        self._unfit: dict[str, set[str]] = {}  # by the volume's id
+
+    def on(self, snapshot: Snapshot, volume: Volume) -> Sequence[Demand]:
+        """The demands of all services that use the volume."""
+        users, known = list(users_of(snapshot, volume)), self._of_service
+        known |= {each.id: demand_on(snapshot, each) for each in users if each.id not in known}
+        return [known[each.id] for each in users]
+
+    def unfit_nodes(self, snapshot: Snapshot, volumes: Sequence[Volume]) -> set[str]:
+        """The ids of the nodes that cannot run the tasks of all these volumes."""
+        for volume in volumes:
+            if volume.id not in self._unfit:
+                demands = self.on(snapshot, volume)
+                self._unfit[volume.id] = {node.id for node in snapshot.nodes if not can_run(node, demands)}
+        return {node_id for volume in volumes for node_id in self._unfit[volume.id]}
+
+
+def choose_copies(snapshot: Snapshot, volume: Volume, now: float, known: Demands | None = None) -> Chosen:
     """The nodes that should hold copies of the volume. `now` is the wall-clock time."""
     wanted, primary = volume.spec.copies.count, volume.home.node_id
     present = [copy.node_id for copy in volume.copies if copy.node_id in snapshot.nodes and copy.node_id != primary]
@@ -42,16 +63,17 @@ def choose_copies(snapshot: Snapshot, volume: Volume, now: float) -> Chosen:
     copies = copies_of(snapshot, volume)
     complete = {copy.node.id for copy in copies if copy.held.generation == volume.home.generation}
     good.sort(key=lambda node_id: node_id not in complete)  # if there are too many, those with a complete copy stay
-    demands = demands_on(snapshot, volume) if wanted else ()
+    known = known or Demands()
+    demands = known.on(snapshot, volume) if wanted else ()
     unfit = [id_ for id_ in good if returns_by[id_] == float("inf") and not can_run(snapshot.nodes[id_], demands)]
     followed = _followed(snapshot, volume)
     good.sort(key=lambda node_id: (node_id in unfit, node_id not in followed))
     good = good[:wanted]
     if good and (good[-1] in unfit or (followed and good[-1] not in followed)):
-        others = {node.id for node in rank(snapshot, volume, {primary, *present}) if can_run(node, demands)}
+        others = {node.id for node in rank(snapshot, volume, {primary, *present}, known) if can_run(node, demands)}
         if others if good[-1] in unfit else others & followed:
             good.pop()  # the tasks could not run with this copy, or not with the rest of their set
-    ranked = rank(snapshot, volume, {primary, *present}) if len(good) < wanted else []
+    ranked = rank(snapshot, volume, {primary, *present}, known) if len(good) < wanted else []
     while len(good) < wanted and ranked:
         taken = {zone for node_id in (primary, *good) if (zone := zone_of(snapshot.nodes.get(node_id)))}
         # The first of the best.
@@ -72,17 +94,16 @@ def _followed(snapshot: Snapshot, volume: Volume) -> set[str]:
     return set() if first is volume else {copy.node_id for copy in first.copies}
 
 
-def rank(snapshot: Snapshot, volume: Volume, without: Collection[str]) -> list[Node]:
+def rank(snapshot: Snapshot, volume: Volume, without: Collection[str], known: Demands | None = None) -> list[Node]:
     """The nodes that can receive the volume, best first.
 
     These can run its tasks and those of its set, hold copies of the tasks' other volumes, and have the fewest copies."""
-    demands = demands_on(snapshot, volume)
-    of_set = [demand for other in others_in_set(snapshot, volume) for demand in demands_on(snapshot, other)]
-    held = Counter(copy.node_id for other in snapshot.table(kinds.VOLUME) for copy in other.copies)
+    known = known or Demands()
+    demands, unfit_for_set = known.on(snapshot, volume), known.unfit_nodes(snapshot, others_in_set(snapshot, volume))
     beside = {copy.node_id for other in siblings(snapshot, volume) for copy in other.copies}
     nodes = [node for node in snapshot.nodes if node.id not in without and can_receive(node)]
-    nodes.sort(key=lambda node: (node.id not in beside, held[node.id], node.id))
-    return sorted(nodes, key=lambda node: (not can_run(node, demands), not can_run(node, of_set)))
+    nodes.sort(key=lambda node: (node.id not in beside, len(snapshot.volumes.with_copy_on(node.id)), node.id))
+    return sorted(nodes, key=lambda node: (not can_run(node, demands), node.id in unfit_for_set))
 
 
 def siblings(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
@@ -107,8 +128,7 @@ def can_receive(node: Node | None) -> bool:
 
 
 def demands_on(snapshot: Snapshot, volume: Volume) -> Sequence[Demand]:
-    """The demands of all services that use the volume."""
-    return [demand_on(snapshot, each) for each in users_of(snapshot, volume)]
+    return Demands().on(snapshot, volume)
 
 
 def demand_on(snapshot: Snapshot, service: Service) -> Demand:
