@@ -102,6 +102,8 @@ def test_a_changed_stack_finds_everything_and_alerts_fire_and_clear(lab: TestLab
         targets = {"web web.1", *(f"swarm-agent {host.name}" for host in lab.layout.hosts)}
         targets |= {f"swarm-manager {host.name}" for host in lab.layout.managers}
         eventually(lambda: prometheus.up() == targets, timeout=120)
+        # The times of starts are empty until a task starts between two scrapes.
+        lab.swarmctl("service", "create", "--name=late", "--detach", f"--constraint=node.hostname=={NODE}", "web")
         for query in ("umbrellas == 3", *queries()):
             eventually(partial(prometheus.ask, query))
         eventually(lambda: len(prometheus.ask('swarm_service_tasks_desired{service="web"}')) == 1)  # the leader's
