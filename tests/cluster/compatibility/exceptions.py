@@ -40,6 +40,14 @@ EXCEPTIONS = (
         changelog="a new service mounts a path of the project, and a constraint names its node",
         pattern=r"became 2: .*bind\.x-on-node",
     ),
+    Change(
+        changelog="a script reads a top-level `x-` key from `stack config`",
+        pattern=r"stack config .* → no field \.x-(checks|context|domains|release-defaults)$",
+    ),
+    Change(  # the stand-in for the manual's image `api` listens on another port
+        changelog="the port of a domain is still closed at the start timeout",
+        pattern=r"port=8080,strip-path api → 0 became 7: .*port 8080 is closed",
+    ),
 )
 
 
