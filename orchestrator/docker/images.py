@@ -130,6 +130,11 @@ def _seconds(text: str | None) -> int:
         return 0
 
 
+def _microseconds(image: node.ImageInfo) -> int:
+    """When the image was made. A node knows that to the microsecond, and the further digits are noise of a float."""
+    return (image.created_at.ToNanoseconds() + 500) // 1000
+
+
 def chosen(
     found: Iterable[node.ImageInfo], filters: Filters, default_registry: str, now: float
 ) -> list[node.ImageInfo]:
@@ -141,18 +146,18 @@ def chosen(
         wanted = as_typed(reference)
         for image in newest:
             if wanted in _references(image, default_registry) or image.id.startswith((wanted, f"sha256:{wanted}")):
-                return image.created_at.ToNanoseconds()
+                return _microseconds(image)
         raise NotFound(f"No such image: {reference[:200]}")
 
     # Unlike the values of other filters, all of these must match.
     limits = (
         *map(created, filters.get("before", ())),
-        *(moment(text, now).ToNanoseconds() for text in filters.get("until", ())),
+        *(moment(text, now).ToMicroseconds() for text in filters.get("until", ())),
     )
     latest, earliest = min(limits, default=math.inf), max(map(created, filters.get("since", ())), default=-math.inf)
 
     def is_wanted(image: node.ImageInfo) -> bool:
-        at, references = image.created_at.ToNanoseconds(), _references(image, default_registry)
+        at, references = _microseconds(image), _references(image, default_registry)
         fits = {"dangling": lambda word: is_true(word) == (not names_of(image, default_registry)[0])}
         return earliest < at < latest and has_reference(patterns, references) and matches(filters, fits, image.labels)
 

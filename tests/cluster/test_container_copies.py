@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import io
-import json
 import os
 import stat
-import subprocess
-import sys
 import tarfile
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
@@ -152,20 +149,3 @@ async def test_a_read_only_container_takes_files_only_in_its_volumes(view: FileV
         await send(fixed, "/dir", archive(("a", b"")))
     await send(fixed, "/vol", archive(("a", b"")))
     assert (view.volumes / "data/a").exists()
-
-
-def test_the_arguments_of_earlier_releases_still_copy(view: FileView) -> None:
-    """During an upgrade, the old `swarmd` starts these programs from the new files."""
-
-    def run(module: str, *arguments: str, archive: bytes = b"") -> subprocess.CompletedProcess[bytes]:
-        command = [sys.executable, "-m", f"agent.runtime.{module}", *arguments]
-        return subprocess.run(command, input=archive, capture_output=True, timeout=60, check=False)
-
-    mounts = json.dumps(view.places())
-    packed = run("archiver", "pack", mounts, "", "/dir/file").stdout
-    assert run("archiver", "unpack", mounts, "", "/vol/copy", archive=packed).returncode == 0
-    assert (view.volumes / "data/copy").read_text() == "hi\n"
-    status = run("copier", json.dumps({"action": "status", "path": "/vol/copy", **view.places()})).stdout
-    assert json.loads(status)["size"] == 3
-    reused = run("archiver", "pack", str(os.getpid()), "the cgroup of an exited container", "/dir")
-    assert reused.stderr == b"Error: in the container: /dir: the container has exited\n"

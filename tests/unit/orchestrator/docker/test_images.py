@@ -104,3 +104,10 @@ def test_progress() -> None:
         "Already exists",
         "the registry has not answered yet",
     ]
+
+
+def test_the_time_that_inspect_prints_excludes_its_image() -> None:
+    for microseconds in range(123_450, 123_460):
+        image = node.ImageInfo(id="sha256:a", created_at=timestamp(1_800_000_000 + microseconds / 1e6))
+        assert not chosen([image], {"until": [f"2027-01-15T08:00:00.{microseconds}789Z"]}, "", 100.0)
+        assert chosen([image], {"until": [f"2027-01-15T08:00:00.{microseconds + 1}Z"]}, "", 100.0)
