@@ -77,11 +77,12 @@ def types_within(start: Descriptor) -> set[Descriptor]:
 
 def _answer(descriptor: Descriptor, pid: int) -> Any:
     """A message with one of each sample, wherever it has room for them."""
+    event = {"type": "container", "action": f"exec_start: {COMMAND}"}
     samples = (
         types.VolumeSpec(name=NAME, options=OPTIONS),
         containers.LocalContainerSpec(document=json.dumps({"Image": "web", "HostConfig": {"Mounts": [_MOUNT]}})),
         containers.LocalContainer(id=NAME, name=NAME, state=containers.LOCAL_CONTAINER_STATE_RUNNING, pid=pid),
-        containers.LocalEvent(type="container", action=f"exec_start: {COMMAND}"),
+        containers.LocalEvent(**event, batch=[event]),
         containers.LocalNetwork(id=NAME, spec=containers.LocalNetworkSpec(name=NAME)),
         inside.TaskUsage(task_id=NAME),
         inside.TaskProcess(pid=pid, command=COMMAND),
@@ -91,7 +92,7 @@ def _answer(descriptor: Descriptor, pid: int) -> Any:
     if descriptor in by_type:
         made.MergeFrom(by_type[descriptor])
     for field in descriptor.fields:
-        if field.message_type and types_within(field.message_type) & by_type.keys():
+        if field.message_type not in (None, descriptor) and types_within(field.message_type) & by_type.keys():
             value = getattr(made, field.name)
             (value.add() if field.is_repeated else value).MergeFrom(_answer(field.message_type, pid))
     return made
