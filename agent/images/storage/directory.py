@@ -108,7 +108,9 @@ class Storage:
                     raise disk_error(error, self.directory) from error
                 self.buildah.forget_logins()
                 await self._prepare()
-                layers = Layers(self.directory, await choose_driver(self.directory, self._rootfs_directory))
+                # A cancelled probe would leave its mount behind.
+                driver = await run_shielded(choose_driver(self.directory, self._rootfs_directory))
+                layers = Layers(self.directory, driver)
                 self._store = layers, RootFilesystems(self._rootfs_directory, layers, self._standalone_directory)
             return self._store
 

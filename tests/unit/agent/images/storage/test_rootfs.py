@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from swarm.basics.errors import InternalError, ResourceExhausted, SwarmError
 
 from agent.host import mounting
 from agent.images.storage import rootfs
+from agent.images.storage.directory import Storage
 from agent.images.storage.layers import Layers, Record
 from agent.images.storage.rootfs import RootFilesystems, choose_driver
 from tests.support.nesting import nest
@@ -75,3 +78,21 @@ async def test_a_host_that_lacks_something_for_a_moment_is_not_taken_for_one_wit
     number = errno.EINVAL
     assert await choose_driver(tmp_path / "images", tmp_path) == "vfs"
     assert list(tmp_path.iterdir()) == []
+
+
+async def test_a_cancelled_first_use_waits_for_the_probe_of_the_disk(tmp_path: Path, monkeypatch) -> None:
+    began, may_end, ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+    async def probe(*_: Path) -> str:
+        began.set()
+        await may_end.wait()
+        ended.set()
+        return "overlay"
+
+    monkeypatch.setattr("agent.images.storage.directory.choose_driver", probe)
+    opening = asyncio.create_task(Storage(tmp_path / "state", tmp_path / "run", Mock(), "", AsyncMock()).open())
+    await began.wait()
+    opening.cancel()
+    may_end.set()
+    await asyncio.wait({opening})
+    assert opening.cancelled() and ended.is_set()
