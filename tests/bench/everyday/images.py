@@ -49,7 +49,7 @@ def _image(inputs: Inputs, name: str, files: int, *, layers: int, rounds: int) -
     yield storing(f"image pull {first}:v$n", f"{first}:v$n", f"the next version, {about}", MANY)
     yield Row(f"image save -o $out/saved$n.tar {image}", about, rounds, shown_by=_saved_layers)
     yield storing("image load -i $out/saved$n.tar", image, about, rounds, on=WORKER)
-    yield Row(f"image rm {image}", about, rounds, on=WORKER, shown_by="image ls -q")
+    yield Row(f"image rm {image}", about, rounds, on=WORKER, shown_by=f"image ls -q {image}")
     yield Prepare(f"create --name c$n {image}", rounds)
     yield Row("export -o $out/exported$n.tar c$n", about, rounds, shown_by=_exported_files)
     found = f"run --rm --pull never --network none {imported} find /data -type f"
