@@ -1,4 +1,4 @@
-"""Writes commands.md, limits.md, metrics.md and kubernetes-fields.md in docs/reference from the code:
+"""Writes commands.md, metrics.md, kubernetes-fields.md and the limits of promises.md in docs/reference from the code:
 
 .venv/bin/python -m tests.command_reference
 """
@@ -45,6 +45,7 @@ from orchestrator.validation import clusters, files, networks
 
 DIRECTORY = Path(__file__).parents[1] / "docs/reference"
 GENERATED = "<!-- tests/command_reference.py writes this file -->\n"
+GENERATED_BELOW = "<!-- tests/command_reference.py writes everything below -->\n"
 
 
 def _size(count: int) -> str:
@@ -130,23 +131,25 @@ LIMITS = {
 
 
 def documents() -> dict[Path, str]:
-    pages = {"commands.md": _commands(), "limits.md": _limits(), "metrics.md": _metrics()}
+    pages = {"commands.md": _commands(), "metrics.md": _metrics()}
     pages["kubernetes-fields.md"] = _kubernetes_fields()
-    return {DIRECTORY / name: "\n".join([GENERATED, *lines]) for name, lines in pages.items()}
+    texts = {DIRECTORY / name: "\n".join([GENERATED, *lines]) for name, lines in pages.items()}
+    promises = DIRECTORY / "promises.md"
+    written = promises.read_text().partition(GENERATED_BELOW)[0]
+    return texts | {promises: written + "\n".join([GENERATED_BELOW, *_limits()])}
 
 
 def _commands() -> Iterator[str]:
     yield "# Commands\n"
     yield "All commands with their arguments and flags, as `--help` shows them."
-    yield "See also the [exit codes](exit-codes.md), the [limits](limits.md), and [what differs from Docker](docker.md).\n"
+    yield "See also the [exit codes](exit-codes.md), the [limits](promises.md#limits), and [what differs from Docker](docker.md).\n"
     for context in walk(typer.main.get_command(app)):
         yield from _section(context)
 
 
 def _limits() -> Iterator[str]:
-    yield "# Limits\n"
-    yield "The most that the swarm accepts. [Certificates and rights](identity.md#limits) has the limits of connections."
-    yield "`swarmctl status` [warns](observing.md#limits) before objects that accumulate reach their limit.\n"
+    yield "## Limits\n"
+    yield "`swarmctl status` warns before objects that accumulate reach their limit.\n"
     for title, rows in LIMITS.items():
         yield f"| {title} | at most |\n| --- | --- |"
         yield from (f"| {what} | {f'{value:,}' if isinstance(value, int) else value} |" for what, value in rows)

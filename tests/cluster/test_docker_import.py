@@ -89,7 +89,7 @@ def move_there_and_back(lab: TestLab, docker: DockerSwarm, directory: Path) -> N
 
     def follow(section: str) -> None:
         script = (
-            block_of(f"docs/guides/moving.md#{section}").replace("busybox", "web:1 busybox").replace("shop", "moved")
+            block_of(f"docs/reference/docker.md#{section}").replace("busybox", "web:1 busybox").replace("shop", "moved")
         )
         subprocess.run(["sh", "-ec", script], cwd=directory, env=os.environ | environment, check=True, timeout=300)
 
@@ -101,8 +101,8 @@ def move_there_and_back(lab: TestLab, docker: DockerSwarm, directory: Path) -> N
     (directory / "compose.yaml").write_text(WITH_DATA)
     docker.docker(1, "stack", "deploy", "-c", str(directory / "compose.yaml"), "moved")
     eventually(lambda: in_docker(look) == ["1", *owners])
-    follow("from-docker")
+    follow("move-a-stack-from-docker")
     assert lab.swarmctl("exec", "moved_db", "sh", "-c", look).split() == ["2", *owners]
-    follow("back-to-docker")
+    follow("move-back-to-docker")
     eventually(lambda: in_docker(look) == ["3", *owners])
     lab.swarmctl("volume", "rm", "moved_data")

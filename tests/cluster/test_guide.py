@@ -19,7 +19,7 @@ PARTS = (
     *(f"{DAILY}#{part}" for part in ("deploy", "look", "work-with-data", "maintain-a-host")),
     "docs/guides/observing.md#everyday-commands",
     "docs/guides/backups.md#back-up-to-a-file",
-    "docs/reference/recovery.md#a-volume-was-lost",
+    "docs/guides/backups.md#restore-a-lost-volume-from-a-file",
 )
 IMAGES = ("nginx", "nginx:1.27", "redis")  # names that the guide uses for what is the lab's own image here
 ENDLESS = ("swarmctl watch", "swarmctl dashboard", "--follow")

@@ -1,7 +1,7 @@
 """Runs the integration tests of a checkout of docker-py against one host of a new lab.
 
 It fetches nothing: busybox stands in for the images of Docker Hub.
-It fails if a test fails that docs/internals/docker-py.md does not list.
+It fails if a test fails that the README beside it does not list.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from swarm.basics.errors import SwarmError
 
 from tests.compat.host import lone_host
 
-KNOWN = Path(__file__).parents[2] / "docs/internals/docker-py.md"
+KNOWN = Path(__file__).with_name("README.md")
 SUITE = "tests/integration"
 TEST_TIMEOUT = 120  # seconds; some tests wait for ever if a container does not do what they expect
 
@@ -58,7 +58,7 @@ def report(results: str, known: str) -> int:
             counts["failed for a known reason"] += 1
         else:
             counts["failed"] += 1
-            print(f"Not in docs/internals/{KNOWN.name}: {case.get('classname')}.{case.get('name')}")
+            print(f"Not in tests/compat/{KNOWN.name}: {case.get('classname')}.{case.get('name')}")
     print(", ".join(f"{count} {outcome}" for outcome, count in counts.most_common()))
     return 1 if counts["failed"] else 0
 

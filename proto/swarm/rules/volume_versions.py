@@ -1,4 +1,4 @@
-"""Versions of a volume's contents, and how any two compare. Pure. docs/reference/volumes.md explains the model to users.
+"""Versions of a volume's contents, and how any two compare. Pure. docs/guides/volumes.md explains the model to users.
 
 A version has two parts.
 
