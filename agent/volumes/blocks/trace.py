@@ -6,6 +6,8 @@ It also reads the file system's events for a remap: a call that gives a file oth
 
 A trace that has lost an event fails for good. Two things show a loss: the kernel's note in the trace, and the disk's own count
 of written sectors.
+
+A kernel with `lockdown=confidentiality` forbids the trace. Changed files are then read whole.
 """
 
 from __future__ import annotations
