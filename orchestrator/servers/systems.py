@@ -1,6 +1,6 @@
 """The operating systems of servers: which are supported, how each is tested, and why others are refused. Pure.
 
-The checks of a setup, `./dev package` and the table in docs/reference/hosts.md all follow `SYSTEMS`.
+The checks of a setup, `./dev package` and the table in docs/guides/servers.md all follow `SYSTEMS`.
 A system that it does not list may still take part if it has apt and a recent Python.
 """
 

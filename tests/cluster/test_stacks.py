@@ -86,7 +86,7 @@ def test_two_stacks_on_one_network_build_their_images_and_find_their_own_service
     try:
         deploy = ("stack", "deploy", "--detach", "--quiet", "-c", str(tmp_path / "compose.yaml"))
         lab.swarmctl(*deploy, "one", timeout=300)
-        away = lab.outside(tmp_path / "ci", "m2", "m3")  # as docs/guides/access.md says
+        away = lab.outside(tmp_path / "ci", "m2", "m3")  # as docs/guides/users.md says
         done = subprocess.run([SWARMCTL, *deploy, "two"], env=away, capture_output=True, timeout=300, check=False)
         assert done.returncode == 0, done.stderr.decode()
         for stack in ("one", "two"):

@@ -3,7 +3,7 @@
 If a test here fails for your field, find every place that reads it, and choose its table. A field may affect other nodes and
 their tasks only as far as the managers gave its node a role. It must never decide who gets a key, and advice may have its
 text only through `swarm.text.advice`. A new entry in `SHARED` also needs a row in
-docs/reference/compromised-hosts.md.
+docs/reference/security.md#a-compromised-worker.
 """
 
 from __future__ import annotations

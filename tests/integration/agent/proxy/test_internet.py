@@ -60,7 +60,7 @@ def test_a_distant_upload_is_not_held_to_the_default_window_of_http2(node: Node,
 
 
 class Refusing(socketserver.BaseRequestHandler):
-    """Answers at once, and then discards the body, as docs/reference/https.md#limits advises."""
+    """Answers at once, and then discards the body, as docs/guides/https.md#limits advises."""
 
     def handle(self) -> None:
         with suppress(ConnectionError):

@@ -147,5 +147,5 @@ def test_the_manual_has_the_table() -> None:
     for system in systems.SYSTEMS:
         support = f"refused: {system.refusal}" if system.refusal else f"tested {system.tested}"
         table += f"| {system.name} | {system.python or '-'} | {support} |\n"
-    manual = (Path(__file__).parents[4] / "docs/reference/hosts.md").read_text()
-    assert f"{table}\n" in manual, f"docs/reference/hosts.md must have this table:\n{table}"
+    manual = (Path(__file__).parents[4] / "docs/guides/servers.md").read_text()
+    assert f"{table}\n" in manual, f"docs/guides/servers.md must have this table:\n{table}"
