@@ -171,7 +171,7 @@ def _metrics() -> Iterator[str]:
 
 def _kubernetes_fields() -> Iterator[str]:
     yield "# Fields of Kubernetes\n"
-    yield "What each field of a [manifest](kubernetes.md) does on a swarm. The first row that fits counts.\n"
+    yield "What each field of a [manifest](compose.md#kubernetes-files) does on a swarm. The first row that fits counts.\n"
     yield "* **applied**: it has its effect.\n* **harmless**: it has none, and one line of `deploy` lists all such fields."
     yield "* **warned**: it has none, and a warning says what follows.\n* **refused**: it is an error, and nothing changes."
     yield "* **refused if new**: the same, unless the service [already runs that way](compose.md#gaps-in-protection).\n"

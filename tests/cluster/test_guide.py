@@ -12,11 +12,10 @@ from tests.support.manual import block_of, text_of
 from tests.support.waiting import eventually
 
 STACK = "docs/guides/stacks.md#deploy-a-stack"
-DAILY = "docs/guides/daily.md"
 PARTS = (
     "docs/guides/services.md#run-a-service",
     STACK,
-    *(f"{DAILY}#{part}" for part in ("deploy", "look", "work-with-data", "maintain-a-host")),
+    "docs/guides/stacks.md#daily-work",
     "docs/guides/observing.md#everyday-commands",
     "docs/guides/backups.md#back-up-to-a-file",
     "docs/guides/backups.md#restore-a-lost-volume-from-a-file",

@@ -24,9 +24,10 @@ from tests.support.https.site import Site
 from tests.support.https.visitor import Visitor, enable_console, invitation_link
 from tests.support.lab import TestLab, isolate, temporary_lab
 from tests.support.laptop import Laptop
+from tests.support.manual import text_of
 from tests.support.waiting import eventually
 
-GUIDE = (Path(__file__).parents[2] / "docs/guides/previews.md").read_text()
+GUIDE = text_of("docs/guides/git.md#preview-a-branch")
 QUICK = {"update_config": {"monitor": "100ms"}, "rollback_config": {"monitor": "100ms"}}
 SLEEPS = {"image": "base", "command": ["/bin/busybox", "sleep", "1d"], "stop_signal": "SIGKILL"}
 LONG = 180.0  # seconds

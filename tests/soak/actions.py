@@ -115,7 +115,7 @@ class Team:
             self._release()
 
     def _change_password(self) -> None:
-        """By the steps of docs/guides/secrets.md."""
+        """By the steps of docs/guides/releasing.md#change-a-databases-password."""
         password = self._shop.settings["DB_PASSWORD"] = f"password-{self._new}"
         self._shop.write_settings(self._project)
         edit(compose := self._project / "compose.yaml", "rehearse: true", "rehearse: false")

@@ -1,6 +1,6 @@
 """What must hold in every history. No rule knows which scenario or fault has led to the moment that it judges.
 
-The first five are those at the top of docs/reference/releases.md.
+The first five are those of docs/guides/stacks.md#the-five-rules.
 """
 
 from __future__ import annotations
