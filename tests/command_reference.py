@@ -142,7 +142,7 @@ def documents() -> dict[Path, str]:
 def _commands() -> Iterator[str]:
     yield "# Commands\n"
     yield "All commands with their arguments and flags, as `--help` shows them."
-    yield "See also the [exit codes](exit-codes.md), the [limits](promises.md#limits),"
+    yield "See also the [exit codes](scripts.md), the [limits](promises.md#limits),"
     yield "and [what differs from Docker](docker.md).\n"
     for context in walk(typer.main.get_command(app)):
         yield from _section(context)

@@ -1,4 +1,4 @@
-"""The paths below the directories STATE and RUN (docs/internals/lookup.md#files-of-a-host)."""
+"""The paths of containers below the directories STATE and RUN. STATE survives a reboot, and RUN does not."""
 
 from __future__ import annotations
 

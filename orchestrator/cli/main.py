@@ -3,7 +3,7 @@
 To start quickly, this module imports only what every command needs. The commands are in `orchestrator.cli.commands` and are
 imported when they run (`lazy`). gRPC is imported for the first call, and rich only for output to a terminal.
 
-Every error results in one sentence on stderr and an exit code from `swarm.basics.errors` (docs/reference/exit-codes.md).
+Every error results in one sentence on stderr and an exit code from `swarm.basics.errors` (docs/reference/scripts.md).
 `SWARMCTL_DEBUG=1` adds the traceback.
 """
 

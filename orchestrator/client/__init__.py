@@ -1,4 +1,4 @@
-"""The gRPC client library that `swarmctl` and Docker's API share. It is internal (docs/reference/grpc.md).
+"""The gRPC client library that `swarmctl` and Docker's API share. It is internal (docs/reference/scripts.md).
 
     target, contexts, labs         which endpoints a command talks to
     ssh, tunnels                   logins, and the shared connections that forward the sockets of a host

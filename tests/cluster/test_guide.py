@@ -70,6 +70,6 @@ def test_the_guide_can_be_followed(lab: TestLab, tmp_path: Path) -> None:
 
 
 def test_a_program_uses_the_grpc_api(lab: TestLab, tmp_path: Path) -> None:
-    command = [sys.executable, "-c", block_of("docs/reference/grpc.md#an-example")]
+    command = [sys.executable, "-c", block_of("docs/reference/scripts.md#call-the-grpc-api")]
     printed = subprocess.check_output(command, env=lab.outside(tmp_path / "program", "m2"), text=True, timeout=120)
     assert printed == "OUTCOME_CONVERGED\n" and len(lab.running("hello")) == 3

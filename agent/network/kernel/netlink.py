@@ -2,7 +2,7 @@
 
 One batch carries many requests with a few system calls. Each request describes its action for error messages and lists
 the errors that mean "already done". It serves only the paths on which pyroute2 is too slow: those that run for each
-container, endpoint or connection (docs/internals/costs.md#netlink).
+container, endpoint or connection. `python -m tests.bench.netlink` compares the two.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""The mesh: WireGuard tunnels between all nodes, which carry the encrypted networks (docs/internals/mesh.md).
+"""The mesh: WireGuard tunnels between all nodes, which carry the encrypted networks.
+
+docs/internals/networking.md#the-mesh has a picture.
 
 * `plane` applies views and reports the node's status. `plan` decides which peers each device has, and `steps`
   when a step of a rotation is finished.

@@ -1,7 +1,9 @@
 """The replicated state of the cluster: tables, snapshots, transactions and watches. Only committed entries change it.
 
 Begin with `snapshot`, which readers use, and `transactions`, which writers use. It imports only `orchestrator.core.consensus`
-and `swarm`. See docs/internals/managers.md#the-store.
+and `swarm`.
+
+Objects are the protobuf messages of `types.proto`. Never change one that is in a snapshot; copy it first.
 """
 
 from orchestrator.core.store import kinds

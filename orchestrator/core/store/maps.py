@@ -2,6 +2,7 @@
 
 A small map is a dict, and its draft is a copy. A large map is a hash trie of `rpds`, which shares its unchanged parts with the
 previous version. Most maps are small even in a large swarm, and a dict is many times faster to read and to iterate.
+The library `immutables` is faster than `rpds`, but has no wheel for Python 3.14.
 
 The order of a map differs between managers, and that of a trie is random. Sort the keys if the order matters.
 """

@@ -1,7 +1,11 @@
 """All that the managers know and decide about volumes: where their data is, and which tasks may use it. Pure.
 
 The rule: a task starts without its earlier data only if a user has asked for exactly that. Begin with `contents`, `homes` and
-`slots`. `core.controllers.volumes` carries out the moves, and docs/internals/managers.md describes the records.
+`slots`. `core.controllers.volumes` carries out the moves.
+
+Three records say where data is. A node's report, with `Node.given`, says which contents it has and whether its word counts.
+`Volume.home` names the one node on which the tasks of a volume run. A slot's tasks show where its other volumes and directories
+are, and `Service.slot_data` stores only what no task can show.
 
     where data is
         contents, given                 what the nodes report, and whose reports count

@@ -4,7 +4,7 @@ Each error has a gRPC status, an exit code for commands, and one sentence for th
 to do. `to_status` and `from_rpc` carry an error over the wire and keep its class. Anything that is not a `SwarmError`
 is a bug. The user sees it as an `InternalError`, never as a traceback.
 
-Exit codes are stable. docs/reference/exit-codes.md lists them.
+Exit codes are stable. docs/reference/scripts.md lists them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The file system in which the sandboxes of one source keep its repository and its checkout.
 
-It is an ext4 in a sparse file, so the kernel enforces its size. The file has no name, and only a mount namespace of its own has
-it mounted. So nothing of a repository outlasts the manager. A host without loop devices or `mkfs.ext4` gets a tmpfs instead.
+It is an ext4 in a sparse file, so the kernel enforces its size; most hosts have no project quotas. The file has no name, and
+only a mount namespace of its own has it mounted. So nothing of a repository outlasts the manager.
+A host without loop devices or `mkfs.ext4` gets a tmpfs instead.
 """
 
 from __future__ import annotations

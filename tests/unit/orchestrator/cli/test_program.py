@@ -174,7 +174,7 @@ def test_words_that_make_no_sense_are_no_defect(
 
 
 def test_the_exit_codes_are_documented() -> None:
-    text = (ROOT / "docs/reference/exit-codes.md").read_text()
+    text = (ROOT / "docs/reference/scripts.md").read_text()
     documented = {int(code) for code in re.findall(r"^\| (\d+) \|", text, re.MULTILINE)}
     kinds = [
         kind for kind in vars(swarm.basics.errors).values() if isinstance(kind, type) and issubclass(kind, SwarmError)
