@@ -311,7 +311,7 @@ def command_line(pid: int) -> list[str]:
         if time.monotonic() > deadline:
             raise InternalError(f"process {pid} cannot be inspected: it is still starting")
         time.sleep(_LOAD_POLL)
-    return (words or _content(path)).decode(errors="replace").split("\0")
+    return os.fsdecode(words or _content(path)).split("\0")
 
 
 def replaced_files(pid: int) -> list[str]:
@@ -329,7 +329,7 @@ def options_of(pid: int) -> dict[str, str]:
 
 def in_group(pid: int, group: str) -> bool:
     """Whether the process is in this cgroup, or in one below it, in any hierarchy."""
-    lines = _content(Path(f"/proc/{pid}/cgroup")).decode(errors="replace").splitlines()
+    lines = os.fsdecode(_content(Path(f"/proc/{pid}/cgroup"))).splitlines()
     wanted = "/" + group.strip("/")
     return any(line.endswith(wanted) or f"{wanted}/" in line for line in lines)
 

@@ -17,6 +17,7 @@ from typing import Any
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.containers.cdi import ALL, NAME
 from swarm.specs.containers.devices import check_device, is_cdi_kind
+from swarm.text.decoding import decoded
 from swarm.v1.types_pb2 import Device, GenericResource
 
 from agent.runtime.devices import DeviceNode, find_devices
@@ -137,7 +138,7 @@ def _read(path: Path) -> tuple[str, dict[str, _Device]]:
     import yaml  # most hosts have no such files
 
     try:
-        document = (json.loads if path.suffix == ".json" else yaml.safe_load)(path.read_text())
+        document = (json.loads if path.suffix == ".json" else yaml.safe_load)(decoded(path.read_bytes(), path.name))
         kind, common = document["kind"], _edits(document.get("containerEdits") or {})
         devices = {str(each["name"]): _Device(_edits(each["containerEdits"]), common) for each in document["devices"]}
         if not is_cdi_kind(kind) or not devices or not all(map(NAME.fullmatch, devices)):

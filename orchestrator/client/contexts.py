@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.text.decoding import decoded
 
 DEFAULT = "default"  # this host, or a lab on it; it has no file
 VARIABLE = "SWARM_CONTEXT"
@@ -42,7 +43,7 @@ def chosen() -> str:
     path = _directory() / "current"
     if not os.access(path, os.F_OK):  # also if the home directory is another user's
         return DEFAULT
-    return path.read_text("utf-8-sig", "replace").strip() or DEFAULT
+    return decoded(path.read_bytes(), str(path), "surrogateescape").strip() or DEFAULT
 
 
 def read(name: str) -> Context:

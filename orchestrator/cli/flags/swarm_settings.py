@@ -19,6 +19,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli.flags.acme import AcmeFlags
 from orchestrator.cli.flags.encryption import EncryptionFlags
 from orchestrator.cli.flags.proxies import ProxyFlags
+from orchestrator.cli.flags.text_files import read_line
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers
 from orchestrator.cli.progress.flags import show_warnings
@@ -179,7 +180,7 @@ def edit_cluster(managers: Managers, edit: Callable[[types.ClusterSpec], None]) 
 def ask_for_key() -> str:
     """From a prompt, or the first line of stdin: as an argument it would show in the list of processes."""
     if not sys.stdin.isatty():
-        return sys.stdin.readline().strip()
+        return read_line().strip()
     return str(typer.prompt("Please enter unlock key", hide_input=True, err=True)).strip()
 
 

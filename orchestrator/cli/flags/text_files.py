@@ -1,4 +1,4 @@
-"""Reads the files that users name. Text is UTF-8 whatever the locale says, or UTF-16 with a byte order mark."""
+"""Reads the files that users name, and standard input. Each read has a limit, because a pipe or a device may never end."""
 
 from __future__ import annotations
 
@@ -6,15 +6,16 @@ import sys
 from pathlib import Path
 
 from swarm.basics.errors import InvalidArgument, MissingInput
-from swarm.specs.syntax.env_files import decoded
+from swarm.text.decoding import decoded, unix_lines
 
 MAX_BYTES = 1 << 20  # more than the managers accept
 MAX_TEXT = 4 << 20  # bytes; the maximum size of a message to the managers
+_STDIN = "standard input"
 
 
 def read_text(path: str) -> str:
     """The text of a file, which may also be a pipe; `-` is the standard input. Raises InvalidArgument."""
-    name = "standard input" if path == "-" else path
+    name = _STDIN if path == "-" else path
     try:
         if path == "-":
             data = sys.stdin.buffer.read(MAX_TEXT + 1)
@@ -23,12 +24,23 @@ def read_text(path: str) -> str:
                 data = file.read(MAX_TEXT + 1)
     except OSError as error:
         raise InvalidArgument(f"{name} cannot be read: {(error.strerror or str(error)).lower()}") from error
+    return unix_lines(_text(data, name))
+
+
+def read_password() -> str:
+    """All of standard input, without its last line break. Raises InvalidArgument."""
+    return _text(sys.stdin.buffer.read(MAX_TEXT + 1), _STDIN).removesuffix("\n").removesuffix("\r")
+
+
+def read_line() -> str:
+    """The next line of standard input, which may stay open. Raises InvalidArgument."""
+    return _text(sys.stdin.buffer.readline(MAX_TEXT + 1), _STDIN)
+
+
+def _text(data: bytes, name: str) -> str:
     if len(data) > MAX_TEXT:
         raise InvalidArgument(f"{name} is longer than {MAX_TEXT >> 20} MiB, the most that one file may have")
-    try:
-        return decoded(data)
-    except UnicodeDecodeError as error:
-        raise InvalidArgument(f"{name} is not a text file in UTF-8") from error
+    return decoded(data, name)
 
 
 def read_text_if_there(path: str) -> str | None:

@@ -18,6 +18,7 @@ from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.host import durable
 from swarm.identity.keys import check_issued
 from swarm.identity.peers import TlsFiles
+from swarm.text.decoding import decoded
 
 from orchestrator.client.login.addresses import LoginAddress, digest_of, parse_address
 
@@ -40,7 +41,7 @@ class StoredLogin:
     def address(self) -> LoginAddress:
         """It has no token after a logout. Raises FailedPrecondition."""
         try:
-            return parse_address(self._session.read_text(errors="replace"))
+            return parse_address(decoded(self._session.read_bytes(), str(self._session)))
         except (OSError, InvalidArgument) as error:
             raise FailedPrecondition(f"{self._session} cannot be read; log in again with a new invitation") from error
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from itertools import chain
 from shlex import quote
 
 from swarm.basics.errors import FailedPrecondition, InUse, InvalidArgument, PermissionDenied
 from swarm.identity.authorization import Action, ActionTarget, allowed
 from swarm.identity.peers import Peer
-from swarm.specs.storage.backups import WRONG_PASSWORD, check_plan, credentials
+from swarm.specs.storage.backups import WRONG_PASSWORD, check_encoding, check_plan, credentials
+from swarm.text.decoding import is_text
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.standby import is_on_standby
@@ -20,7 +22,16 @@ from orchestrator.core.volumes.homes import is_lost
 def check_secret(snapshot: Snapshot, plan: types.BackupPlan) -> None:
     """Raises NotFound or InvalidArgument unless the plan's secret has all that its target needs."""
     if plan.target:
-        credentials(plan, repository(snapshot, plan).secret)
+        secret = repository(snapshot, plan).secret
+        credentials(plan, secret)
+        if not (is_text(secret) or _user_of(snapshot, plan.secret)):  # a secret that is in use keeps its password
+            check_encoding(plan.secret, secret)
+
+
+def _user_of(snapshot: Snapshot, secret: str) -> Subject | None:
+    """One whose backups need the secret. A pattern counts as a volume."""
+    patterns = (types.Volume(spec=each.spec) for each in snapshot.table(kinds.VOLUME_PATTERN))
+    return next((each for each in chain(patterns, subjects(snapshot)) if each.spec.backups.secret == secret), None)
 
 
 def check_swarm_plan(snapshot: Snapshot, old: types.ClusterSpec, new: types.ClusterSpec, peer: Peer) -> None:
@@ -34,16 +45,16 @@ def check_swarm_plan(snapshot: Snapshot, old: types.ClusterSpec, new: types.Clus
 
 def check_secret_removal(snapshot: Snapshot, secret: types.Secret) -> None:
     """Raises InUse if backups need the secret."""
-    patterns = (types.Volume(spec=each.spec) for each in snapshot.table(kinds.VOLUME_PATTERN))
-    for subject in (*patterns, *subjects(snapshot)):
-        if subject.spec.backups.secret == secret.spec.name:
-            raise InUse(
-                f'secret "{secret.spec.name}" is used by backups; end them first: {_update(subject)} --backup-to none'
-            )
+    if subject := _user_of(snapshot, secret.spec.name):
+        raise InUse(
+            f'secret "{secret.spec.name}" is used by backups; end them first: {_update(subject)} --backup-to none'
+        )
 
 
 def check_secret_update(snapshot: Snapshot, old: types.FileSpec, new: types.FileSpec) -> None:
     """Refuses content that would lock the swarm out of its backups. Raises InvalidArgument, FailedPrecondition."""
+    if _user_of(snapshot, old.name) and is_text(old.data):
+        check_encoding(old.name, new.data)
     for subject in subjects(snapshot):
         plan, status = subject.spec.backups, subject.backup
         if plan.secret != old.name or new.data == old.data:

@@ -11,6 +11,7 @@ from typing import Any
 from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.http.messages import Document
+from swarm.text.decoding import decoded
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker.files import path_stat
@@ -120,7 +121,7 @@ async def commit(call: Call) -> Json:
         message=call.query.get("comment", ""),
         author=call.query.get("author", ""),
         pause=call.flag("pause", default=True),
-        config=body.decode(errors="replace") if body.strip() not in (b"", b"null", b"{}") else "",
+        config=decoded(body, "the request") if body.strip() not in (b"", b"null", b"{}") else "",
     )
     made = await call.node.containers.Commit(request, timeout=COMMIT_TIMEOUT)
     return {"Id": made.image_id}

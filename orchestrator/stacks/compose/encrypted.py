@@ -17,7 +17,8 @@ from typing import Any, NamedTuple
 from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.specs.containers.secret_variables import SCHEME
 from swarm.specs.syntax.checks import MAX_NAME
-from swarm.specs.syntax.env_files import Value, decoded, secret_entries
+from swarm.specs.syntax.env_files import Value, secret_entries
+from swarm.text.decoding import decoded, unix_lines
 
 from orchestrator.stacks.compose.finishing import derived_name
 from orchestrator.stacks.compose.interpolation import interpolated
@@ -225,7 +226,7 @@ class Decrypter:
         wanted, name = entry.get("x-sops"), entry.get("file")
         if wanted is False:
             return data
-        text = decoded(data, errors="replace")
+        text = unix_lines(decoded(data, name, "replace"))  # a secret may have any bytes, unless it is decrypted
         try:
             files = formats.read(text, name)
         except InvalidArgument as error:
@@ -254,7 +255,10 @@ class Decrypter:
                 "write `x-sops: true` to decrypt it with your own key, or `x-sops: false` if they decrypt it",
             )
             return data
-        return data if values is None else formats.written(files[0], with_values(files[0].documents, values))
+        if values is None:
+            return data
+        decoded(data, name)  # refuses the bytes that were replaced above
+        return formats.written(files[0], with_values(files[0].documents, values))
 
     def _is_for_stack(self, text: str, name: str) -> bool:
         file = formats.only_recipients(text, name)

@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from swarm.basics.errors import InvalidArgument
+from swarm.text.decoding import decoded, unix_lines
 
 Entry = tuple[str, os.stat_result]  # a path and its lstat
 
@@ -42,10 +43,11 @@ def ignore_file_names(dockerfile: str) -> tuple[str, ...]:
 
 
 def read_ignore_file(data: bytes) -> list[str]:
-    """The cleaned patterns. Raises InvalidArgument if the file is not UTF-8 text."""
-    if b"\0" in data:
-        raise InvalidArgument("the ignore file is not UTF-8 text; save it as UTF-8")
-    lines = re.split(r"[\r\n]", data.decode("utf-8-sig", "surrogateescape"))
+    """The cleaned patterns. Like paths, they may have any bytes but null. Raises InvalidArgument."""
+    text = decoded(data, "the ignore file", "surrogateescape")
+    if "\0" in text:
+        raise InvalidArgument("the ignore file has a null byte; save it as UTF-8")
+    lines = unix_lines(text).split("\n")
     return [_clean_pattern(line) for line in lines if line.strip() and not line.startswith("#")]
 
 

@@ -33,7 +33,7 @@ def trims(text: str) -> bool:
 def field_with_full_template(spec: types.ContainerSpec | types.FileSpec) -> str:
     """The name of a field that needs `FULL_TEMPLATES`, or an empty text."""
     if isinstance(spec, types.FileSpec):
-        return "data" if spec.template_driver and not is_plain(spec.data.decode(errors="replace")) else ""
+        return "data" if spec.template_driver and not is_plain(spec.data.decode(errors="surrogateescape")) else ""
     if not is_plain(spec.hostname) or trims(spec.hostname):
         return "hostname"  # white space would make the name invalid
     if not all(map(is_plain, spec.env)):

@@ -235,7 +235,7 @@ def expanded_file(data: bytes, subject: str, values: Values, lookup: Lookup, bud
 def expanded_command(container: types.ContainerSpec, values: Values, lookup: Lookup, budget: Budget) -> list[str]:
     """The words of a templated command and its arguments; otherwise none. See `expanded_file`."""
     words = (*container.command, *container.args) if container.templated_command else ()
-    return [
+    return [  # a secret with invalid bytes must keep giving the password that its service knows
         expanded_file(word.encode(), "the command", values, lookup, budget).decode(errors="replace") for word in words
     ]
 

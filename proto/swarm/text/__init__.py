@@ -1,1 +1,1 @@
-"""Text that users write or read: regular expressions, names of signals, escaping, and the commands in advice."""
+"""Text that users write or read: decoding, regular expressions, names of signals, escaping, and the commands in advice."""

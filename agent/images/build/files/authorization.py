@@ -6,6 +6,7 @@ import base64
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from swarm.basics.errors import InvalidArgument
+from swarm.text.decoding import decoded
 
 from agent.images.build.client import BuildClient
 
@@ -49,7 +50,7 @@ def _basic(credentials: bytes) -> str:
 
 
 async def _secret(client: BuildClient, secret_id: str) -> str:
-    text = (await client.secret(secret_id) or b"").decode("utf-8-sig", "replace").strip()
+    text = decoded(await client.secret(secret_id) or b"", f"the secret {secret_id}").strip()
     if not (text.isascii() and text.isprintable()):
         raise InvalidArgument(f"the secret {secret_id} must be one line of ASCII text")
     return text

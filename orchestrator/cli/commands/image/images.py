@@ -24,6 +24,7 @@ from swarm.v1 import node_pb2 as node
 from orchestrator.cli import completion
 from orchestrator.cli.commands.image.published import list_published, unpublish
 from orchestrator.cli.container_host import ContainerHost
+from orchestrator.cli.flags.text_files import read_line
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import UserKeys, as_json
 from orchestrator.cli.formatting.output import ListOptions
@@ -107,7 +108,7 @@ def with_password(creds: str | None) -> str | None:
         return creds
     if sys.stdin.isatty():
         return f"{creds}:{typer.prompt('Password', hide_input=True, err=True)}"
-    return f"{creds}:{sys.stdin.readline().rstrip()}"
+    return f"{creds}:{read_line().rstrip()}"
 
 
 ImageLine = tuple[node.ImageInfo, Sequence[str | Cell]]

@@ -17,6 +17,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import LoginSpec
 
 from orchestrator.cli import completion
+from orchestrator.cli.flags.text_files import read_password
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import SwarmListOptions
@@ -79,7 +80,7 @@ def credentials(options: LoginFlags) -> tuple[str, str]:
             raise InvalidArgument("--password and --password-stdin exclude each other")
         if username is None:
             raise InvalidArgument("--password-stdin needs the user name as well; give it with --username")
-        password = sys.stdin.read().removesuffix("\n").removesuffix("\r")
+        password = read_password()
     elif password is not None:
         output.note("Warning: a password in a command line is not safe; use --password-stdin.")
     elif not sys.stdin.isatty():

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import posixpath
 import re
-import sys
 from dataclasses import dataclass
 from typing import Annotated
 from urllib.parse import unquote
@@ -13,7 +12,7 @@ import typer
 from swarm.basics.errors import InvalidArgument
 from swarm.v1.sources_pb2 import SourceSpec
 
-from orchestrator.cli.flags.text_files import read_text
+from orchestrator.cli.flags.text_files import read_password, read_text
 from orchestrator.validation.sources import server_of
 
 
@@ -34,7 +33,7 @@ def credentials(options: CredentialFlags) -> SourceSpec:
     """Has only those that are given. Raises InvalidArgument."""
     spec = SourceSpec(
         username=options.username,
-        password=sys.stdin.read().strip() if options.password_stdin else "",
+        password=read_password().strip() if options.password_stdin else "",
         ca_pem=options.ca_file and read_text(options.ca_file),
         ssh_key=options.ssh_key and read_text(options.ssh_key),
         known_hosts=options.known_hosts and read_text(options.known_hosts),

@@ -17,9 +17,10 @@ from lexicon.exceptions import ProviderNotAvailableError
 from lexicon.interfaces import Provider
 from swarm.basics.errors import InvalidArgument
 from swarm.specs.networking.domains import WILDCARD
-from swarm.specs.syntax.env_files import decoded, secret_entries
+from swarm.specs.syntax.env_files import secret_entries
 from swarm.specs.syntax.quantities import truth
 from swarm.text.advice import swarmctl
+from swarm.text.decoding import decoded, has_invalid_bytes
 from swarm.v1.acme_pb2 import AcmeJob
 
 from orchestrator.features.https.client import lookups
@@ -126,10 +127,14 @@ def _settings(job: AcmeJob) -> dict[str, str]:
         )
     problem = f"the secret {job.spec.dns_secret} must have lines KEY=VALUE, and one of them must be provider=NAME"
     try:
-        found = secret_entries(decoded(job.dns_settings, errors="replace"))
+        found = secret_entries(
+            decoded(job.dns_settings, "its content", "surrogateescape")
+        )  # comments may have any bytes
         settings = {key.lower().lstrip("-").replace("-", "_"): value.text for _, key, value in found}
     except InvalidArgument as error:
         raise Problem(KIND, f"{problem}: {error}", _correct(job)) from None
+    if any(map(has_invalid_bytes, settings.values())):
+        raise Problem(KIND, f"a value in the secret {job.spec.dns_secret} is not valid UTF-8", _correct(job))
     if not settings.get("provider"):
         raise Problem(KIND, problem, _correct(job))
     return settings

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 
 from swarm.specs.containers.secret_variables import SCHEME
+from swarm.text.decoding import has_invalid_bytes
 
 from orchestrator.stacks.compose.kubernetes.document import Keys, literal
 from orchestrator.stacks.compose.kubernetes.fields import Field
@@ -133,7 +134,11 @@ class Environment:
             return _secret(name, entry.add_to(self._pod.document))
         if entry.data is None:
             entry.at.refuse("the files do not have this ConfigMap; add its manifest with another --compose-file")
-        return (entry.data or b"").decode(errors="replace")
+        text = (entry.data or b"").decode(errors="surrogateescape")
+        if has_invalid_bytes(text):
+            entry.at.refuse("a variable must be text in UTF-8; mount this value as a file")
+            return ""
+        return text
 
     def _value(self, variable: Field) -> Value | Entry | None:
         source = variable["valueFrom"]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import re
 from collections.abc import Iterator
 
@@ -10,6 +9,7 @@ from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.instruction import HereDocument, Location
 from swarm.builds.dockerfile.limits import MAX_LINE_BYTES
 from swarm.builds.limits import MAX_DOCKERFILE_BYTES
+from swarm.text.decoding import decoded
 from swarm.text.escaping import quoted
 
 _DIRECTIVE = re.compile(r"#\s*(syntax|escape|check)\s*=\s*(\S.*)", re.IGNORECASE)
@@ -20,17 +20,12 @@ _QUOTING = re.compile(r"""\\(.)|'([^']*)'|"([^"]*)\"""")
 
 
 def decode(data: bytes, file: str) -> str:
-    """Accepts UTF-8, and UTF-16 with a byte order mark. Other bytes become surrogates, which only comments may contain."""
+    """Invalid bytes become surrogates. As in Docker, comments may contain them; `check_text` refuses them elsewhere."""
     if len(data) > MAX_DOCKERFILE_BYTES:
         raise InvalidArgument(
             f"{file} is larger than the limit of {MAX_DOCKERFILE_BYTES >> 20} MiB; COPY long texts from files"
         )
-    if not data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return data.decode("utf-8-sig", "surrogateescape")
-    try:
-        return data.decode("utf-16")
-    except UnicodeDecodeError:
-        raise InvalidArgument(f"{file} is not valid UTF-16; save it as UTF-8") from None
+    return decoded(data, file, "surrogateescape")
 
 
 def check_text(text: str) -> None:

@@ -13,7 +13,7 @@ from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import some_of
 from swarm.specs.networking.domains import WILDCARD
 from swarm.specs.syntax.checks import in_field
-from swarm.specs.syntax.env_files import decoded
+from swarm.text.decoding import decoded, unix_lines
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import FileSpec
 
@@ -33,19 +33,17 @@ _SHA_CRYPT = re.compile(r"\$[56]\$(?:rounds=([1-9][0-9]{3,8})\$)?[./A-Za-z0-9]{1
 
 
 def _text(data: bytes) -> str:
-    return decoded(data, errors="replace").replace("\ufeff", "")
+    """For formats in ASCII. Their comments may have any bytes, and their own checks refuse a replaced byte elsewhere."""
+    return unix_lines(decoded(data, "the content", "replace"))
 
 
 def page_of(data: bytes) -> str:
     """Accepts only HTML, so that a wrong name publishes no password. Raises InvalidArgument."""
-    try:
-        page = data.decode("utf-8-sig")
-    except UnicodeDecodeError:
-        raise InvalidArgument("a page must be text in UTF-8") from None
+    page = decoded(data, "the page")
     if not re.match(r"(?i)\s*<(!doctype html|html)", page):
         raise InvalidArgument("a page is public, so it must be HTML that begins with <!DOCTYPE html> or <html>")
-    if len(data) > MAX_PAGE:
-        raise InvalidArgument(f"the page has {len(data)} bytes, and at most {MAX_PAGE} are allowed; link to its images")
+    if (size := len(page.encode())) > MAX_PAGE:
+        raise InvalidArgument(f"the page has {size} bytes, and at most {MAX_PAGE} are allowed; link to its images")
     return page
 
 

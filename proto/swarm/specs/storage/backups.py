@@ -9,9 +9,10 @@ from typing import NamedTuple
 from swarm.basics.errors import InvalidArgument
 from swarm.specs.scheduling.schedules import Cron
 from swarm.specs.syntax.checks import check_text, refuse
-from swarm.specs.syntax.env_files import Value, decoded, secret_entries
+from swarm.specs.syntax.env_files import Value, secret_entries
 from swarm.specs.syntax.quantities import count
 from swarm.text.advice import is_plain_name, swarmctl
+from swarm.text.decoding import decoded, unix_lines
 from swarm.v1.types_pb2 import BackupPlan, BackupStatus, ReadBack, Volume
 
 SCHEDULE = "@daily"
@@ -73,7 +74,8 @@ def has_images(plan: BackupPlan) -> bool:
 
 def credentials(plan: BackupPlan, secret: bytes) -> Credentials:
     """Reads lines KEY=VALUE and a private key. Raises InvalidArgument, whose message shows nothing of the content."""
-    text, name = decoded(secret, errors="replace"), f'secret "{plan.secret}"'
+    name = f'secret "{plan.secret}"'
+    text = unix_lines(decoded(secret, name, "replace"))  # as in earlier releases, whose repositories must open
     values = _values(_without_private_key(text), name)
     scheme = plan.target.partition(":")[0]
     for key in ("RESTIC_PASSWORD", *{"s3": _S3_KEYS, "sftp": ("SSH_HOST_KEY",)}.get(scheme, ())):
@@ -88,6 +90,16 @@ def credentials(plan: BackupPlan, secret: bytes) -> Credentials:
     return Credentials(variables, f"{private_key[0]}\n" if private_key else "", password, passwords)
 
 
+def check_encoding(name: str, secret: bytes) -> None:
+    """For content that backups begin to use. Raises InvalidArgument if it has a password that users could not type again."""
+    try:
+        decoded(secret, f'secret "{name}"')
+    except InvalidArgument as error:
+        raise InvalidArgument(
+            f"{error}. If it must open backups of an earlier release, write \ufffd (U+FFFD) for each invalid byte"
+        ) from None
+
+
 def _without_private_key(text: str) -> str:
     """The other lines keep their numbers."""
     return _PRIVATE_KEY.sub(lambda key: "\n" * key[0].count("\n"), text)
@@ -96,9 +108,9 @@ def _without_private_key(text: str) -> str:
 def _exact_password(secret: bytes) -> str:
     """Empty if the secret is broken UTF-16, which has no exact reading."""
     try:
-        text = decoded(secret, errors="surrogateescape")
+        text = decoded(secret, "the secret", "surrogateescape")
         found = {key: value.text for _, key, value in secret_entries(_without_private_key(text))}
-    except UnicodeDecodeError:
+    except InvalidArgument:
         return ""
     return found["RESTIC_PASSWORD"]
 

@@ -6,12 +6,12 @@ that of `--env-file`, in which a value is the rest of its line. Secrets with set
 
 from __future__ import annotations
 
-import codecs
 import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
 from swarm.basics.errors import InvalidArgument
+from swarm.text.decoding import unix_lines
 
 _KEY = re.compile(r"\s*(?:export\s+)?([^\s=:#'\"]+)\s*([=:])?")
 _OPENING_QUOTE = re.compile(r"[^\S\n]*(['\"])")
@@ -35,29 +35,18 @@ class Entry(NamedTuple):
     value: Value | None  # None for a key alone
 
 
-def decoded(data: bytes, errors: str = "strict") -> str:
-    """Text in UTF-8, or in UTF-16 as PowerShell saves it. Its lines end with \\n. Raises UnicodeDecodeError."""
-    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return "\n".join(_lines(data.decode("utf-16" if is_wide else "utf-8", errors)))
-
-
-def _lines(text: str) -> list[str]:
-    """Files that were joined can have a byte order mark on any line."""
-    return [line.removeprefix("\ufeff") for line in re.split(r"\r\n?|\n", text)]
-
-
 def _is_skipped(line: str) -> bool:
     return line.lstrip()[:1] in ("", "#")
 
 
 def raw_lines(text: str) -> list[str]:
     """The lines that are neither empty nor comments."""
-    return [line.lstrip() for line in _lines(text) if not _is_skipped(line)]
+    return [line.lstrip() for line in unix_lines(text).split("\n") if not _is_skipped(line)]
 
 
 def entries(text: str, file: str) -> Iterator[Entry]:
     """The entries of a `.env` file. A quoted value may span lines. Raises InvalidArgument, which shows no value."""
-    text = "\n".join(_lines(text)) + "\n"
+    text = unix_lines(text) + "\n"
     position, number = 0, 1
     while position < len(text):
         end = text.index("\n", position)
@@ -80,7 +69,7 @@ def secret_entries(text: str) -> Iterator[tuple[int, str, Value]]:
     """The number, the key and the value of each line of a secret. Raises InvalidArgument, which shows none of the content.
 
     A generated password can begin with a quote, so a value that is not properly quoted counts as it is written."""
-    for number, line in enumerate(map(str.strip, _lines(text)), 1):
+    for number, line in enumerate(map(str.strip, unix_lines(text).split("\n")), 1):
         if _is_skipped(line):
             continue
         if _CONTROL.search(line):

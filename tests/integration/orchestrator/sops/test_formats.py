@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import pytest
 import yaml
 from swarm.basics.errors import InvalidArgument
-from swarm.specs.syntax.env_files import decoded
+from swarm.text.decoding import decoded, unix_lines
 
 from orchestrator.cli.commands.stack.age_keys import DataKeys
 from orchestrator.stacks.sops import formats
@@ -59,7 +59,7 @@ def key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Key:
 
 
 def decrypt(path: Path) -> bytes:
-    (file,) = formats.read(decoded(path.read_bytes()), path.name)
+    (file,) = formats.read(unix_lines(decoded(path.read_bytes(), path.name)), path.name)
     data_key = DataKeys(Mock(side_effect=InvalidArgument("no key of the user fits")), "shop")(file, with_own_keys=True)
     assert data_key
     return formats.written(file, with_values(file.documents, decrypted_values(file, data_key)))
@@ -155,7 +155,7 @@ def test_a_damaged_file_gets_an_error_without_its_values(tmp_path: Path, key: Ke
         damaged = encrypted[:start] + text(rng) + encrypted[start + rng.choice((0, 1, 5, 80)) :]
         path.write_text(damaged)
         try:
-            if [bool(file.recipients) for file in formats.read(decoded(damaged.encode()), name)] == [True]:
+            if [bool(file.recipients) for file in formats.read(unix_lines(damaged), name)] == [True]:
                 decrypt(path)
         except InvalidArgument as error:
             errors.append(str(error))

@@ -385,11 +385,11 @@ def test_a_caller_may_have_closed_the_streams(closed: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("words", ["login -u ann --password-stdin", "swarm unlock", "system prune"])
+@pytest.mark.parametrize("words", ["login -u ann --password-stdin", "swarm unlock"])
 def test_too_much_input_is_refused(script: Script, serve: Callable[..., Served], words: str) -> None:
     served = serve(script)
-    done = spawn("--host", f"unix://{served.control_socket}", *words.split(), input="x" * (2 << 20))
-    assert done.returncode == 2 and "standard input is longer than 1 MiB" in done.stderr
+    done = spawn("--host", f"unix://{served.control_socket}", *words.split(), input="x" * (5 << 20))
+    assert done.returncode == 2 and "standard input is longer than 4 MiB" in done.stderr
 
 
 def test_output_is_utf_8_in_every_locale(tmp_path: Path) -> None:

@@ -38,8 +38,9 @@ def test_patterns_of_an_ignore_file(patterns: list[str], path: str, ignored: boo
 def test_an_ignore_file_may_have_a_byte_order_mark_and_crlf() -> None:
     data = b"\xef\xbb\xbf# comment\r\n\r\n  /a//b/  \r\n! ./c\r\n #name\r\n"
     assert read_ignore_file(data) == ["a/b", "!c", "#name"]
+    assert read_ignore_file("secrets\r\n".encode("utf-16")) == ["secrets"]
     with pytest.raises(InvalidArgument, match="save it as UTF-8"):
-        read_ignore_file("secrets".encode("utf-16"))
+        read_ignore_file("secrets".encode("utf-16-le"))
 
 
 @pytest.mark.parametrize("pattern", ["[z-a]", "!"])

@@ -78,8 +78,11 @@ def test_a_daemon_starts_without_the_modules_that_it_rarely_uses(start: str, unw
     ("start", "allowed"),
     [
         ("import agent.network.resolver", "dnslib"),
-        (SWARMD, "google grpc grpc_tools typing_extensions"),
-        (MANAGER, "google grpc grpc_tools typing_extensions cryptography _cffi_backend bcrypt pysyncobj rpds"),
+        (SWARMD, "webencodings google grpc grpc_tools typing_extensions"),
+        (
+            MANAGER,
+            "webencodings google grpc grpc_tools typing_extensions cryptography _cffi_backend bcrypt pysyncobj rpds",
+        ),
     ],
     ids=["resolver", "swarmd", "manager"],
 )

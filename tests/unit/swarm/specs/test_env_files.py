@@ -85,3 +85,9 @@ def test_env_file_warns_of_the_quotes_that_it_keeps() -> None:
     context = SettingContext(read_text=lambda _: "A='b c'\nB=it's", warn=warnings.append)
     assert file_variables([".env"], context) == ["A='b c'", "B=it's"]
     assert warnings == [".env: unlike Compose, --env-file keeps the quotes in the value of A"]
+
+
+def test_only_the_comments_of_a_dns_secret_may_have_invalid_bytes() -> None:
+    assert dns_provider._settings(AcmeJob(dns_settings=b"# B\xfcro\nprovider=ovh")) == {"provider": "ovh"}
+    with pytest.raises(dns_provider.Problem, match="not valid UTF-8"):
+        dns_provider._settings(AcmeJob(dns_settings=b"provider=ovh\nauth_password=gr\xfcn"))

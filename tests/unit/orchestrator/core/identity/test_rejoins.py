@@ -166,7 +166,7 @@ async def test_what_a_manager_signs_for_itself_counts_only_while_it_is_a_member(
     paths.raft.mkdir(parents=True)
     recovery.restore(tmp_path / "saved", paths.raft, member, data_key=paths.data_key)
     host.expire(name, Role.MANAGER)
-    monkeypatch.setattr("sys.stdin", io.StringIO("\n"))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"\n")))
     rejoining.rejoin(OfflineOptions("rejoin", paths, "10.1.0.1", name, 2378, False, None), now)
     tls = host.files.read()
     check_issued(tls.key, tls.certificate, host.cluster.authority.certificate_pem)

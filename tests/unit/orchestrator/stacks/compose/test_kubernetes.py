@@ -92,6 +92,13 @@ def test_the_printed_compose_file_is_the_same_stack(tmp_path: Path) -> None:
     assert stack(as_compose_file(model(tmp_path, "a.yaml"))) == replace(stack(MANIFESTS), has_manifests=False)
 
 
+def test_a_variable_is_not_filled_with_replaced_bytes(tmp_path: Path) -> None:
+    (tmp_path / "a.yaml").write_text(pod("env: [{name: A, valueFrom: {configMapKeyRef: {name: o, key: A}}}]"))
+    (tmp_path / "b.yaml").write_text(other("ConfigMap", fields="binaryData: {A: /A==}"))
+    with pytest.raises(InvalidArgument, match="a variable must be text in UTF-8"):
+        model(tmp_path, ".")
+
+
 def test_a_directory_with_files_from_windows_and_a_compose_file_that_overrides(tmp_path: Path) -> None:
     (tmp_path / "a.yaml").write_text("services: {p: {image: y}}")
     (tmp_path / "b.yml").write_text(pod("envFrom: [{configMapRef: {name: o}}]"), "utf-16", newline="\r\n")

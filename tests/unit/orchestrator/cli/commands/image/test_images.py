@@ -179,7 +179,7 @@ def test_a_password_need_not_stand_in_the_command_line(
     script: Script, swarmctl: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     script.answers["Pull"] = [DONE]
-    monkeypatch.setattr("sys.stdin", io.StringIO("p:w\n"))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"p:w\n")))
     assert swarmctl("image", "pull", "--creds", "u", "web").code == 0
     assert base64.b64decode(script.only("Pull").registry_auth) == b"u:p:w"
 

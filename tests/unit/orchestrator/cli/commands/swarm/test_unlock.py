@@ -24,5 +24,5 @@ def test_the_lock_may_answer_once_more(
         return control.GetInfoResponse()
 
     script.answers.update(Unlock=control.UnlockResponse(), GetInfo=info)
-    monkeypatch.setattr("sys.stdin", io.StringIO("key\n"))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"key\n")))
     assert swarmctl("swarm", "unlock").code == 0

@@ -28,7 +28,7 @@ def stored(swarm: Swarm) -> Source:
 def test_an_update_changes_only_what_it_names(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
     swarm.run(f"stack follow -d {URL} {OPTIONS}")
     expected = stored(swarm).spec
-    monkeypatch.setattr("sys.stdin", io.StringIO("new\n"))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"new\n")))
     swarm.run("source update shop --password-stdin --interval=1h")
     expected.password, expected.interval.seconds = "new", 3600
     assert stored(swarm).spec == expected
@@ -51,7 +51,7 @@ def test_following_again_names_the_dropped_options(swarm: Swarm) -> None:
 
 
 def test_a_url_can_be_corrected_until_it_was_read(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sys.stdin", io.StringIO("hush"))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"hush")))
     swarm.run("stack follow -d https://ann@gti.test/shop --password-stdin")
     assert stored(swarm).spec.username == "ann"
     swarm.run(f"stack follow -d {URL.replace('//', '//token@')}")
