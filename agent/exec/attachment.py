@@ -14,6 +14,8 @@ import signal
 import sys
 from pathlib import Path
 
+from swarm.basics.errors import SwarmError
+
 from agent.host import processes
 from agent.logs import reading
 
@@ -50,4 +52,7 @@ async def _until_recorded(container: processes.Handle, exit_code: Path, ended: a
 
 
 if __name__ == "__main__":
-    sys.exit(asyncio.run(follow(int(sys.argv[1]), Path(sys.argv[2]), Path(sys.argv[3]))))
+    try:
+        sys.exit(asyncio.run(follow(int(sys.argv[1]), Path(sys.argv[2]), Path(sys.argv[3]))))
+    except SwarmError as error:
+        sys.exit(f"Error: {error}")

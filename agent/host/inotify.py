@@ -1,27 +1,21 @@
 """Watches directories for changes with inotify, so that logs can be followed and rotated.
 
-Python has no inotify binding, so this module calls the C library. It does not report what changed: every event means
-"check again".
+It does not report what changed: every event means "check again".
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
-import os
-import struct
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from pathlib import Path
 
-from agent.host.mount_calls import libc
+from asyncinotify import Inotify, Mask, Watch
+from swarm.basics.errors import ResourceExhausted
 
-# from linux/inotify.h
-_MODIFY, _MOVED_TO, _CREATE, _DELETE, _DELETE_SELF = 0x2, 0x80, 0x100, 0x200, 0x400
-_ADD_TO_MASK, _ONE_SHOT = 0x20000000, 0x80000000
-_EVENT = struct.Struct("iIII")  # watch, mask, cookie, length of the name that follows
-_WRITES = _MODIFY | _CREATE | _DELETE | _DELETE_SELF
-POLL_PERIOD = 0.5  # seconds, if the host has no watches left
+_RENAMES = Mask.MOVED_TO | Mask.MASK_ADD | Mask.ONESHOT
+_ALL_CHANGES = _RENAMES | Mask.MODIFY | Mask.CREATE | Mask.DELETE | Mask.DELETE_SELF
 
 
 class SharedWatch:
@@ -30,9 +24,9 @@ class SharedWatch:
     Call `once` inside a `with` block of it. The instance is closed when the last of these blocks ends."""
 
     def __init__(self) -> None:
-        self._descriptor = -1
+        self._opened: tuple[Inotify, asyncio.Task[None]] | None = None
         self._users = 0
-        self._waiting: dict[int, set[asyncio.Event]] = {}  # by watch
+        self._waiting: dict[Watch, set[asyncio.Event]] = {}
 
     def __enter__(self) -> SharedWatch:
         self._users += 1
@@ -40,43 +34,50 @@ class SharedWatch:
 
     def __exit__(self, *_: object) -> None:
         self._users -= 1
-        if not self._users and self._descriptor >= 0:
-            asyncio.get_running_loop().remove_reader(self._descriptor)
-            os.close(self._descriptor)
-            self._descriptor = -1
+        if not self._users and self._opened is not None:
+            (_inotify, reader), self._opened = self._opened, None
+            reader.cancel()
 
     @contextlib.contextmanager
-    def once(self, directory: Path, *, writes: bool) -> Iterator[asyncio.Event]:
-        """Yields an event that is set at the next rename in the directory, and with `writes` at any other change too.
+    def once(self, directory: Path, *, writes: bool) -> Iterator[Callable[[], Awaitable[object]]]:
+        """Yields a function that waits for the next rename in the directory, and with `writes` for any other change too.
 
-        Later changes cost nothing until the next call. If the directory cannot be watched, the event is set after
-        POLL_PERIOD."""
-        loop, changed = asyncio.get_running_loop(), asyncio.Event()
-        if self._descriptor < 0:
-            self._descriptor = libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
-            if self._descriptor >= 0:
-                loop.add_reader(self._descriptor, self._read)
-        mask = ctypes.c_uint32(_MOVED_TO | _ADD_TO_MASK | _ONE_SHOT | (_WRITES if writes else 0))
-        watch = libc.inotify_add_watch(self._descriptor, os.fsencode(directory), mask)
-        timer = loop.call_later(POLL_PERIOD, changed.set) if watch < 0 else None
+        Later changes cost nothing until the next call. If the directory cannot be watched, only the waiting fails, with
+        ResourceExhausted. So the caller still handles what is there."""
+        try:
+            inotify = self._instance()
+            watch = inotify.add_watch(directory, _ALL_CHANGES if writes else _RENAMES)
+        except OSError as error:
+            yield partial(_fail, directory, error)
+            return
+        changed = asyncio.Event()
         self._waiting.setdefault(watch, set()).add(changed)
         try:
-            yield changed
+            yield changed.wait
         finally:
-            if timer is not None:
-                timer.cancel()
             self._waiting[watch].remove(changed)
             if not self._waiting[watch]:
                 del self._waiting[watch]
-                libc.inotify_rm_watch(self._descriptor, watch)
+                with contextlib.suppress(OSError):  # its event has removed it
+                    inotify.rm_watch(watch)
 
-    def _read(self) -> None:
-        with contextlib.suppress(BlockingIOError):
-            data, position = os.read(self._descriptor, 64 * 1024), 0
-            while position < len(data):
-                watch, _, _, length = _EVENT.unpack_from(data, position)
-                position += _EVENT.size + length
-                overflow = watch < 0
-                for number in self._waiting.keys() if overflow else self._waiting.keys() & {watch}:
-                    for changed in self._waiting[number]:
-                        changed.set()
+    def _instance(self) -> Inotify:
+        if self._opened is None:
+            inotify = Inotify()
+            reader = asyncio.create_task(self._read(inotify))
+            reader.add_done_callback(lambda _: inotify.close())
+            self._opened = inotify, reader
+        return self._opened[0]
+
+    async def _read(self, inotify: Inotify) -> None:
+        async for event in inotify:
+            for watch in self._waiting.keys() if Mask.Q_OVERFLOW in event else self._waiting.keys() & {event.watch}:
+                for changed in self._waiting[watch]:
+                    changed.set()
+
+
+async def _fail(directory: Path, error: OSError) -> None:
+    raise ResourceExhausted(
+        f"{directory} cannot be watched for new output ({error.strerror}); "
+        "raise the sysctls fs.inotify.max_user_instances and fs.inotify.max_user_watches on its host"
+    )

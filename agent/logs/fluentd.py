@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping, Sequence
-from typing import Any
 
+import msgpack
 from swarm.specs.containers.log_drivers import FLUENTD_SCHEMES, server_address
 from swarm.specs.syntax.quantities import truth
 
@@ -19,27 +19,9 @@ from agent.logs.reading import LogLine
 DEFAULT_ADDRESS, DEFAULT_PORT = "tcp://127.0.0.1:24224", 24224
 
 
-def pack(value: Any) -> bytes:
-    """MessagePack for the types that the protocol needs. `bytes` must already be packed."""
-    match value:
-        case bytes():
-            return value
-        case int():
-            return b"\xd3" + struct.pack(">q", value)
-        case str():
-            text = value.encode(errors="replace")
-            return b"\xdb" + struct.pack(">I", len(text)) + text
-        case list():
-            return b"\xdd" + struct.pack(">I", len(value)) + b"".join(map(pack, value))
-        case dict():
-            pairs = b"".join(pack(part) for pair in value.items() for part in pair)
-            return b"\xdf" + struct.pack(">I", len(value)) + pairs
-    raise TypeError(f"{type(value).__name__} cannot be packed")
-
-
-def event_time(at_ns: int) -> bytes:
+def event_time(at_ns: int) -> msgpack.ExtType:
     """Fluentd's extension type 0: seconds and nanoseconds."""
-    return b"\xd7\x00" + struct.pack(">II", at_ns // 10**9, at_ns % 10**9)
+    return msgpack.ExtType(0, struct.pack(">II", *divmod(at_ns, 10**9)))
 
 
 def record(line: LogLine, origin: Origin) -> dict[str, str]:
@@ -65,6 +47,7 @@ class Fluentd:
         self._confirmed = truth(options.get("fluentd-request-ack", "false"), "fluentd-request-ack")
 
     async def send(self, lines: Sequence[LogLine]) -> None:
+        pack = msgpack.Packer(unicode_errors="replace").pack
         events = [
             [
                 self._origin.tag,

@@ -15,7 +15,7 @@ import contextlib
 import os
 from bisect import bisect_left
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable
 from datetime import datetime
 from functools import lru_cache
 from itertools import accumulate, dropwhile, takewhile
@@ -238,16 +238,16 @@ async def _follow(
             file.skip_to_time(since_ns)
         waits = follow and not is_complete
         while True:
-            with watch.once(path.parent, writes=True) if waits else contextlib.nullcontext() as changed:
+            with watch.once(path.parent, writes=True) if waits else contextlib.nullcontext() as next_change:
                 over = exited is not None and exited.is_set()  # checked before reading, so that no last line is missed
                 while (lines := file.next_lines()) is not None:
                     yield lines
                     await asyncio.sleep(0)  # lets other tasks run while a long log is read
-                if changed is None or over or not path.parent.is_dir():
+                if next_change is None or over or not path.parent.is_dir():
                     if over:
                         yield file.unfinished()
                     return
-                await _first_of(changed, exited)
+                await _first_of(next_change(), (exited or asyncio.Event()).wait())
 
 
 class Position(NamedTuple):
@@ -431,9 +431,10 @@ class LogFile:
         return list(newest), False
 
 
-async def _first_of(*events: asyncio.Event | None) -> None:
-    waits = [asyncio.ensure_future(event.wait()) for event in events if event is not None]
+async def _first_of(*awaitables: Awaitable[object]) -> None:
+    waits = [asyncio.ensure_future(each) for each in awaitables]
     try:
-        await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+        ended, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+        ended.pop().result()
     finally:
         await cancel_and_wait(*waits)

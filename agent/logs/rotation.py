@@ -23,7 +23,7 @@ from dataclasses import asdict, dataclass
 from itertools import takewhile
 from pathlib import Path
 
-from swarm.basics.errors import InternalError
+from swarm.basics.errors import InternalError, ResourceExhausted
 from swarm.host import durable
 
 from agent.host.inotify import SharedWatch
@@ -102,7 +102,7 @@ class Rotation:
         small = self.size < self.monitor_limit  # the monitor closes larger files by itself
         while True:
             try:
-                with watch.once(self.path.parent, writes=small) as changed:
+                with watch.once(self.path.parent, writes=small) as next_change:
                     try:
                         self.link()
                     finally:
@@ -115,11 +115,11 @@ class Rotation:
                         asked_for = 0  # the file system reuses inodes
                     if await self._compress_one():
                         continue
-                    await changed.wait()
+                    await next_change()
                 if small:
                     pause = (self.size - current.st_size) / _FAST_OUTPUT
                     await asyncio.sleep(min(max(pause, SHORTEST_PAUSE), LONGEST_PAUSE))
-            except OSError as error:
+            except (OSError, ResourceExhausted) as error:
                 log.debug("%s cannot be rotated now: %s", self.path, error)
                 await asyncio.sleep(LONGEST_PAUSE)
 

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
+from asyncinotify import Inotify, Mask
+from swarm.basics.errors import ResourceExhausted
 
 from agent.host import inotify
 from agent.logs import reading
@@ -187,19 +191,14 @@ async def test_following_waits_for_a_log_that_comes_later_and_ends_with_its_dire
     assert [line async for line in lines] == []
 
 
-@pytest.mark.parametrize("has_instances_left", [True, False])
-async def test_followers_share_one_inotify_instance_or_poll(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_instances_left: bool
-) -> None:
-    opened: list[int] = []
-    init = inotify.libc.inotify_init1
+async def test_followers_share_one_inotify_instance(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    opened: list[Inotify] = []
 
-    def counted(flags: int) -> int:
-        opened.append(init(flags) if has_instances_left else -1)
+    def counted() -> Inotify:
+        opened.append(Inotify())
         return opened[-1]
 
-    monkeypatch.setattr(inotify.libc, "inotify_init1", counted)
-    monkeypatch.setattr(inotify, "POLL_PERIOD", 0.01)
+    monkeypatch.setattr(inotify, "Inotify", counted)
     logs = [tmp_path / name / "log" for name in "abc"]
     for log in logs:
         log.parent.mkdir()
@@ -216,4 +215,18 @@ async def test_followers_share_one_inotify_instance_or_poll(
             await leaving.aclose()
         exited.set()
         assert [batch for follower in followers async for batch in follower] == []
-    assert len(opened) == 1 or not has_instances_left
+    (instance,) = opened
+    await idle()
+    with pytest.raises(ValueError, match="closed"):
+        instance.add_watch(tmp_path, Mask.MODIFY)
+
+
+async def test_without_inotify_a_follower_gets_the_lines_so_far_and_the_cause(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(inotify, "Inotify", Mock(side_effect=OSError(errno.EMFILE, "Too many open files")))
+    (tmp_path / "log").write_text(record(1, "one"))
+    lines = read(tmp_path / "log", follow=True)
+    assert (await anext(lines)).line == b"one"
+    with pytest.raises(ResourceExhausted, match="max_user_instances"):
+        await anext(lines)

@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import gzip
 import os
 import random
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+from swarm.concurrency.cancellation import cancel_and_wait
 
+from agent.host import inotify
 from agent.logs import files, reading
 from agent.logs.rotation import Rotation
 from agent.logs.shipping import ship
+from tests.support.waiting import idle, until
 
 START = 1_767_225_600
 
@@ -100,6 +105,19 @@ async def test_without_the_agent_two_new_files_lose_nothing(tmp_path: Path) -> N
     assert numbers(await read(monitor.log)) == list(range(31))
     files.remove(monitor.log)
     assert files.size_and_time(monitor.log) == (0, 0)
+
+
+async def test_a_host_without_inotify_still_rotates(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(inotify, "Inotify", Mock(side_effect=OSError(errno.EMFILE, "Too many open files")))
+    monkeypatch.setattr("agent.logs.rotation.LONGEST_PAUSE", 0.01)
+    monitor, control = Monitor(tmp_path, 1000, 2), tmp_path / "control"
+    control.touch()
+    rotating = asyncio.create_task(monitor.rotation.run(control, inotify.SharedWatch()))
+    await idle()
+    monitor.write(20)
+    await until(control.read_bytes)
+    await cancel_and_wait(rotating)
+    assert rotating.cancelled()
 
 
 def bytes_read() -> int:

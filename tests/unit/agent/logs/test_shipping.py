@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import io
 import os
 import random
 import socket
@@ -11,8 +12,8 @@ import struct
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
+import msgpack
 import pytest
 
 from agent.logs.fluentd import Fluentd
@@ -105,42 +106,20 @@ async def test_syslog_over_udp_sends_a_message_for_each_line(log: Path) -> None:
     assert received == ["one", "two", "three"]
 
 
-def unpack(data: bytes) -> tuple[Any, bytes]:
-    """MessagePack as the specification has it, for the types that the protocol uses."""
-    kind, rest = data[0], data[1:]
-    if kind == 0xD3:
-        return struct.unpack(">q", rest[:8])[0], rest[8:]
-    if kind == 0xD7:
-        return struct.unpack(">bII", rest[:9]), rest[9:]
-    size, rest = struct.unpack(">I", rest[:4])[0], rest[4:]
-    if kind == 0xDB:
-        return rest[:size].decode(), rest[size:]
-    assert kind in (0xDD, 0xDF)
-    items = []
-    for _ in range(size * (1 if kind == 0xDD else 2)):
-        item, rest = unpack(rest)
-        items.append(item)
-    return (items if kind == 0xDD else dict(zip(items[::2], items[1::2], strict=True))), rest
-
-
 async def test_fluentd_gets_events_and_confirms_them(log: Path) -> None:
     server = Server()
 
     def confirm(data: bytes) -> bytes:
-        event, _ = unpack(data)
-        return b"\x81\xa3ack" + b"\xd9" + bytes([len(event[3]["chunk"])]) + event[3]["chunk"].encode()
+        return msgpack.packb({"ack": msgpack.unpackb(data)[3]["chunk"]})
 
     server.answer = confirm
     async with server.listening() as port:
         options = {"fluentd-address": f"127.0.0.1:{port}", "fluentd-request-ack": "true"}
         await finish(log, Fluentd({**options, "fluentd-sub-second-precision": "true"}, ORIGIN))
-    events, rest = [], server.data
-    while rest:
-        event, rest = unpack(rest)
-        events.append(event)
+    events = list(msgpack.Unpacker(io.BytesIO(server.data)))
     assert [event[2]["log"] for event in events] == ["one", "two", "three"]
     tag, time, first, _ = events[0]
-    assert (tag, time) == ("web", (0, 1769860800, 123456789))
+    assert (tag, time) == ("web", msgpack.ExtType(0, struct.pack(">II", 1769860800, 123456789)))
     assert first == {
         "container_id": ORIGIN.container_id, "container_name": f"/{ORIGIN.name}", "source": "stdout", "log": "one", "zone": "a",
     }  # fmt: skip

@@ -78,7 +78,7 @@ def test_a_daemon_starts_without_the_modules_that_it_rarely_uses(start: str, unw
     ("start", "allowed"),
     [
         ("import agent.network.resolver", "dnslib"),
-        (SWARMD, "webencodings google grpc grpc_tools typing_extensions"),
+        (SWARMD, "asyncinotify msgpack webencodings google grpc grpc_tools typing_extensions"),
         (
             MANAGER,
             "webencodings google grpc grpc_tools typing_extensions cryptography _cffi_backend bcrypt pysyncobj rpds",
