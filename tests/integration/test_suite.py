@@ -10,9 +10,9 @@ from collections import Counter
 import pytest
 
 from tests import GIT, ROOT
-from tests.suite import stages
+from tests.suite import changes, stages
 from tests.suite.plugin import GATE
-from tests.suite.shards import SHARDS, shard_of, touched_by
+from tests.suite.shards import SHARDS, shard_of
 
 TESTS = """
 import os, pytest
@@ -32,13 +32,17 @@ def test_flaky(): assert "BREAK" not in os.environ
 """
 
 
-def test_every_test_file_has_a_shard_and_every_pattern_a_file():
-    tracked = subprocess.check_output([*GIT, "ls-files", "-co", "--exclude-standard"], cwd=ROOT, text=True).split("\n")
+@pytest.fixture(scope="module")
+def tracked():
+    return subprocess.check_output([*GIT, "ls-files", "-co", "--exclude-standard"], cwd=ROOT, text=True).split("\n")
+
+
+def test_every_test_file_has_a_shard_and_every_pattern_a_file(tracked):
     files = [path for path in tracked if re.fullmatch(r"tests/(?!machines/)(.*/)?test_\w+\.py", path)]
     assert [path for path in files if not shard_of(path)] == []
     assert {shard_of(path) for path in files} == set(SHARDS) and len({shard.name for shard in SHARDS}) == len(SHARDS)
     for shard in SHARDS:
-        for pattern in (*(f"tests/{each}" for each in shard.tests.split()), *shard.sources.split()):
+        for pattern in (f"tests/{each}" for each in shard.tests.split()):
             assert fnmatch.filter(tracked, pattern), f"{pattern} of the shard {shard.name} matches no file"
 
 
@@ -58,17 +62,41 @@ def test_every_test_is_in_the_gate_or_in_exactly_one_shard(monkeypatch):
     assert found == collected("--ignore=tests/machines") and set(found.values()) == {1}
 
 
-def test_a_change_touches_the_shards_that_name_its_files_or_else_all():
-    def names(*paths):
-        return {shard.name for shard in touched_by(paths)}
+@pytest.mark.slow
+@pytest.mark.essential
+def test_every_directory_of_the_product_has_its_shards(tracked):
+    patterns = [*changes.FOUNDATIONS.split(), *(each for area in changes.AREAS for each in changes.patterns_of(area))]
+    assert [pattern for pattern in patterns if not fnmatch.filter(tracked, pattern)] == []
+    modules = [path for path in tracked if path.startswith(changes.PRODUCT) and not path.endswith("/__init__.py")]
+    covered = {path for pattern in patterns for path in fnmatch.filter(modules, pattern)}
+    assert [path for path in modules if path not in covered] == []
+    named = " ".join([changes.ALWAYS, *changes.AREAS.values(), *changes.SUBJECTS.values()])
+    assert set(named.split()) == {shard.name for shard in SHARDS}
 
-    always = {"unit", "integration", "simulation", "compatibility"}
-    assert names() == set()
-    assert names("agent/proxy/sites.py", "tests/cluster/test_dns.py") == {*always, "https", "networks"}
-    assert names("tests/cluster/test_new.py") == {*always, "services"}
-    assert (
-        names("proto/swarm/basics/errors.py") == names("tests/cluster/conftest.py") == {shard.name for shard in SHARDS}
-    )
+
+def touched(*paths):
+    return {shard.name for shard in changes.touched_by(paths)}.difference(changes.ALWAYS.split())
+
+
+def test_a_change_of_the_product_touches_the_shards_of_its_directory_and_its_subject():
+    commands = {"like-docker", "services", "operations"}
+    assert changes.touched_by([]) == []
+    assert touched("orchestrator/cli/formatting/new.py") == commands
+    assert touched("orchestrator/cli/commands/volume/new.py", "agent/proxy/sites.py") == {*commands, "volumes", "https"}
+    for path in ("proto/swarm/basics/errors.py", "agent/new/volumes.py"):
+        assert changes.touched_by([path]) == list(SHARDS)
+
+
+@pytest.mark.slow
+def test_a_helper_or_a_page_touches_the_shards_whose_tests_use_it():
+    assert touched("tests/cluster/test_new.py") == {"services"}
+    assert touched("tests/cluster/like_docker/scene.py") == {"like-docker"}
+    assert touched("tests/simulation/raft/world.py") == {"raft"}
+    assert touched("tests/support/lab.py") >= touched("tests/cluster/conftest.py") >= {"services", "servers", "https"}
+    assert touched("docs/internals/decisions.md") == set()
+    assert touched("docs/reference/docker.md") >= {"like-docker", "containers"}
+    assert touched("docs/guides/going-live.md") >= {"servers-live", "guides", "guides-data"}
+    assert changes.touched_by(["pyproject.toml"]) == list(SHARDS)
 
 
 @pytest.fixture

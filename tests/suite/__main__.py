@@ -11,9 +11,10 @@ from pathlib import Path
 from orchestrator.lab import lab
 from orchestrator.lab.layout import known_labs
 from tests.suite import stages, summary
+from tests.suite.changes import touched_by
 from tests.suite.plugin import GATE, QUICK
 from tests.suite.results import Results, changed_files
-from tests.suite.shards import SHARDS, touched_by
+from tests.suite.shards import SHARDS
 from tests.support import rights
 
 PARTS = [GATE, *(shard.name for shard in SHARDS)]
