@@ -229,7 +229,7 @@ async def provide_mounts(launch: Launch) -> None:
             try:
                 await launch.backends.volumes.fill_if_empty(launch.id, spec, subpath, content)
             except (SwarmError, OSError) as error:  # the container may not need these files
-                place = f"{subpath} in " * bool(subpath) + f"the volume {volume.name}"
+                place = f"{subpath} in the volume {volume.name}" if subpath else f"the volume {volume.name}"
                 launch.notices += (f"{place} did not get the image's files: {error}",)
 
 

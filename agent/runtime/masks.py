@@ -4,8 +4,8 @@ The agent puts some output into a task's status. Managers store it, viewers read
 the text is masked where it enters the agent, before anything cuts or reformats it: the output of a command in the container,
 an error of the OCI runtime, the last line of the log, and the command lines of processes.
 
-Programs seldom print a whole secret. So its *parts* are hidden: its lines, and its values after `=` or `:`. These are the
-passwords in a URL, and in a file of settings.
+Programs seldom print a whole secret. So each of its lines is hidden separately, and so is each value that follows `=` or `:`.
+That covers the password in a URL or in a configuration file. This module calls these lines and values the secret's *parts*.
 """
 
 from __future__ import annotations
@@ -29,6 +29,8 @@ _VALUE = re.compile(rb"""[=:]\s*("[^"]*"|'[^']*'|[^\s"'=:@;,&]+)""")
 
 @dataclass(frozen=True, repr=False)
 class Masks:
+    """The parts of one container's secrets, which are replaced with asterisks in its output."""
+
     parts: tuple[bytes, ...] = ()  # longest first, and without line breaks
 
     @classmethod
@@ -38,7 +40,9 @@ class Masks:
 
     @classmethod
     def load(cls, directory: Path) -> Masks:
-        """`directory` holds a container's secrets. If no masks were saved there, its configs count too. Raises OSError."""
+        """Reads the masks from the directory of a container's secrets. Raises OSError.
+
+        If none were saved there, they are made from its files, which include the configs."""
         try:
             return cls(tuple((directory / _FILE).read_bytes().splitlines()))
         except FileNotFoundError:
@@ -46,12 +50,14 @@ class Masks:
             return cls.of([*variables, *(path.read_bytes() for path in directory.glob("[0-9]*"))])
 
     def save(self, directory: Path) -> None:
-        """Raises OSError."""
+        """Writes the masks to the directory of a container's secrets. Raises OSError."""
         (directory / _FILE).touch(mode=0o600)
         (directory / _FILE).write_bytes(b"\n".join(self.parts))
 
     def hide(self, output: bytes, *, is_cut: bool = False) -> bytes:
-        """`is_cut`: the output has lost its beginning, so its first line may hold the rest of a secret."""
+        """The output with each part replaced by asterisks.
+
+        `is_cut`: the output has lost its beginning, so its first line may hold the rest of a secret and is hidden too."""
         if is_cut and self.parts:
             output = MASK + b"\n" + output.partition(b"\n")[2]
         for part in self.parts:

@@ -100,4 +100,5 @@ class Steps:
             raise DeadlineExceeded(f"it did not finish within {limit:g} s") from None
         if state.exit_code != 0:
             reason = "out of memory" if state.out_of_memory else state.reason or await self.last_line()
-            raise FailedPrecondition(f"exit code {state.exit_code}{': ' * bool(reason)}{reason}")
+            code = f"exit code {state.exit_code}"
+            raise FailedPrecondition(f"{code}: {reason}" if reason else code)

@@ -85,7 +85,7 @@ def chosen() -> str:
 
 def dev_command(verb: str, lab: str) -> str:
     """A command of `./dev` for this lab, as its reader must type it. `sudo` drops the user's variables."""
-    return sudo.as_root(f"env SWARM_LAB={lab} " * (lab != DEFAULT_LAB) + f"./dev {verb}")
+    return sudo.as_root(f"./dev {verb}" if lab == DEFAULT_LAB else f"env SWARM_LAB={lab} ./dev {verb}")
 
 
 def no_lab(name: str, root: Path | None = None) -> NotFound:

@@ -15,9 +15,10 @@ def who(record: AuditRecord) -> str:
 
 
 def action(record: AuditRecord) -> str:
-    return "refused: " * is_refusal(record) + record.action
+    return f"refused: {record.action}" if is_refusal(record) else record.action
 
 
 def details(record: AuditRecord) -> str:
-    parts = (f"{record.count} times" * (record.count > 1), record.node and f"on {record.node}", record.detail)
+    times = f"{record.count} times" if record.count > 1 else ""
+    parts = (times, record.node and f"on {record.node}", record.detail)
     return "; ".join(filter(None, parts))

@@ -31,7 +31,8 @@ def change_teams(rights: Rights, added: Iterable[str], flag: str, removed: Itera
 
 
 def described(rights: Rights) -> list[str]:
-    return ["admin"] * rights.admin + [f"{each.team}:{'deploy' if each.deploy else 'view'}" for each in rights.teams]
+    teams = [f"{each.team}:{'deploy' if each.deploy else 'view'}" for each in rights.teams]
+    return ["admin", *teams] if rights.admin else teams
 
 
 def rights_of(user: User) -> str:

@@ -41,7 +41,10 @@ def only_here(snapshot: Snapshot, node: Node) -> str:
     """Names all that exists only on the node. Empty if there is nothing."""
     data = listed([each for each in data_of_node(snapshot, node) if not each.is_elsewhere])
     images = sorted({name for name, _ in kept_only_on(snapshot, {node.id})})
-    return "; ".join(filter(None, (data, f"the image{'s' * (len(images) > 1)} {some_of(images)}" * bool(images))))
+    if not images:
+        return data
+    named = f"the {'images' if len(images) > 1 else 'image'} {some_of(images)}"
+    return f"{data}; {named}" if data else named
 
 
 def _outlook(snapshot: Snapshot, data: NodeData) -> str:

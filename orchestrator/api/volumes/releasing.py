@@ -48,9 +48,8 @@ def release(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, place
         raise InvalidArgument(f"{request.reference} has no copies; to start without it: {empty}")
     if not (chosen := stranded(snapshot, places)):
         nodes = some_of(sorted({snapshot.nodes.name_of(each.data.node_id) for each in places}))
-        raise FailedPrecondition(
-            f"no task waits for {request.reference}" + f", because its tasks can run on {nodes}" * bool(nodes)
-        )
+        reason = f", because its tasks can run on {nodes}" if nodes else ""
+        raise FailedPrecondition(f"no task waits for {request.reference}{reason}")
     node = find_node(snapshot, request.node) if request.node else None
     changes: list[Change] = []
     for service in {each.service.id: each.service for each in chosen}.values():

@@ -222,9 +222,10 @@ def open_(
         if is_member(session(context).peer()):
             raise PermissionDenied(
                 f"members of teams reach {title} only at a domain; an administrator can give it one: "
-                f"swarmctl monitoring enable --{'grafana-' * grafana}domain NAME,login=TEAM"
+                f"swarmctl monitoring enable {'--grafana-domain' if grafana else '--domain'} NAME,login=TEAM"
             ) from None
-        raise NotFound(f"{title} is not deployed; run `swarmctl monitoring enable{' --grafana' * grafana}`") from None
+        flag = " --grafana" if grafana else ""
+        raise NotFound(f"{title} is not deployed; run `swarmctl monitoring enable{flag}`") from None
     ports = [(program.port if port is None else port, program.port)]
     forward_ports(context, program.service, ports, lambda local, _: f"{title} is at http://{local}/ until Ctrl-C")
 

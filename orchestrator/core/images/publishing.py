@@ -138,10 +138,10 @@ def unpinned_warnings(snapshot: Snapshot, names: Collection[str]) -> list[str]:
     for name in names:
         specs = (service.spec for service in catalog.users_of_name(snapshot, name))
         if users := sorted(spec.name for spec in specs if not spec.task.container.image_digest):
-            several = len(users) > 1
+            noun, example = ("services", "SERVICE") if len(users) > 1 else ("service", users[0])
             warnings.append(
-                f"{name} is used without a digest by the service{'s' * several} {some_of(users)}, so other nodes do not "
-                f"get it until `swarmctl service update --image {name} {'SERVICE' if several else users[0]}`"
+                f"{name} is used without a digest by the {noun} {some_of(users)}, so other nodes do not "
+                f"get it until `swarmctl service update --image {name} {example}`"
             )
     return warnings
 
@@ -161,9 +161,10 @@ def unpublish(snapshot: Snapshot, reference: str, *, force: bool) -> list[Change
         each.spec.name for each in catalog.users_of_name(snapshot, name) if each.spec.task.container.image_in_swarm
     )
     if users and not force:
+        noun, pronoun = ("services", "them") if len(users) > 1 else ("service", "it")
         raise InUse(
-            f'image "{name}" is used by the service{"s" * (len(users) > 1)} {some_of(users)}; remove or update '
-            f"{'them' if len(users) > 1 else 'it'} first, or use --force to remove only the name"
+            f'image "{name}" is used by the {noun} {some_of(users)}; remove or update '
+            f"{pronoun} first, or use --force to remove only the name"
         )
     return [Update(_without(image, [name]))]
 

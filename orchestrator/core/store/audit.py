@@ -136,7 +136,7 @@ def _of_release(release: stacks.Release) -> tuple[str, str, str] | None:
         return "stack rehearse", release.stack, f"rehearsal {release.number}"
     if release.source == stacks.RELEASE_SOURCE_DEPLOY or not release.restores:
         return "stack deploy", release.stack, f"release {release.number}"
-    automatic = "automatically " * (release.source == stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK)
+    automatic = "automatically " if release.source == stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK else ""
     return "stack rollback", release.stack, f"release {release.number}, {automatic}back to {release.restores}"
 
 

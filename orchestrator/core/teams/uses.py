@@ -56,7 +56,7 @@ def of_task(spec: types.ServiceSpec) -> Iterator[Use]:
             if mount.type != types.MOUNT_TYPE_VOLUME:
                 continue
             if mount.source:  # other placeholders can only follow the separator
-                yield Use("volume", in_service(mount.source, spec.name), limit="read-only" * mount.read_only)
+                yield Use("volume", in_service(mount.source, spec.name), limit="read-only" if mount.read_only else "")
             yield from of_volume(mount.volume.spec)
         yield Use("image", container.image or task.container.image, container)
 

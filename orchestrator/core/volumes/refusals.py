@@ -50,7 +50,8 @@ def _refusal(snapshot: Snapshot, node: Node, found: Sequence[NodeData]) -> str:
         ways.append(f"`{swarmctl('status')}` says how to continue with what is left of {remnant.name}")
     is_down, drain = node.status.state == NODE_STATE_DOWN, swarmctl("node drain {}", reference(snapshot, node))
     if not all(each.is_directory for each in found):
-        ways.append(f"{'bring it back, and ' * is_down}move its volumes with `{drain}`")
+        move = f"move its volumes with `{drain}`"
+        ways.append(f"bring it back, and {move}" if is_down else move)
     if directory := next((each for each in found if each.is_directory), None):
         release = swarmctl("volume promote --empty {}", directory.name)
         label = swarmctl("service update --label-add {} {}", f"{FRESH_LABEL}=true", directory.services[0])

@@ -126,7 +126,9 @@ def _is_lost(snapshot: Snapshot, volume: Volume) -> bool:
 
 def _effect(volume: Volume, chosen: Candidate) -> str:
     differing = 0 if chosen.is_own else report_of(chosen.node, volume).comparison.differing
-    return f"continues from {chosen}" + f", which is known to differ in {file_count(differing)}" * bool(differing)
+    if differing:
+        return f"continues from {chosen}, which is known to differ in {file_count(differing)}"
+    return f"continues from {chosen}"
 
 
 def runs_despite_backup(snapshot: Snapshot, volume: Volume) -> bool:

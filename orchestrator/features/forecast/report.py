@@ -95,7 +95,9 @@ def summary(forecasts: Sequence[Forecast], *, is_note: bool = False) -> str:
     if first.outcome not in _SUMMARIES:
         return f"without {'any one node' if len(found) > 1 else some_of(worst.nodes, 3)}, all services keep serving"
     names = [each.name for each in worst.effects if (each.type, each.outcome) == (first.type, first.outcome)]
-    subject = f"the {first.type} " * (first.type in ("volume", "directory")) + some_of(names, 1)
+    subject = some_of(names, 1)
+    if first.type in ("volume", "directory"):
+        subject = f"the {first.type} {subject}"
     text = f"without {some_of(worst.nodes, 3)}, {_SUMMARIES[first.outcome].format(subject)}"
     alone = _gone_back_alone(worst) if first.outcome == LOSES_DATA else None
     return f"{text}, and {alone.name} would no longer match {some_of(alone.ahead, 1)}" if alone else text

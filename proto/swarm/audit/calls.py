@@ -69,7 +69,8 @@ class AuditedCall:
         is_change = self.has_written and self.method not in UNRECORDED
         if is_change or type_of(self.method):
             record = describe(self.method, self.request)
-            record.type = record.type or CHANGE * is_change
+            if is_change and not record.type:
+                record.type = CHANGE
             record.target = self.names.get(record.target, record.target)
             record.actor.CopyFrom(self.actor)
             if record.type:

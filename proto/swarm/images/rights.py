@@ -19,7 +19,7 @@ def repository_of(reference: str, default_registry: str) -> str:
     """REGISTRY/PATH, the same for all spellings. Raises InvalidArgument."""
     registry, path = registry_of(reference, default_registry), parse_image_reference(reference).path
     is_official = registry == PUBLIC_REGISTRY and "/" not in path
-    return parse_repository(f"{registry}/{'library/' * is_official}{path}")
+    return parse_repository(f"{registry}/library/{path}" if is_official else f"{registry}/{path}")
 
 
 def parse_repository(text: str) -> str:

@@ -59,4 +59,4 @@ def file_count(count: int) -> str:
 
 
 def shown_path(path: str) -> str:
-    return quotation(path[:MAX_PATH] + "…" * (len(path) > MAX_PATH))
+    return quotation(f"{path[:MAX_PATH]}…" if len(path) > MAX_PATH else path)

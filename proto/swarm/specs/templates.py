@@ -102,14 +102,13 @@ class _Group:
     def member(self, name: str) -> object:
         path, values = f"{self.path}.{name}", self.values
         if path == ".Service.Labels":
-            return defaultdict(lambda: _SAMPLE_TEXT * values.is_sample, values.labels)
+            return defaultdict(lambda: _SAMPLE_TEXT if values.is_sample else "", values.labels)
         if path in values.plain:
             return values.plain[path]
         if any(each.startswith(f"{path}.") for each in values.plain):
             return _Group(path, values)
-        raise ValueError(
-            f"{path[:40]} is not a placeholder" + f" ({self.path} has {self._members()})" * bool(self.path)
-        )
+        hint = f" ({self.path} has {self._members()})" if self.path else ""
+        raise ValueError(f"{path[:40]} is not a placeholder{hint}")
 
     def _members(self) -> str:
         paths = (each for each in (*self.values.plain, ".Service.Labels") if each.startswith(f"{self.path}."))

@@ -67,7 +67,7 @@ def step_settings(options: BuildOptions, network: Path | None) -> StepSettings:
         cpu_limits,
         dropped,
         options.limits,
-        ("memory",) * options.memory_by_default + ("pids",) * options.limits.pids_by_default,
+        (("memory",) if options.memory_by_default else ()) + (("pids",) if options.limits.pids_by_default else ()),
     )
 
 

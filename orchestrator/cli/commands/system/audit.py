@@ -86,7 +86,7 @@ def _row(record: AuditRecord) -> list[str | Cell]:
     return [
         Cell(f"{at:%Y-%m-%d %H:%M:%S}", short=f"{at:%b %d %H:%M}", value=at.isoformat()),
         Cell(wording.who(record), short=wording.who(record).partition(" as ")[0], value=record.actor.user),
-        Cell(wording.action(record), "red" * wording.is_refusal(record), value=record.action),
+        Cell(wording.action(record), "red" if wording.is_refusal(record) else "", value=record.action),
         record.target,
         Cell(wording.details(record), value=record.detail),
     ]

@@ -89,7 +89,9 @@ def to_give_up(snapshot: Snapshot, node_id: str) -> str:
     commands = remove if idle else f"{replace}; or: {remove}"  # a replacement refuses until no such data is left
     if need := next(filter(None, (why_needed(snapshot, volume_named(snapshot, name)) for name in names)), ""):
         return f"{need}. To give up the data that only that host has in {some_of(names + idle)}: {remove}"
-    data = "the data that only that host has" + f" in {some_of(idle)}" * bool(idle)
+    data = "the data that only that host has"
+    if idle:
+        data += f" in {some_of(idle)}"
     if names:
         return f"first follow the advice for {some_of(names)}. Then give up {data}: {commands}"
     return f"give up {data}: {commands}" if idle else commands

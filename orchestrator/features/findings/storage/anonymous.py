@@ -140,6 +140,8 @@ def _to_remove(name: str) -> str:
 
 
 def _runs_without(service: Service, name: str, path: str, where: str, advice: str) -> Finding:
-    problem = f"runs without the files that an earlier task wrote{f' to {path}' * bool(path)}"
+    problem = "runs without the files that an earlier task wrote"
+    if path:
+        problem += f" to {path}"
     problem += f": they are in the volume {name} on {where}"
     return finding("service", service.spec.name, "files-left-behind", problem, advice, severity=WARNING)

@@ -75,7 +75,9 @@ def _differences(snapshot: Snapshot, volume: Volume, now: float) -> Iterator[Fin
     if not shown:
         return
     is_repaired = not unsolved and not any(each.comparison.differing for each in shown)  # a failover ends a repair
-    problem = "; it also ".join(map(_described, shown)) + "; that is repaired" * is_repaired
+    problem = "; it also ".join(map(_described, shown))
+    if is_repaired:
+        problem += "; that is repaired"
     if keeper := next((each for each in shown if each.kept), None):
         advice = _to_check_kept(snapshot, name, keeper)
     else:
@@ -93,10 +95,9 @@ def _described(result: _Result) -> str:
 
 def _to_check_kept(snapshot: Snapshot, name: str, result: _Result) -> str:
     node, kept = reference(snapshot, result.node), result.kept[0]
+    when = f"when {node} is back: " if result.node.status.state == NODE_STATE_DOWN else ""
     return (
-        f"when {node} is back: "
-        * (result.node.status.state == NODE_STATE_DOWN)
-        + "the damage may be in the volume itself, so unpack these two archives and compare the files of the first: "
+        f"{when}the damage may be in the volume itself, so unpack these two archives and compare the files of the first: "
         f"`{swarmctl('volume backup --node {} {} > kept.tar', node, kept)}`, "
         f"`{swarmctl('volume backup {} > volume.tar', name)}`. "
         f"If the volume's version is the damaged one, put the file back with `{swarmctl('cp FILE SERVICE:PATH')}`. "

@@ -263,7 +263,7 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
         name,
         "copy-in-use",
         f"continued {contents} on {snapshot.nodes.name_of(volume.home.node_id)}"
-        + ", and lacks the writes since then" * bool(at)
+        + (", and lacks the writes since then" if at else "")
         + compared,
         advice,
         since=seconds_of(volume.home.since),
@@ -330,7 +330,7 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
             f"is in use on {snapshot.nodes.name_of(node_id)}; other contents are on {', '.join(shown)}",
             f"to read them{_when_back(unique[0])}: {_to_read(reference(snapshot, unique[0]), name)}"
             if unique
-            else f"if you no longer need them{' (a copy there stays)' * has_copies}: "
+            else f"if you no longer need them{' (a copy there stays)' if has_copies else ''}: "
             + swarmctl("volume rm --node {} {}", older[0] if len(older) == 1 else "NODE", name),
             severity=NOTE,
         )

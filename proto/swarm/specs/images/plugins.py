@@ -62,12 +62,12 @@ def environment(config: PluginConfig) -> list[str]:
 def privileges(config: PluginConfig) -> list[PluginPrivilege]:
     """What the plugin may do beyond an ordinary container, with Docker's names."""
     found = [
-        ("network", ["host"] * (config.network.type == "host")),
-        ("host ipc namespace", ["true"] * config.ipc_host),
-        ("host pid namespace", ["true"] * config.pid_host),
+        ("network", ["host"] if config.network.type == "host" else []),
+        ("host ipc namespace", ["true"] if config.ipc_host else []),
+        ("host pid namespace", ["true"] if config.pid_host else []),
         *(("mount", [mount.source]) for mount in config.mounts),
         *(("device", [device.path]) for device in config.linux.devices),
-        ("allow-all-devices", ["true"] * config.linux.allow_all_devices),
+        ("allow-all-devices", ["true"] if config.linux.allow_all_devices else []),
         ("capabilities", list(config.linux.capabilities)),
     ]
     return [PluginPrivilege(name=name, value=value) for name, value in found if any(value)]

@@ -85,7 +85,9 @@ def is_signed(verification: Verification) -> bool:
 def problem_of(verification: Verification) -> tuple[str, str]:
     """What is wrong with an image that is not signed as its rule demands, and what to do."""
     problem, advice = _PROBLEMS[verification.result]
-    return problem + f" ({verification.detail})" * bool(verification.detail), advice
+    if verification.detail:
+        problem += f" ({verification.detail})"
+    return problem, advice
 
 
 def violation(rule: TrustRuleSpec, image: str, verification: Verification) -> str:

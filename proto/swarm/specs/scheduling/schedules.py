@@ -60,7 +60,8 @@ def catch_up_of(schedule: Schedule) -> float:
 
 def show_time(at: float, time_zone: str, *, seconds: bool = False) -> str:
     """The time as `2026-03-29 03:00 CEST`."""
-    return datetime.fromtimestamp(at, _zone(time_zone)).strftime(f"%Y-%m-%d %H:%M{':%S' * seconds} %Z")
+    clock = "%H:%M:%S" if seconds else "%H:%M"
+    return datetime.fromtimestamp(at, _zone(time_zone)).strftime(f"%Y-%m-%d {clock} %Z")
 
 
 def _zone(name: str) -> tzinfo:

@@ -38,7 +38,11 @@ def as_tags(label: BackupSet) -> list[str]:
     tags = [tag_of(label), *(f"with={name}" for name in label.volumes)]
     if label.release:
         tags += [f"release={label.release}", f"release-id={label.release_id}"]
-    return tags + ["drift"] * label.has_drift + [PARTIAL] * label.is_partial
+    if label.has_drift:
+        tags.append("drift")
+    if label.is_partial:
+        tags.append(PARTIAL)
+    return tags
 
 
 def set_of(backup: Backup) -> BackupSet:

@@ -70,12 +70,12 @@ def sprint(*values: Any) -> Iterator[str]:
     """A space separates two values if neither is a text."""
     for number, value in enumerate(values):
         is_apart = number > 0 and not isinstance(value, str) and not isinstance(values[number - 1], str)
-        yield " " * is_apart + _formatted(value, _Directive())
+        yield (" " if is_apart else "") + _formatted(value, _Directive())
 
 
 def sprintln(*values: Any) -> Iterator[str]:
     for number, value in enumerate(values):
-        yield " " * (number > 0) + _formatted(value, _Directive())
+        yield (" " if number else "") + _formatted(value, _Directive())
     yield "\n"
 
 
@@ -111,13 +111,15 @@ def sprintf(form: str, *values: Any) -> Iterator[str]:
             yield f"%!{verb}(MISSING)"
         else:
             flags = flags.replace("+", "") if verb == "v" else flags  # `%+v` asks for the names of fields
-            directive = _Directive(verb, flags + "-" * (columns < 0), abs(columns), None if digits < 0 else digits)
+            if columns < 0:
+                flags += "-"
+            directive = _Directive(verb, flags, abs(columns), None if digits < 0 else digits)
             yield from _pieces(values[position], directive)
             position += 1
     if values[position:] and not is_reordered:
         yield "%!(EXTRA "
         for number, value in enumerate(values[position:]):
-            yield ", " * (number > 0) + _with_type(value, _Directive())
+            yield (", " if number else "") + _with_type(value, _Directive())
         yield ")"
 
 
@@ -132,12 +134,12 @@ def _pieces(value: Any, directive: _Directive) -> Iterator[str]:
     if isinstance(value, Mapping):
         yield "map["
         for number, key in enumerate(sorted(value)):
-            yield " " * (number > 0) + f"{_formatted(key, directive)}:{_formatted(value[key], directive)}"
+            yield (" " if number else "") + f"{_formatted(key, directive)}:{_formatted(value[key], directive)}"
         yield "]"
     elif isinstance(value, list | tuple):
         yield "["
         for number, each in enumerate(value):
-            yield " " * (number > 0) + _formatted(each, directive)
+            yield (" " if number else "") + _formatted(each, directive)
         yield "]"
     elif directive.verb == "T":
         yield _text(type_of(value), directive._replace(verb="s"))
@@ -163,7 +165,9 @@ def _padded(text: str, directive: _Directive, sign: str = "") -> str:
 
 
 def _sign(is_negative: bool, directive: _Directive) -> str:
-    return "-" if is_negative else "+" if "+" in directive.flags else " " * (" " in directive.flags)
+    if is_negative:
+        return "-"
+    return next((sign for sign in "+ " if sign in directive.flags), "")
 
 
 def _text(value: Any, directive: _Directive) -> str:
