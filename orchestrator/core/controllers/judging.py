@@ -142,20 +142,12 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
     serving = [task for task in snapshot.heard_tasks(service.id) if is_serving(task)]
     monitor = monitor_period(service.spec.update)
     ages = {task.id: now - seconds_of(task.status.recorded_at) for task in serving}
-    alike = [task for task in snapshot.tasks.of_service(service.id) if task.revision_id == state.revision.id]
-    new = frozenset(task.id for task in alike if not state.old_sidecars(task))
-    tasks = [
-        task
-        for task in serving
-        if task.id in new
-        and gets_verdict(service, task)
-        and (awaits_verdict(state.service, task) or (state.is_canary and not task.verdict.failure))
-        and ages[task.id] >= min(monitor, INTERVAL)
-    ]
+    new, has_old_pods = _new_tasks(snapshot, service, state)
+    due = [task for task in serving if task.id in new and ages[task.id] >= min(monitor, INTERVAL)]
+    tasks = [task for task in due if gets_verdict(service, task) and _is_on_trial(state, task)]
     if not tasks:
         return None
     has_old = any(task.id not in new for task in serving)
-    failed = {task.revision_id for task in snapshot.tasks.of_service(service.id) if task.verdict.failure}
     return Trial(
         service.id,
         state.revision.id,
@@ -166,10 +158,28 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
         is_sticky=any(route.sticky for route in service.spec.routes),
         has_share=not state.is_canary or canary_percent(service) > 0,
         front_id=tasks[0].expected.front_id,
-        rejected=frozenset(failed - {service.previous_revision_id, *(task.revision_id for task in serving)}),
+        rejected=_rejected_revisions(snapshot, service, serving),
         extendable=frozenset(task.id for task in tasks if ages[task.id] < monitor + EXTENSION and not state.is_canary),
-        new_pods=new if len(new) < len(alike) else frozenset(),
+        new_pods=new if has_old_pods else frozenset(),
     )
+
+
+def _new_tasks(snapshot: Snapshot, service: Service, state: ServiceState) -> tuple[frozenset[str], bool]:
+    """The ids of the tasks with the new revision and the new sidecars, and whether others lack only those sidecars."""
+    alike = [task for task in snapshot.tasks.of_service(service.id) if task.revision_id == state.revision.id]
+    new = frozenset(task.id for task in alike if not state.old_sidecars(task))
+    return new, len(new) < len(alike)
+
+
+def _is_on_trial(state: ServiceState, task: Task) -> bool:
+    """Whether the task still awaits its verdict. A canary stays on trial until it fails."""
+    return awaits_verdict(state.service, task) or (state.is_canary and not task.verdict.failure)
+
+
+def _rejected_revisions(snapshot: Snapshot, service: Service, serving: Sequence[Task]) -> frozenset[str]:
+    """The ids of the revisions that failed a trial and serve no more, except the previous revision."""
+    failed = {task.revision_id for task in snapshot.tasks.of_service(service.id) if task.verdict.failure}
+    return frozenset(failed - {service.previous_revision_id, *(task.revision_id for task in serving)})
 
 
 def neighbours(snapshot: Snapshot, trial: Trial, now: float) -> list[Node]:

@@ -210,25 +210,32 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
     for slot in slots:
         _list_for(state, mode, slot, progress).append(slot.newest)
     desired, expected = mode.desired(snapshot, service), expected_tasks(snapshot, service)
-    left = max(0, desired - mode.completed(snapshot, service))
-    if not service.stopped and expected > left:  # the completed tasks are still expected
-        progress.failed += filter(is_ended, progress.arrived)
-        progress.arrived = [task for task in progress.arrived if not is_ended(task)]
     if service.stopped:
         progress.pending += [task for slot in state.slots() for task in slot.leaving]
+    elif expected > max(0, desired - mode.completed(snapshot, service)):  # the completed tasks are still expected
+        progress.failed += filter(is_ended, progress.arrived)
+        progress.arrived = [task for task in progress.arrived if not is_ended(task)]
     done = 0 if main is None else mode.completed(snapshot, main)  # these pods have no sidecars any more
     lacks_node = not service.stopped and expected > desired
     if not progress.pending and len(slots) + done + len(progress.vacant) == desired and not lacks_node:
         progress.stable_in = max(_stable_in(service, progress.arrived, now), (state.watched_until or now) - now)
-    waits = service.waiting and not service.stopped
-    progress.outcome, progress.message = _outcome_of_waiting(state) if waits else _outcome(state, progress, before)
-    if progress.outcome == OUTCOME_UNSPECIFIED and not progress.message:
-        hold = "; ".join(lasting_hold(snapshot, service, now) or ())
-        watch = f"the new version {WHY_WATCHED}" if state.watched_until else ""
-        progress.message = (
-            hold or watch or stall_reason(snapshot, service, now) or _remark(state, slots) or _no_node(state)
-        )
+    progress.outcome, progress.message = _conclusion(state, slots, progress, before, now)
     return progress
+
+
+def _conclusion(
+    state: ServiceState, slots: Sequence[Slot], progress: RolloutProgress, before: UpdateStatus, now: float
+) -> tuple[Outcome.ValueType, str]:
+    """The outcome of the rollout with its message. While there is no outcome, the message says what it waits for."""
+    waits = state.service.waiting and not state.service.stopped
+    outcome, message = _outcome_of_waiting(state) if waits else _outcome(state, progress, before)
+    if outcome != OUTCOME_UNSPECIFIED or message:
+        return outcome, message
+    if hold := "; ".join(lasting_hold(state.snapshot, state.service, now) or ()):
+        return outcome, hold
+    if state.watched_until:
+        return outcome, f"the new version {WHY_WATCHED}"
+    return outcome, stall_reason(state.snapshot, state.service, now) or _remark(state, slots) or _no_node(state)
 
 
 def _vacant(snapshot: Snapshot, service: Service, now: float, *, in_rollback: bool) -> list[Task]:

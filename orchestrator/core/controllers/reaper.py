@@ -12,7 +12,7 @@ were ready, wrote, and had a snapshot. They show whether it is a database, which
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, TASK_STATE_ASSIGNED, TASK_STATE_REMOVE, Service, Task
@@ -78,26 +78,45 @@ def may_forget(snapshot: Snapshot, task: Task) -> bool:
 
 
 def _forgettable(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...], *, is_idle: bool) -> list[Task]:
+    """The tasks of one slot that may leave the store."""
     finished = [task for task in tasks if not is_wanted(task) and may_forget(snapshot, task)]
-    is_listed = any(run.number == tasks[0].run for run in service.runs) or (is_idle and not tasks[0].run)
-    if not any(map(is_wanted, tasks)) and not is_listed:
-        return finished  # the service no longer has this slot
-    keep = history_limit(snapshot)
-    revision = snapshot.revisions.get(service.revision_id)
-    if revision is not None:
-        keep = max(keep, revision.spec.task.restart.max_attempts)  # the restart policy counts these tasks
+    if not _has_slot(service, tasks, is_idle=is_idle):
+        return finished
     # Tasks of removed nodes hold their addresses until they leave the store, so remove all of them.
     unconfirmed = [task for task in finished if not is_confirmed_stopped(task)]
     unplaced = [task for task in finished if _is_noise(service, task)]
-    confirmed = [task for task in finished if is_confirmed_stopped(task) and not _is_noise(service, task)]
-    last_run = next((task for task in reversed(confirmed) if has_run(task)), None)
-    surplus = [task for task in confirmed[: max(0, len(confirmed) - keep)] if task is not last_run]
-    if surplus and may_be_database(service.spec):
-        last_ready = next((task for task in reversed(tasks) if was_ready(task, service.spec)), None)
-        last_writer = next((task for task in reversed(confirmed) if may_have_written(task)), None)
-        last_upgrade = next((task for task in reversed(tasks) if task.upgrade.HasField("snapshot_at")), None)
-        surplus = [task for task in surplus if task not in (last_ready, last_writer, last_upgrade)]
-    return unconfirmed + unplaced + surplus
+    history = [task for task in finished if is_confirmed_stopped(task) and not _is_noise(service, task)]
+    return unconfirmed + unplaced + _beyond_limit(snapshot, service, tasks, history)
+
+
+def _has_slot(service: Service, tasks: Sequence[Task], *, is_idle: bool) -> bool:
+    """Whether the service still has the slot of these tasks."""
+    if any(map(is_wanted, tasks)) or any(run.number == tasks[0].run for run in service.runs):
+        return True
+    return is_idle and not tasks[0].run
+
+
+def _beyond_limit(snapshot: Snapshot, service: Service, tasks: Sequence[Task], history: list[Task]) -> list[Task]:
+    """The oldest tasks of a slot's `history`, except those that later decisions read."""
+    keep = history_limit(snapshot)
+    if (revision := snapshot.revisions.get(service.revision_id)) is not None:
+        keep = max(keep, revision.spec.task.restart.max_attempts)  # the restart policy counts these tasks
+    oldest = history[: max(0, len(history) - keep)]
+    if not oldest:
+        return []
+    needed = [_last(history, has_run)]
+    if may_be_database(service.spec):
+        needed += (
+            _last(tasks, lambda task: was_ready(task, service.spec)),
+            _last(history, may_have_written),
+            _last(tasks, lambda task: task.upgrade.HasField("snapshot_at")),
+        )
+    needed_ids = {task.id for task in needed if task is not None}
+    return [task for task in oldest if task.id not in needed_ids]
+
+
+def _last(tasks: Sequence[Task], fits: Callable[[Task], bool]) -> Task | None:
+    return next(filter(fits, reversed(tasks)), None)
 
 
 def _showing_data(snapshot: Snapshot, service: Service, task: Task) -> set[str]:

@@ -10,13 +10,13 @@ of its quorum.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from copy import deepcopy
 
 from swarm.basics.errors import InvalidArgument
 from swarm.specs.https.closed import is_closed
 from swarm.specs.https.conflicts import route_conflicts
-from swarm.specs.https.guards import changed_guards, guards_of, prefix_of, table_with, with_guards_of
+from swarm.specs.https.guards import Prefix, changed_guards, guards_of, prefix_of, table_with, with_guards_of
 from swarm.specs.https.proxies import publishes_proxy_port
 from swarm.specs.https.routes import Routes, match_labels, needs_default_port, route_secrets, show_route
 from swarm.specs.scheduling.declarations import keep_quorum
@@ -72,38 +72,55 @@ def stack_rollback_order(snapshot: Snapshot, service: Service) -> UpdateOrder.Va
 
 
 def _restored_routes(snapshot: Snapshot, service: Service, target: ServiceRevision) -> Iterator[Route]:
+    """The routes of the service after a rollback to `target`. Later changes stay, and no route loses a guard."""
     latest = snapshot.revisions.get(service.revision_id) or ServiceRevision()
-    before, updated, now = (
-        {prefix_of(route): route for route in spec.routes} for spec in (target.spec, latest.spec, service.spec)
-    )
+    before, updated, now = _by_prefix(target.spec), _by_prefix(latest.spec), _by_prefix(service.spec)
     others = {prefix_of(route) for each in all_routed(snapshot) if each.id != service.id for route in each.spec.routes}
     before = {prefix: route for prefix, route in before.items() if not (is_closed(route) and prefix in others)}
-    revisions = sorted(snapshot.revisions.of_service(service.id), key=lambda revision: revision.number)
-    last = {prefix_of(route): route for revision in revisions for route in revision.spec.routes}
+    last = _last_routes(snapshot, service)
     table = table_with(service.spec, all_routed(snapshot))
-    earlier_ports = {
+    earlier_ports = _earlier_ports(before, updated)
+    for prefix in {**now, **before}:
+        current, route = now.get(prefix), before.get(prefix)
+        if _changed_since(updated.get(prefix), current):
+            route = current
+        elif route is not None and not route.redirect:
+            if current is None or current.redirect:
+                route = with_guards_of(route, last.get(prefix, route))
+            route = _guarded_like(snapshot, route, table.serving(prefix) or Route())
+        elif current is not None and guards_of(current):  # a missing route and a redirect cannot have guards
+            route = deepcopy(current)
+            route.port = earlier_ports.get(route.port, route.port)
+        if route is not None:
+            yield route
+
+
+def _by_prefix(spec: ServiceSpec) -> dict[Prefix, Route]:
+    return {prefix_of(route): route for route in spec.routes}
+
+
+def _last_routes(snapshot: Snapshot, service: Service) -> dict[Prefix, Route]:
+    """For each prefix, its route in the newest revision that has one."""
+    revisions = sorted(snapshot.revisions.of_service(service.id), key=lambda revision: revision.number)
+    return {prefix_of(route): route for revision in revisions for route in revision.spec.routes}
+
+
+def _earlier_ports(before: Mapping[Prefix, Route], updated: Mapping[Prefix, Route]) -> dict[int, int]:
+    """For each port that a route leads to after the update, the port that it led to before."""
+    return {
         updated[prefix].port: route.port
         for prefix, route in before.items()
         if prefix in updated and not any(each.redirect or is_closed(each) for each in (route, updated[prefix]))
     }
-    for prefix in {**now, **before}:
-        current, route = now.get(prefix), before.get(prefix)
-        serving = table.serving(prefix) or Route()
-        if _changed_since(updated.get(prefix), current):
-            route = current
-        elif route is None or route.redirect:  # neither can have guards
-            if current is not None and guards_of(current):
-                route = deepcopy(current)
-                route.port = earlier_ports.get(route.port, route.port)
-        else:
-            if current is None or current.redirect:
-                route = with_guards_of(route, last.get(prefix, route))
-            route = with_guards_of(route, serving)
-            newest = snapshot.table(kinds.SECRET).by_name(route.basic_auth.name)
-            if newest is not None and not serving.basic_auth.id:
-                route.basic_auth.id = newest.id
-        if route is not None:
-            yield route
+
+
+def _guarded_like(snapshot: Snapshot, route: Route, serving: Route) -> Route:
+    """The route with the guards of the one that serves its prefix now. A password of its own gets its newest version."""
+    route = with_guards_of(route, serving)
+    newest = snapshot.table(kinds.SECRET).by_name(route.basic_auth.name)
+    if newest is not None and not serving.basic_auth.id:
+        route.basic_auth.id = newest.id
+    return route
 
 
 def _changed_since(updated: Route | None, current: Route | None) -> bool:

@@ -41,15 +41,26 @@ def why_refused(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> W
         volume = snapshot.volumes.in_slot(name, task.service_name, task.slot) or volume_named(snapshot, name)
         if has_primary(volume) or not (is_new or known.get(name, "") not in ("", node.id)):
             continue  # thousands of nodes may have a volume of this name, so do not list them
-        found = candidates(snapshot, name)
-        own = on_node(found, node.id, own=True)
-        if own is not None and not own.is_empty and (is_new or own.is_standalone):
-            continue  # a user has restored it there, or the slot has no contents of its own yet
-        for other in (each for each in found if each.is_own and not each.is_empty and each.node_id != node.id):
-            is_free = is_new and not other.is_standalone and not is_taken(snapshot, task, source, other.node_id)
-            if is_free or other.node_id == known.get(name):
-                return stayed_behind(snapshot, task, name, snapshot.nodes[other.node_id], node)
+        if node_id := _node_with_contents(snapshot, task, source, node, known.get(name), is_new=is_new):
+            return stayed_behind(snapshot, task, name, snapshot.nodes[node_id], node)
     return None
+
+
+def _node_with_contents(
+    snapshot: Snapshot, task: Task, source: str, node: Node, known_id: str | None, *, is_new: bool
+) -> str:
+    """The id of another node that has the slot's contents of the volume `source`, or an empty string.
+
+    `known_id` is the node where the slot last had them. `is_new`: the service's only slot has not used the volume yet."""
+    found = candidates(snapshot, in_slot(source, task.service_name, task.slot))
+    own = on_node(found, node.id, own=True)
+    if own is not None and not own.is_empty and (is_new or own.is_standalone):
+        return ""  # a user has restored it there, or the slot has no contents of its own yet
+    for other in (each for each in found if each.is_own and not each.is_empty and each.node_id != node.id):
+        is_free = is_new and not other.is_standalone and not is_taken(snapshot, task, source, other.node_id)
+        if is_free or other.node_id == known_id:
+            return other.node_id
+    return ""
 
 
 def _written_on_server(snapshot: Snapshot, spec: TaskSpec) -> str:

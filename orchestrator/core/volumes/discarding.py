@@ -8,7 +8,7 @@ If another service mounts a volume by its name, that volume stays for good, like
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from swarm.specs.storage.anonymous import Owner, owner_of_anonymous
 from swarm.specs.storage.volumes import is_fresh_service, volume_mounts
@@ -22,23 +22,41 @@ MAX_UNREPORTED = 32  # removed services of which a node reports no volume yet; t
 
 
 def discard_volumes(snapshot: Snapshot) -> Iterator[Change]:
-    """Call this before the reaper sees a removed service."""
-    removed: dict[str, list[str]] = {node.id: [] for node in snapshot.nodes.with_anonymous()}
+    """Removes the anonymous volumes that no task will use again, and tells their nodes to delete them.
+
+    Call this before the reaper sees a removed service."""
     removing = sorted(service.id for service in snapshot.services if service.removing)
-    for service_id in removing:
-        writing = {task.node_id for task in snapshot.tasks.of_service(service_id) if task.status.anonymous_volumes}
-        for node_id in writing.union(node.id for node in snapshot.nodes.with_anonymous(service_id)):
-            removed.setdefault(node_id, []).append(service_id)
+    removed = _removing_by_node(snapshot, removing)
     if not (removed or removing):
         return
     mounted = {each.source for one in snapshot.services if not one.removing for each in volume_mounts(one.spec.task)}
     gone = {*removing, *(id_ for node in snapshot.nodes.with_anonymous() for id_ in node.removed_services)}
     for volume in snapshot.volumes:
-        owner = None if volume.spec.name in mounted else owner_of_anonymous(volume.spec.name)
-        if owner and (
-            owner.service_id in gone or _is_fresh(snapshot, owner.service_id) or _is_given_up(snapshot, volume)
-        ):
+        if volume.spec.name not in mounted and _is_abandoned(snapshot, volume, gone):
             yield Remove(kinds.VOLUME, volume.id)
+    yield from _tell_nodes(snapshot, removed, mounted)
+
+
+def _removing_by_node(snapshot: Snapshot, removing: Sequence[str]) -> dict[str, list[str]]:
+    """For each node with anonymous volumes, the ids of the services in `removing` that have some there."""
+    removed: dict[str, list[str]] = {node.id: [] for node in snapshot.nodes.with_anonymous()}
+    for service_id in removing:
+        writing = {task.node_id for task in snapshot.tasks.of_service(service_id) if task.status.anonymous_volumes}
+        for node_id in writing.union(node.id for node in snapshot.nodes.with_anonymous(service_id)):
+            removed.setdefault(node_id, []).append(service_id)
+    return removed
+
+
+def _is_abandoned(snapshot: Snapshot, volume: Volume, gone: Collection[str]) -> bool:
+    """Whether the volume is an anonymous one that its service no longer needs. `gone` has the ids of removed services."""
+    owner = owner_of_anonymous(volume.spec.name)
+    if not owner:
+        return False
+    return owner.service_id in gone or _is_fresh(snapshot, owner.service_id) or _is_given_up(snapshot, volume)
+
+
+def _tell_nodes(snapshot: Snapshot, removed: Mapping[str, list[str]], mounted: Collection[str]) -> Iterator[Change]:
+    """Updates each node's lists of removed services and discarded volumes. The `mounted` volumes stay."""
     last = _last_set_aside(snapshot)
     taken_over = {owner.service_id for owner in map(owner_of_anonymous, mounted) if owner}
     for node in filter(None, map(snapshot.nodes.get, sorted(removed))):

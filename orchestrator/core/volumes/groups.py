@@ -103,7 +103,7 @@ def _binds(snapshot: Snapshot, users: Users, name: str) -> bool:
 
 
 def _member(snapshot: Snapshot, users: Users, node: Node, name: str) -> Member:
-    volume, mounts = snapshot.volumes.on_node(name, node.id) or Volume(), users.mounts(name)
+    volume = snapshot.volumes.on_node(name, node.id) or Volume()
     is_home = volume.home.node_id == node.id
     if not is_home and is_superseded(snapshot, name, node):
         return Member(name, (), control.STAY_CAUSE_SUPERSEDED)
@@ -112,23 +112,34 @@ def _member(snapshot: Snapshot, users: Users, node: Node, name: str) -> Member:
     is_namesake = volume.HasField("namesake") or (
         not is_home and (is_used_elsewhere or (not here and _has_namesakes(snapshot, name, node)))
     )
+    if cause := _cause_in_mounts(snapshot, users, volume, name, node):
+        return Member(name, here, cause, is_namesake)
+    if not is_home and (volume.home.node_id or (is_namesake and not _may_move_alone(snapshot, volume, here))):
+        return Member(name, here, control.STAY_CAUSE_SHARED_NAME, is_namesake)
+    return Member(name, here, _cause_in_use(snapshot, here, volume, name, node), is_namesake)
+
+
+def _cause_in_mounts(snapshot: Snapshot, users: Users, volume: Volume, name: str, node: Node) -> Cause:
+    """Why the volume stays if no slot can take it along: it belongs to its node, or its contents are gone."""
+    mounts = users.mounts(name)
     if any(each.is_global for each in mounts):
-        cause = control.STAY_CAUSE_GLOBAL
-    elif name in node.description.missing_volumes or (is_home and is_gone(snapshot, volume)):
-        cause = control.STAY_CAUSE_MISSING
-    elif not all(each.follows_slot for each in mounts):
-        cause = control.STAY_CAUSE_PLACEHOLDER
-    elif not is_home and (volume.home.node_id or (is_namesake and not _may_move_alone(snapshot, volume, here))):
-        cause = control.STAY_CAUSE_SHARED_NAME
-    elif any(user.is_kept and _has_directory(snapshot, user, node) for user in here):
-        cause = control.STAY_CAUSE_LINKED
-    elif _is_in_doubt(snapshot, volume, name, node):
-        cause = control.STAY_CAUSE_CONFLICT
-    elif any(used.name == name and used.in_container for used in node.description.used_volumes):
-        cause = control.STAY_CAUSE_IN_CONTAINER
-    else:
-        cause = MOVES
-    return Member(name, here, cause, is_namesake)
+        return control.STAY_CAUSE_GLOBAL
+    if name in node.description.missing_volumes or (volume.home.node_id == node.id and is_gone(snapshot, volume)):
+        return control.STAY_CAUSE_MISSING
+    if not all(each.follows_slot for each in mounts):
+        return control.STAY_CAUSE_PLACEHOLDER
+    return MOVES
+
+
+def _cause_in_use(snapshot: Snapshot, here: Sequence[User], volume: Volume, name: str, node: Node) -> Cause:
+    """Why the volume stays if something on its node holds it: a directory, a conflict or a standalone container."""
+    if any(user.is_kept and _has_directory(snapshot, user, node) for user in here):
+        return control.STAY_CAUSE_LINKED
+    if _is_in_doubt(snapshot, volume, name, node):
+        return control.STAY_CAUSE_CONFLICT
+    if any(used.name == name and used.in_container for used in node.description.used_volumes):
+        return control.STAY_CAUSE_IN_CONTAINER
+    return MOVES
 
 
 def is_superseded(snapshot: Snapshot, name: str, node: Node) -> bool:

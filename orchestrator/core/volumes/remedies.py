@@ -59,37 +59,65 @@ def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
     """The commands that let the services of a lost or conflicting volume run again, the best first.
 
     The text before them says what they lose."""
-    name, found = volume.spec.name, best_first(candidates(snapshot, volume.spec.name))
+    found = best_first(candidates(snapshot, volume.spec.name))
     if quorum_using(snapshot, volume):
         return _for_member(snapshot, volume, found)
-    if runs_despite_backup(snapshot, volume):
-        found.sort(key=lambda each: not (each.is_own and each.node_id == volume.home.node_id))
-    if default := default_copy(snapshot, volume):
-        avoided = {each.node.id for each in avoided_for(snapshot, volume, default, copies_of(snapshot, volume))}
-        found.sort(key=lambda each: not each.is_own and each.node_id in avoided)
-    usable = [each for each in found if each.is_reachable and not each.is_empty]
-    remedies = [(_command(snapshot, volume, each, found), _effect(volume, each)) for each in usable]
-    absent = [each for each in found if not each.is_reachable and each.node_id != volume.home.node_id]
-    better = f"a node that is down has {absent[0]}" if absent else ""
+    found = _in_advised_order(snapshot, volume, found)
     unpin = to_unpin(snapshot, users_of(snapshot, volume), volume.home.node_id, volume.home.removed.hostname)
-    empty = unpin + swarmctl("volume promote --empty {}", name)
-    if not any(each.is_reachable and not each.is_own for each in found) and (
-        not remedies or _is_lost(snapshot, volume)
-    ):
-        restore = unpin + swarmctl("volume restore --restart --node NODE {} < ARCHIVE", name)
-        remedies.append((f"{restore}, or without a backup: {empty}", better or "no node has a copy"))
-    elif better:
-        remedies[0] = remedies[0][0], f"{remedies[0][1]}; {better}"
-    if found and not volume.home.node_id and all(each.node is None for each in found):
-        remedies.append((empty, "starts empty; the backups stay"))
+    remedies = _remedies(snapshot, volume, found, unpin)
     commands = ", or: ".join(f"{command} ({effect})" for command, effect in remedies[:MAX_REMEDIES])
     if unpin and unpin in commands:
         commands = max(origin_of(snapshot, each.spec.labels) for each in users_of(snapshot, volume)).lasting(commands)
-    restores_stack = any(each.node is None for each in usable) and _stack_with_sets(snapshot, volume)
-    where = ", and a restore of the stack loses the later writes of all its volumes" if restores_stack else ""
-    guess = MAY_REPLICATE if seat_of(snapshot, volume) else ""
-    loss = f"{'Its' if guess else 'its'} tasks lose the writes that the chosen contents lack{where}. To accept that: "
-    return f"{guess}{loss}{commands}" if guess or _is_lost(snapshot, volume) else commands
+    return _warning_of_loss(snapshot, volume, found) + commands
+
+
+def _in_advised_order(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> list[Candidate]:
+    """Moves contents that are in use to the front, and copies on avoided nodes to the back."""
+    ordered = list(found)
+    if runs_despite_backup(snapshot, volume):
+        ordered.sort(key=lambda each: not (each.is_own and each.node_id == volume.home.node_id))
+    if default := default_copy(snapshot, volume):
+        avoided = {each.node.id for each in avoided_for(snapshot, volume, default, copies_of(snapshot, volume))}
+        ordered.sort(key=lambda each: not each.is_own and each.node_id in avoided)
+    return ordered
+
+
+def _remedies(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate], unpin: str) -> list[tuple[str, str]]:
+    """Each command with its effect. `unpin` goes before the commands that start the volume on a new node."""
+    remedies = [(_command(snapshot, volume, each, found), _effect(volume, each)) for each in filter(_is_usable, found)]
+    absent = [each for each in found if not each.is_reachable and each.node_id != volume.home.node_id]
+    better = f"a node that is down has {absent[0]}" if absent else ""
+    empty = unpin + swarmctl("volume promote --empty {}", volume.spec.name)
+    has_copy = any(each.is_reachable and not each.is_own for each in found)
+    if not has_copy and (not remedies or _is_lost(snapshot, volume)):
+        restore = unpin + swarmctl("volume restore --restart --node NODE {} < ARCHIVE", volume.spec.name)
+        remedies.append((f"{restore}, or without a backup: {empty}", better or "no node has a copy"))
+    elif better:
+        command, effect = remedies[0]
+        remedies[0] = command, f"{effect}; {better}"
+    if _has_only_backups(volume, found):
+        remedies.append((empty, "starts empty; the backups stay"))
+    return remedies
+
+
+def _is_usable(candidate: Candidate) -> bool:
+    return candidate.is_reachable and not candidate.is_empty
+
+
+def _has_only_backups(volume: Volume, found: Sequence[Candidate]) -> bool:
+    return bool(found) and not volume.home.node_id and all(each.node is None for each in found)
+
+
+def _warning_of_loss(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> str:
+    """What any of the remedies loses. Empty if the volume is not lost, and its service does not seem to replicate."""
+    may_replicate = seat_of(snapshot, volume)
+    if not may_replicate and not _is_lost(snapshot, volume):
+        return ""
+    loss = "tasks lose the writes that the chosen contents lack"
+    if any(each.node is None for each in filter(_is_usable, found)) and _stack_with_sets(snapshot, volume):
+        loss += ", and a restore of the stack loses the later writes of all its volumes"
+    subject = f"{MAY_REPLICATE}Its" if may_replicate else "its"
+    return f"{subject} {loss}. To accept that: "
 
 
 def _for_member(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> str:

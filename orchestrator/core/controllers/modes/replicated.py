@@ -46,31 +46,50 @@ class Replicated(Mode):
     def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
         claimed = [slot for slot in slots if slot.current and not slot.is_canary]
         surplus = len(claimed) + len(view.idle) - self.desired(view.snapshot, view.service)
-        is_ordered = view.service.spec.ordered
         if surplus > 0:
-            victims = victims_first(view, [*claimed, *view.slots(view.idle)])
-            has_volumes = view.has_anonymous_data or any(
-                local_volumes(view.snapshot, view.whole_spec, with_fresh=False)
-            )
-            if is_ordered or has_volumes or directories_of_service(view.snapshot, view.service):
-                victims.sort(key=lambda slot: -slot.current[0].slot)
-            victims = victims[:surplus]
-            keys = {slot.key for slot in victims}
-            if is_ordered:
-                victims = [] if any(slot.leaving and not slot.current for slot in slots) else victims[:1]
-            changes = [stop(task) for slot in victims for task in slot.current]
-            return Arrangement(changes, [slot for slot in claimed if slot.key not in keys])
-        stopping, busy = {slot.key for slot in slots if slot.leaving}, {slot.key for slot in slots if slot.current}
-        runs_once = any(is_singleton(each.spec) for each in (view.service, *view.sidecars))
-        if not (is_ordered or runs_once or keeps_data(view.whole_spec)):
-            busy |= {slot.key for slot in slots if slot.leaving and not any(map(_may_leave_data, slot.leaving))}
-        awake = filterfalse(view.idle.__contains__, count(view.first_awake))
-        free = (number for number in awake if number not in busy)
-        missing = islice(free, -surplus)
-        ready = filterfalse(stopping.__contains__, _next_in_order(missing, claimed) if is_ordered else missing)
-        numbers = islice(ready, view.room)  # the next round creates the rest
-        created: list[Change] = [view.new_task(number, opens_slot=True) for number in numbers]
-        return Arrangement(created, claimed)
+            return _scale_down(view, slots, claimed, surplus)
+        return _scale_up(view, slots, claimed, -surplus)
+
+
+def _scale_down(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], surplus: int) -> Arrangement:
+    """Gives up `surplus` slots. An ordered service stops one at a time."""
+    victims = victims_first(view, [*claimed, *view.slots(view.idle)])
+    if view.service.spec.ordered or _slots_have_data(view):
+        victims.sort(key=lambda slot: -slot.current[0].slot)
+    victims = victims[:surplus]
+    keys = {slot.key for slot in victims}
+    if view.service.spec.ordered:
+        is_stopping = any(slot.leaving and not slot.current for slot in slots)
+        victims = [] if is_stopping else victims[:1]
+    changes = [stop(task) for slot in victims for task in slot.current]
+    return Arrangement(changes, [slot for slot in claimed if slot.key not in keys])
+
+
+def _slots_have_data(view: ServiceView) -> bool:
+    return (
+        view.has_anonymous_data
+        or any(local_volumes(view.snapshot, view.whole_spec, with_fresh=False))
+        or bool(directories_of_service(view.snapshot, view.service))
+    )
+
+
+def _scale_up(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], lacking: int) -> Arrangement:
+    """Opens the `lacking` slots with the lowest free numbers, except those whose old task has yet to stop."""
+    stopping, busy = {slot.key for slot in slots if slot.leaving}, {slot.key for slot in slots if slot.current}
+    if not _keeps_its_numbers(view):
+        busy |= {slot.key for slot in slots if slot.leaving and not any(map(_may_leave_data, slot.leaving))}
+    awake = filterfalse(view.idle.__contains__, count(view.first_awake))
+    missing = islice(filterfalse(busy.__contains__, awake), lacking)
+    due = _next_in_order(missing, claimed) if view.service.spec.ordered else missing
+    numbers = islice(filterfalse(stopping.__contains__, due), view.room)  # the next round creates the rest
+    created: list[Change] = [view.new_task(number, opens_slot=True) for number in numbers]
+    return Arrangement(created, claimed)
+
+
+def _keeps_its_numbers(view: ServiceView) -> bool:
+    """Whether a new task waits for a slot whose task is stopping, instead of taking a higher number."""
+    runs_once = any(is_singleton(each.spec) for each in (view.service, *view.sidecars))
+    return view.service.spec.ordered or runs_once or keeps_data(view.whole_spec)
 
 
 def _may_leave_data(task: Task) -> bool:

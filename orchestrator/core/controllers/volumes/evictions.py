@@ -11,7 +11,7 @@ itself limits how many it sends at a time. Idle volumes take turns.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from swarm.specs.storage.volumes import volume_mounts
@@ -155,20 +155,31 @@ class Evictions:
         """Brings the volumes of a waiting slot to one node that its constraints allow."""
         service, places = self.snapshot.services.get(owner[0]), self._places(owner)
         bound = {each.data.node_id for each in directories_of(self.snapshot, Task(service_id=owner[0], slot=owner[1]))}
-        places = {node_id: places.get(node_id, ()) for node_id in (*places, *bound)}
-        nodes = [node for node_id in sorted(places) if (node := self.snapshot.nodes.get(node_id))]
-        if service is None or len(nodes) < len(places) or any(node.status.state != NODE_STATE_READY for node in nodes):
+        nodes = _if_all_ready(self.snapshot, {*places, *bound})
+        if service is None or not nodes:
             return
         constraints = demand_on(self.snapshot, service).constraints
         allowed = {node.id for node in nodes if all(each.allows(node) for each in constraints)}
-        if len(nodes) == len(allowed) <= 1:
+        if len(nodes) == len(allowed) == 1:
             return
-        groups = [group for node in nodes for group in groups_of(self.snapshot, self._users, node, places[node.id])]
-        groups = [group for group in groups if not is_dispensable(self.snapshot, group)]
-        if any(move_of(self.snapshot, name, group.node) for group in groups for name in group.names):
+        groups = [group for node in nodes for group in self._needed_groups(node, places.get(node.id, ()))]
+        if any(map(self._is_moving, groups)):
             return
-        fixed = [group for group in groups if not _is_free(group, owner)]
-        staying = [*(node for node in nodes if node.id in bound), *(group.node for group in fixed)]
+        staying = [node for node in nodes if node.id in bound]
+        staying += (group.node for group in groups if not _is_free(group, owner))
+        self._gather(groups, staying, allowed)
+
+    def _needed_groups(self, node: Node, names: Sequence[str]) -> list[Group]:
+        groups = groups_of(self.snapshot, self._users, node, names)
+        return [group for group in groups if not is_dispensable(self.snapshot, group)]
+
+    def _is_moving(self, group: Group) -> bool:
+        return any(move_of(self.snapshot, name, group.node) for name in group.names)
+
+    def _gather(self, groups: Sequence[Group], staying: Sequence[Node], allowed: Collection[str]) -> None:
+        """Moves the groups to one node, which is one of their own if that is `allowed`.
+
+        The nodes in `staying` have data that cannot move, so they must all be that node."""
         anchor = next((node for node in (*staying, *(group.node for group in groups)) if node.id in allowed), None)
         if any(node is not anchor for node in staying):
             self.is_blocked = True
@@ -207,6 +218,13 @@ class Evictions:
 
 def _awaits_data(task: Task) -> bool:
     return bool(task.slot) and task.status.cause == TASK_CAUSE_AWAITS_DATA and is_live(task)
+
+
+def _if_all_ready(snapshot: Snapshot, node_ids: Collection[str]) -> list[Node]:
+    """These nodes in the order of their ids, or none if one of them is not ready."""
+    nodes = filter(None, map(snapshot.nodes.get, sorted(node_ids)))
+    ready = [node for node in nodes if node.status.state == NODE_STATE_READY]
+    return ready if len(ready) == len(node_ids) else []
 
 
 def _is_free(group: Group, owner: Owner) -> bool:
