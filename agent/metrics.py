@@ -16,6 +16,7 @@ from swarm.basics.errors import SwarmError
 from swarm.basics.names import task_name
 from swarm.http.listener import HttpListener
 from swarm.http.messages import Document
+from swarm.monitoring import table
 from swarm.monitoring.exposition import Page, load
 from swarm.v1.inside_pb2 import HostUsage
 
@@ -59,8 +60,6 @@ class AgentMetrics:
         return listener
 
     async def page(self, membership: Membership, runtime: Runtime) -> bytes:
-        from swarm.monitoring import table
-
         await load()
         page = Page()
         for result, count in self.tasks.images.items():
@@ -85,8 +84,6 @@ class AgentMetrics:
 
 
 def _add_host(page: Page, host: HostUsage) -> None:
-    from swarm.monitoring import table
-
     page.add(table.HOST_CPU, host.cpu_seconds)
     page.add(table.HOST_CPUS, host.cpus)
     page.add(table.HOST_MEMORY, host.memory_bytes)
@@ -97,8 +94,6 @@ def _add_host(page: Page, host: HostUsage) -> None:
 
 
 def _add_member(page: Page, member: Member) -> None:
-    from swarm.monitoring import table
-
     page.add(table.AGENT_TASKS, 0, "running")
     for state, count in member.tasks.by_state().items():
         page.add(table.AGENT_TASKS, count, state)
@@ -117,8 +112,6 @@ def _add_member(page: Page, member: Member) -> None:
 
 async def _add_containers(page: Page, member: Member, runtime: Runtime, known: set[str]) -> None:
     """Adds services that tasks of this node call to `known`. Most nodes know all services, but call only a few."""
-    from swarm.monitoring import table
-
     services = {each.virtual_ip: each.name for each in member.assigned.mirror.services.values() if each.virtual_ip}
     known &= set(services.values())
     for worker in member.tasks.running():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 import re
 from collections.abc import Mapping, Sequence
@@ -57,8 +58,6 @@ class Journald:
 
     def _send_as_file(self, data: bytes) -> None:
         """Sends an entry that is too large for a datagram, as a sealed file in memory."""
-        import fcntl
-
         file = os.memfd_create("entry", os.MFD_ALLOW_SEALING | os.MFD_CLOEXEC)
         try:
             with os.fdopen(os.dup(file), "wb") as writer:

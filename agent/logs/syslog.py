@@ -4,21 +4,19 @@ from __future__ import annotations
 
 import os
 import socket
+import ssl
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from swarm.host.logs import one_line
+from swarm.host.tls import client_context
 from swarm.specs.containers.log_drivers import FACILITIES, SYSLOG_SCHEMES, server_address
 from swarm.specs.syntax.quantities import truth
 
 from agent.logs.connections import Datagrams, Stream
 from agent.logs.origin import Origin
 from agent.logs.reading import LogLine
-
-if TYPE_CHECKING:
-    import ssl
 
 DEFAULT_PORTS = {"udp": 514, "tcp": 514, "tcp+tls": 6514}
 LOCAL_SOCKET = "/dev/log"
@@ -82,10 +80,6 @@ class Syslog:
 
 def tls(options: Mapping[str, str]) -> ssl.SSLContext:
     """The TLS settings from the driver's options. Raises OSError if a file cannot be read."""
-    import ssl
-
-    from swarm.host.tls import client_context
-
     authority, certificate = options.get("syslog-tls-ca-cert"), options.get("syslog-tls-cert")
     context = client_context(authority)
     if truth(options.get("syslog-tls-skip-verify", "false"), "syslog-tls-skip-verify"):

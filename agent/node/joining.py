@@ -26,6 +26,7 @@ from swarm.rpc.channels import open_local
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2_grpc import ControlStub
 
 from agent.network.host.routes import address_behind, networks
 from agent.node import description
@@ -221,8 +222,6 @@ async def _enrol(
 async def _join_tokens(manager: ManagerProcess) -> control.GetJoinTokensResponse:
     """Asks our own manager for the join tokens, and retries until it leads. It has no deadline, so use it inside a
     timeout."""
-    from swarm.v1.control_pb2_grpc import ControlStub  # workers never need it
-
     async with open_local(manager.control_socket) as channel:
 
         async def ask() -> control.GetJoinTokensResponse:

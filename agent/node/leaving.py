@@ -20,6 +20,7 @@ from swarm.identity.peers import Role
 from swarm.rpc.channels import open_local
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2_grpc import ControlStub
 
 from agent.node.member import Member
 from agent.node.parts import LeaveTimeouts
@@ -68,8 +69,6 @@ async def leave_managers(member: Member, *, force: bool) -> None:
                 "--force"
             )
         return
-    from swarm.v1.control_pb2_grpc import ControlStub  # workers never need it
-
     async with open_local(member.role.manager.control_socket) as channel:
         stub = ControlStub(channel)
         try:

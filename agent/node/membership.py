@@ -31,6 +31,7 @@ from swarm.version import VERSION
 
 from agent.network.host.routes import address_behind
 from agent.node import description, leftovers
+from agent.node.leaving import leave_managers, stop_tasks
 from agent.node.manager_process import ManagerProcess
 from agent.node.member import Member
 from agent.node.parts import NodeParts
@@ -254,8 +255,6 @@ class Membership:
     async def leave(self, force: bool) -> node.LocalState:
         """Ends this node's membership. Without `force`, raises FailedPrecondition if the swarm would lose its
         quorum."""
-        from agent.node.leaving import leave_managers, stop_tasks
-
         member = self.member
         if member is None:
             raise FailedPrecondition("this node is not part of a swarm")

@@ -12,11 +12,13 @@ from typing import Any
 from swarm.audit.calls import note_name
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.host import attaching
 from swarm.rpc.servers import first_request
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1.inside_pb2_grpc import NodeInsideServicer
 
 from agent.containers.engine import Engine
+from agent.exec.debugger import debugger
 from agent.exec.files import ProcessView, copier
 from agent.exec.sessions import Sessions, no_session
 from agent.node.host_usage import host_usage
@@ -115,8 +117,6 @@ class InsideService(NodeInsideServicer):
     async def _attend(
         self, opening: inside.Opening, streams: Streams, terminal: Terminal | None, *, stdin: bool, owns: bool = False
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        from swarm.host import attaching
-
         state = await self._runtime.state(opening.reference)
         with await attaching.open_socket(streams.socket) as monitor:
             return await self._sessions.attend(
@@ -131,8 +131,6 @@ class InsideService(NodeInsideServicer):
 
     async def _program(self, opening: inside.Opening, *, has_terminal: bool) -> Program:
         """Returns the program for the session. Raises NotFound or FailedPrecondition if the task does not run here."""
-        from agent.exec.debugger import debugger
-
         task_id = opening.reference
         match opening.WhichOneof("what"):
             case "exec":

@@ -10,6 +10,7 @@ from typing import Any
 from swarm.basics.clock import seconds_of, timestamp
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.basics.names import VXLAN_PORT
+from swarm.host import report
 from swarm.network.addresses import split_address
 from swarm.specs.https.proxies import PROXY_PORTS
 from swarm.specs.networking.ports import conflict_messages, port_key
@@ -29,6 +30,8 @@ from agent.images.storage.usage import short_name
 from agent.logs import files as log_files
 from agent.network.host.devices import underlay
 from agent.network.layout import DEFAULT_MTU, mesh_namespace
+from agent.network.overlay import probes
+from agent.node.checks import check_host, finding, port_findings
 from agent.node.member import Member
 from agent.node.options import Options
 from agent.node.paths import connection_error
@@ -56,8 +59,6 @@ class SystemService(NodeSystemServicer):
         return system.PortConflictsResponse(conflicts=conflict_messages(conflicts))
 
     async def Diagnose(self, request: system.DiagnoseRequest, context: Any) -> system.NodeDiagnosis:
-        from agent.node.checks import check_host, finding, port_findings
-
         member = self._member()
         asked_at = timestamp(member.clock.wall())
         findings = await check_host(() if request.without_managers else member.record.managers)
@@ -84,8 +85,6 @@ class SystemService(NodeSystemServicer):
         return system.Running(task_ids=member.tasks.pids(), proxy=member.proxy.is_running())
 
     async def ExchangeProbes(self, request: system.ProbesRequest, context: Any) -> system.ProbesResponse:
-        from agent.network.overlay import probes
-
         record, port = self._member().record, request.port or VXLAN_PORT
         if request.mesh_address:
             exchange = probes.Exchange(request.exchange_id, request.node_id, request.peers, request.mesh_mtu)
@@ -118,8 +117,6 @@ class SystemService(NodeSystemServicer):
         return system.ConnectionsResponse(errors=await asyncio.gather(*attempts))
 
     async def GetReport(self, request: system.ReportRequest, context: Any) -> system.NodeReport:
-        from swarm.host import report
-
         return system.NodeReport(files=await report.collect(self._options.state, self._options.log_file))
 
     async def GetDiskUsage(self, request: system.DiskUsageRequest, context: Any) -> system.DiskUsageResponse:

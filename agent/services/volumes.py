@@ -14,6 +14,7 @@ from swarm.basics.clock import Clock
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError, kind_named
 from swarm.basics.names import is_superseded_volume, is_volume_name
 from swarm.host import durable
+from swarm.host.restic import Restic
 from swarm.rpc.streams import first_of
 from swarm.rules import volume_versions
 from swarm.v1 import control_pb2 as control
@@ -24,6 +25,7 @@ from swarm.v1.types_pb2 import BackupSet
 
 from agent.host.disk import disk_error, within_room
 from agent.volumes import archive
+from agent.volumes.replication.backups import VolumeBackups
 from agent.volumes.replication.earlier_copies import earlier_copy
 from agent.volumes.replication.freezing import Freezer, Frozen
 from agent.volumes.replication.generations import activate, superseded_name
@@ -89,8 +91,6 @@ class NodeVolumesService(NodeVolumesServicer):
                 yield response
 
     async def BackUp(self, request: control.BackupRepository, context: Any) -> control.Backup:
-        from agent.volumes.replication.backups import VolumeBackups
-
         backups = VolumeBackups(self.volumes, self.freezer, self.clock)
         (result,) = await backups.make([_named(request)], self.freezer.frozen, BackupSet())
         if result.error:
@@ -100,8 +100,6 @@ class NodeVolumesService(NodeVolumesServicer):
     async def BackUpTogether(
         self, requests: AsyncIterator[node.BackUpTogetherRequest], context: Any
     ) -> AsyncIterator[node.BackUpTogetherResponse]:
-        from agent.volumes.replication.backups import VolumeBackups
-
         repositories = list(map(_named, (await anext(requests, node.BackUpTogetherRequest())).repositories))
         backups, label = VolumeBackups(self.volumes, self.freezer, self.clock), BackupSet()
 
@@ -151,13 +149,9 @@ class NodeVolumesService(NodeVolumesServicer):
         return clone(self.volumes, request, frozen, self.clock)
 
     async def ListBackups(self, request: control.BackupRepository, context: Any) -> control.ListBackupsResponse:
-        from swarm.host.restic import Restic
-
         return control.ListBackupsResponse(backups=await Restic(request).backups())
 
     async def CheckBackups(self, request: node.CheckBackupsRequest, context: Any) -> node.CheckBackupsResponse:
-        from swarm.host.restic import Restic
-
         restic = Restic(_named(request.repository))
         async with self.volumes.scratch() as cache:
             damage = await within_room(cache, restic.read_back(request.part, request.parts, cache))
@@ -189,8 +183,6 @@ class NodeVolumesService(NodeVolumesServicer):
         self, start: control.VolumeTransfer.Start, requests: AsyncIterator[control.VolumeTransfer]
     ) -> AsyncGenerator[control.VolumeTransfer, None]:
         """Fetches the contents while tasks may run, waits until the caller has stopped them, and keeps the old contents."""
-        from swarm.host.restic import Restic
-
         volumes, name = self.volumes, _checked(start.name)
         async with volumes.scratch() as directory:
             size, content = await _fetch(start, requests, directory), directory / CONTENT
@@ -232,8 +224,6 @@ async def _fetch(
     start: control.VolumeTransfer.Start, requests: AsyncIterator[control.VolumeTransfer], directory: Path
 ) -> int:
     """Puts the files of a backup or of the caller's archive into `directory / CONTENT`. Returns the archive's size."""
-    from swarm.host.restic import Restic
-
     content, size = directory / CONTENT, 0
     if start.backup_id:
         await Restic(start.repository).restore(start.backup_id, directory)

@@ -41,6 +41,8 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.dispatcher_pb2_grpc import DispatcherStub
+from swarm.v1.overview_pb2 import ReportAuditRequest
+from swarm.v1.overview_pb2_grpc import OverviewStub
 
 from agent.session.clocks import ClockComparison
 from agent.session.mirror import StaleAssignments
@@ -210,9 +212,6 @@ class SessionClient:
 
     async def report_audit(self, records: Sequence[AuditRecord]) -> None:
         """Sends audit records to the manager of the session. Raises SwarmError."""
-        from swarm.v1.overview_pb2 import ReportAuditRequest  # most workers have no users
-        from swarm.v1.overview_pb2_grpc import OverviewStub
-
         async with self._manager() as channel:
             await OverviewStub(channel).ReportAudit(ReportAuditRequest(records=records), timeout=CALL_TIMEOUT)
 

@@ -39,7 +39,7 @@ from swarm.v1.copies_pb2 import ComparisonRecord, CompleteCopiesRequest, CopyTra
 from swarm.v1.node_pb2 import StoredCopy
 
 from agent.host.disk import RESERVE, disk_error, exchange, link_tree, remove_tree, reserve, tree_sizes
-from agent.volumes import unfinished
+from agent.volumes import file_lists, unfinished
 from agent.volumes.retention import SHRUNK, Earlier, kept
 
 if TYPE_CHECKING:
@@ -240,8 +240,6 @@ class CopyStore:
     async def compare(self, volume: str, chunks: AsyncIterator[bytes]) -> None:
         """Call this with the sender's list of versions, before rsync looks at files. The caller holds the volume. Raises
         SwarmError."""
-        from agent.volumes import file_lists  # most hosts receive no copies
-
         place = self._directory / volume
         new, incoming, complete = place / "versions.new", place / "incoming", self.content(volume)
         try:
@@ -262,8 +260,6 @@ class CopyStore:
         The caller holds the volume.
 
         Raises Conflict if a `partial` pass leaves other files than the sender listed, or another SwarmError."""
-        from agent.volumes import file_lists
-
         place = self._directory / start.volume
         try:
             if start.volume in self._unverified:

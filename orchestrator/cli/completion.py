@@ -4,9 +4,14 @@ Names of objects come from the replica of any manager, because this is quick. Er
 
 from __future__ import annotations
 
+import shlex
 from typing import TYPE_CHECKING, Any
 
 import typer
+
+from orchestrator.client import target
+from orchestrator.client.labs import described, implied, read_hosts
+from orchestrator.client.target import Target
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -43,17 +48,11 @@ def contexts(incomplete: str) -> list[str]:
 
 
 def labs(incomplete: str) -> list[str]:
-    from orchestrator.client import target
-    from orchestrator.client.labs import described
-
     return [name for name in described(target.LAB_DIRECTORY) if name.startswith(incomplete)]
 
 
 def hosts(ctx: typer.Context, incomplete: str) -> list[str]:
     """The hosts of the lab that the command line names so far, or of the default lab."""
-    from orchestrator.client import target
-    from orchestrator.client.labs import implied, read_hosts
-
     try:
         lab = ctx.find_root().params.get("lab") or implied(target.LAB_DIRECTORY) or ""
         names = [str(host.get("name")) for host in read_hosts(lab, target.LAB_DIRECTORY)]
@@ -113,10 +112,7 @@ def _names(client: Session, kind: str) -> Iterable[str]:
 
 def _found(ctx: typer.Context, incomplete: str, fetch: Callable[[Session], Iterable[str]]) -> list[str]:
     """Only names that need no quotes, because bash inserts them as they are."""
-    import shlex
-
     from orchestrator.client.session import Session
-    from orchestrator.client.target import Target
 
     try:
         chosen = ctx.find_root().params

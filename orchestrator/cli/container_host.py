@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, cast
 
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.basics.names import NODE_METADATA_KEY
 
 if TYPE_CHECKING:
@@ -93,8 +94,6 @@ def container_named(session: Session, node: str, reference: str) -> tuple[Contai
 
     The name of a service takes precedence over the beginning of a container's id.
     Raises SwarmError if `node` is given and does not have it, or if there is no manager to look for a task."""
-    from swarm.basics.errors import NotFound, SwarmError
-
     host = ContainerHost(session, node)
     if node:
         return host, host.find(reference)
@@ -112,7 +111,6 @@ def container_named(session: Session, node: str, reference: str) -> tuple[Contai
 
 def _is_service(session: Session, name: str) -> bool:
     """Whether a service has exactly this name. False if no manager responds."""
-    from swarm.basics.errors import SwarmError
     from swarm.v1.control_pb2 import GetRequest
 
     if not session.has_managers:
@@ -126,8 +124,6 @@ def _is_service(session: Session, name: str) -> bool:
 
 def check_running(container: LocalContainer) -> None:
     """Raises FailedPrecondition."""
-    from swarm.basics.errors import FailedPrecondition
-
     from orchestrator.docker.containers import is_up
 
     if not is_up(container):
@@ -160,8 +156,6 @@ class _ToNode:
 
 def session_caller(client: Session, opening: Opening, node: str) -> Caller[InsideStub]:
     """The caller that can open the session. Replaces the name of a container by its id."""
-    from swarm.basics.errors import InvalidArgument
-
     found = container_named(client, node, opening.reference)
     if found is None:
         if opening.exec.privileged:

@@ -6,14 +6,15 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias, TypeVar
 
 import typer
+from swarm.basics.errors import InvalidArgument, SwarmError
 
 from orchestrator.cli import RARELY_USED, completion
+from orchestrator.cli.formatting import output
 from orchestrator.cli.startup.imports import postponed
 from orchestrator.client import labs
 from orchestrator.client.target import Target
 
 if TYPE_CHECKING:
-    from swarm.basics.errors import SwarmError
     from swarm.v1.control_pb2 import Filter, Replica
     from swarm.v1.control_pb2_grpc import ControlStub
 
@@ -83,7 +84,6 @@ def session(context: typer.Context) -> Session:
 def new_session(context: typer.Context) -> Session:
     """As `session`, but the caller closes it."""
     with postponed(*RARELY_USED):
-        from orchestrator.cli.formatting import output
         from orchestrator.client.session import Session
 
     target = context.find_root().obj
@@ -102,8 +102,6 @@ def reading(context: typer.Context, stale: bool) -> Managers:
 
 
 def _note_replica(replica: Replica | None) -> None:
-    from orchestrator.cli.formatting import output
-
     if replica is None:
         return
     age = "may be a moment behind" if replica.leader_id else "knows no leader: later changes may be missing"
@@ -125,8 +123,6 @@ def filters(words: Iterable[str] | None) -> list[Filter]:
 
 def one_of(known: Mapping[str, T], word: str, flag: str) -> T:
     """The value of a flag's word. Raises InvalidArgument."""
-    from swarm.basics.errors import InvalidArgument
-
     if word not in known:
         raise InvalidArgument(f"{flag} {word!r} is not known; write one of {', '.join(known)}")
     return known[word]
@@ -134,10 +130,6 @@ def one_of(known: Mapping[str, T], word: str, flag: str) -> T:
 
 def for_each(references: Iterable[str], action: Callable[[str], None]) -> None:
     """Calls `action` for each reference, and continues after errors. Then exits with the exit code of the first error."""
-    from swarm.basics.errors import SwarmError
-
-    from orchestrator.cli.formatting import output
-
     failed: SwarmError | None = None
     for reference in references:
         try:
@@ -160,8 +152,6 @@ def inspect_each(
     """Prints our fields of the objects as a JSON array, as text, or by a template.
 
     Prints an error for each one that is not found."""
-    from orchestrator.cli.formatting import output
-
     found: list[T] = []
     try:
         for_each(references, lambda reference: found.append(get(reference)))

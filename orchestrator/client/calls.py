@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, TypeVar
+
+from swarm.basics.errors import Conflict, SwarmError
+from swarm.v1.control_pb2 import Filter, ListRequest, ListTasksRequest, ListTasksResponse
 
 if TYPE_CHECKING:
     import grpc
-    from swarm.basics.errors import SwarmError
-    from swarm.v1.control_pb2 import Filter, ListRequest, ListTasksResponse
     from swarm.v1.control_pb2_grpc import ControlStub
 
     from orchestrator.client.caller import Caller
@@ -35,9 +38,6 @@ def pages(fetch: Callable[[str], T]) -> Iterator[T]:
 
 def read_ahead(remaining: Iterator[T]) -> Iterator[T]:
     """Yields the pages, and a thread fetches the later ones while the caller works. The caller must make no calls meanwhile."""
-    import threading
-    from queue import SimpleQueue
-
     arrived: SimpleQueue[T | Exception | None] = SimpleQueue()
 
     def fetch_all() -> None:
@@ -69,7 +69,6 @@ def listed(
     """Yields the pages of one of the managers' lists. `kind` is for `ListObjects`; `call` is passed to `Caller.call`.
 
     `first` is the first page, if the caller has it already."""
-    from swarm.v1.control_pb2 import ListRequest
 
     def fetch(token: str) -> T:
         if first is not None and not token:
@@ -82,7 +81,6 @@ def listed(
 
 def task_pages(managers: Caller[ControlStub], filters: Sequence[Filter]) -> Iterator[ListTasksResponse]:
     """Yields the pages of the matching tasks."""
-    from swarm.v1.control_pb2 import ListTasksRequest
 
     def fetch(token: str) -> ListTasksResponse:
         request = ListTasksRequest(filters=filters, page_size=PAGE_SIZE, page_token=token)
@@ -94,8 +92,6 @@ def task_pages(managers: Caller[ControlStub], filters: Sequence[Filter]) -> Iter
 def retry_conflicts(attempt: Callable[[], T], *also: type[SwarmError]) -> T:
     """Calls `attempt`, which reads, changes and writes an object. Repeats it if another client wrote the object
     meanwhile. `also`: other errors that mean this."""
-    from swarm.basics.errors import Conflict
-
     for _ in range(MAX_CONFLICTS - 1):
         with suppress(Conflict, *also):
             return attempt()

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -91,8 +92,6 @@ def use(name: str) -> None:
 
 def remove(name: str) -> None:
     """Raises NotFound, InvalidArgument."""
-    import shutil
-
     path = _file(name)
     if name == chosen():
         use(DEFAULT)

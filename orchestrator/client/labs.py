@@ -8,16 +8,16 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import sys
 from collections.abc import Iterable
 from contextvars import ContextVar
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 
 from orchestrator.client import sudo
-
-if TYPE_CHECKING:
-    from swarm.basics.errors import FailedPrecondition, NotFound
 
 RUN_ROOT = Path("/run/swarm-lab")
 DEFAULT_LAB = "default"
@@ -45,8 +45,6 @@ def read_hosts(name: str, root: Path | None = None) -> list[dict[str, Any]]:
     except FileNotFoundError as error:
         raise no_lab(name, root) from error
     except (ValueError, KeyError, TypeError) as error:
-        from swarm.basics.errors import InvalidArgument
-
         raise InvalidArgument(
             f"{path} cannot be understood ({error}); `{command('down', name)}` and `lab up` write it again"
         ) from error
@@ -70,8 +68,6 @@ def implied(root: Path | None = None, *, flag: str = "--lab") -> str | None:
     if len(there) > 1:
         there = [name for name in there if answering(_hosts_or_none(name, root))] or there
     if len(there) > 1:
-        from swarm.basics.errors import FailedPrecondition
-
         raise FailedPrecondition(
             f"there are several labs on this machine: {', '.join(there)}; say which with {flag} NAME or SWARM_LAB"
         )
@@ -90,8 +86,6 @@ def dev_command(verb: str, lab: str) -> str:
 
 def no_lab(name: str, root: Path | None = None) -> NotFound:
     """The error if no lab has this name."""
-    from swarm.basics.errors import NotFound
-
     others = described(root)
     there = f" (there is {', '.join(others)})" if others else ""
     return NotFound(f"there is no lab {name!r} on this machine{there}; `{up_command(name)}` builds it")
@@ -99,15 +93,11 @@ def no_lab(name: str, root: Path | None = None) -> NotFound:
 
 def no_host(lab: str, host: str, known: Iterable[str]) -> NotFound:
     """The error if the lab has no host with this name."""
-    from swarm.basics.errors import NotFound
-
     return NotFound(f"lab {lab!r} has no host {host!r}; its hosts are {', '.join(known)}")
 
 
 def not_running(lab: str, host: str) -> FailedPrecondition:
     """The error if the host is powered off."""
-    from swarm.basics.errors import FailedPrecondition
-
     return FailedPrecondition(
         f"host {host!r} of lab {lab!r} is not running; boot it with `{command('start', lab, host)}`"
     )
@@ -129,8 +119,6 @@ def sudo_advice() -> str:
     """The end of a sentence that shows the running command of `swarmctl` with `sudo`. Empty for other programs.
 
     `sudo` drops the variables that choose the lab, so the line repeats them. Otherwise it could remove another lab."""
-    import shlex
-
     if Path(sys.argv[0]).name != "swarmctl":
         return ""
     given = {"SWARM_LAB": os.environ.get("SWARM_LAB") or in_use.get(), "SWARM_NODE": os.environ.get("SWARM_NODE")}
@@ -140,8 +128,6 @@ def sudo_advice() -> str:
 
 
 def _hosts_or_none(name: str, root: Path | None) -> list[dict[str, Any]]:
-    from swarm.basics.errors import SwarmError
-
     try:
         return read_hosts(name, root)
     except SwarmError:  # damaged, or just removed

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import sys
 from pathlib import Path
 
@@ -26,8 +27,6 @@ def is_needed() -> bool:
 
 def program() -> str:
     """How `sudo` finds this `swarmctl`. It ignores the user's PATH."""
-    import shlex
-
     own = Path(sys.executable).parent / "swarmctl"
     return (
         "swarmctl"

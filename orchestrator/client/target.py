@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from swarm.basics.errors import InvalidArgument
 from swarm.network.addresses import join_address
 
 from orchestrator.client import labs
@@ -97,14 +98,14 @@ class Target:
 
             named = contexts.read(self.context_name)
             if named.host and self.node:
-                raise _invalid(
+                raise InvalidArgument(
                     f'--node {self.node} names a host of a lab, but the context "{self.context_name}" is no lab; '
                     "add --lab, or choose a server with --host ssh://USER@HOST"
                 )
             if named.host or named.lab:
                 return Target(named.host, named.tls, named.lab, self.node).find(run_directory, lab_directory)
         if self.host and (self.lab or self.node):
-            raise _invalid(
+            raise InvalidArgument(
                 "--host and --lab or --node exclude each other; give one (see SWARM_HOST, SWARM_LAB, SWARM_NODE)"
             )
         if self.host:
@@ -131,7 +132,7 @@ def _named(host: str, tls: str | None) -> Endpoints:
     if host.startswith("unix://"):
         path = Path(host.removeprefix("unix://"))
         if not path.is_absolute():
-            raise _invalid(
+            raise InvalidArgument(
                 f"--host {host}: the path of a socket starts with a slash, as in unix:///run/swarm/control.sock"
             )
         if path.is_dir():
@@ -142,15 +143,15 @@ def _named(host: str, tls: str | None) -> Endpoints:
     if host.startswith("/"):
         return _named(f"unix://{host}", tls)
     if "://" in host.replace("tcp://", ""):
-        raise _invalid(f"--host {host} is no address of a swarm; write ssh://HOST, HOST:PORT or unix:///PATH")
+        raise InvalidArgument(f"--host {host} is no address of a swarm; write ssh://HOST, HOST:PORT or unix:///PATH")
     if not tls:
-        raise _invalid(
+        raise InvalidArgument(
             f"--host {host}: a manager's network port needs a certificate; give the directory that `swarmctl cert issue` "
             "wrote with --tls or SWARM_TLS"
         )
     addresses = [_with_port(word.strip().removeprefix("tcp://")) for word in host.split(",") if word.strip()]
     if not addresses:
-        raise _invalid(f"--host {host!r} names no manager; write HOST:PORT or unix:///PATH/control.sock")
+        raise InvalidArgument(f"--host {host!r} names no manager; write HOST:PORT or unix:///PATH/control.sock")
     return Endpoints(tuple(Endpoint(address, address, Path(tls)) for address in addresses), (), remote=True)
 
 
@@ -159,7 +160,9 @@ def _with_port(address: str) -> str:
     if not colon or address.endswith("]") or (address.count(":") > 1 and not address.startswith("[")):
         return join_address(address, CLUSTER_PORT)
     if not name or not port.isdigit() or not 0 < int(port) < 65536:
-        raise _invalid(f"--host {address}: {port!r} is not a port; write HOST:PORT, as in 10.0.0.1:{CLUSTER_PORT}")
+        raise InvalidArgument(
+            f"--host {address}: {port!r} is not a port; write HOST:PORT, as in 10.0.0.1:{CLUSTER_PORT}"
+        )
     return address
 
 
@@ -193,9 +196,3 @@ def _exists(path: Path) -> bool:
         return path.exists()
     except PermissionError:
         return True  # we may not look into the directory; connecting will report the error
-
-
-def _invalid(sentence: str) -> Exception:
-    from swarm.basics.errors import InvalidArgument
-
-    return InvalidArgument(sentence)

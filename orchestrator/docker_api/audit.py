@@ -9,6 +9,7 @@ from swarm.audit.accounts import Account, on_this_host
 from swarm.basics.errors import PermissionDenied, SwarmError, Unauthenticated
 from swarm.http.messages import Request
 from swarm.identity.peers import LOCAL_PEER, Peer
+from swarm.v1.overview_pb2 import ReportAuditRequest
 
 from orchestrator.docker_api.remote import Managers, acting
 
@@ -37,7 +38,6 @@ async def report_refusal(managers: Managers, client: Peer, request: Request, err
         return
     from swarm.audit.calls import actor_of  # few nodes have the port
     from swarm.audit.methods import REFUSAL
-    from swarm.v1.overview_pb2 import ReportAuditRequest
 
     report = ReportAuditRequest()
     report.records.add(

@@ -25,6 +25,8 @@ from swarm.identity.redaction import redacted
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
 from swarm.rules.feature_levels import OLDEST, check_managers, needed_level
 from swarm.rules.upgrade_routes import check_swarm
+from swarm.v1.control_pb2 import GetClusterRequest
+from swarm.v1.node_pb2 import GetStateRequest
 
 from orchestrator.client.aio import AsyncCaller
 from orchestrator.client.failover import Policy, has_field
@@ -120,8 +122,6 @@ class Node:
 
 async def state_of(node: Node) -> LocalState:
     """Whether this host is a member of a swarm, and in which role."""
-    from swarm.v1.node_pb2 import GetStateRequest
-
     return await node.membership.GetState(GetStateRequest())
 
 
@@ -150,8 +150,6 @@ class Managers:
             return
         floor = OLDEST if has_field(request, "request_id") else 0
         if max(floor, needed_level(request).level) > self._level:
-            from swarm.v1.control_pb2 import GetClusterRequest
-
             self._level = (await self.control.GetCluster(GetClusterRequest())).cluster.feature_level
             if floor:
                 check_swarm(self._level)

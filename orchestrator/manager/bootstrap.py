@@ -18,9 +18,12 @@ from swarm.basics.clock import Clock
 from swarm.basics.errors import AlreadyExists, FailedPrecondition, InternalError, InvalidArgument
 from swarm.basics.ids import IdSource
 from swarm.host import durable
+from swarm.identity.keys import new_key_and_request
 from swarm.network.addresses import join_address
 from swarm.v1 import store_pb2, types_pb2
 
+from orchestrator.core.identity.authority import RootAuthority
+from orchestrator.core.identity.membership import bootstrap_objects
 from orchestrator.core.store import Change, Store, Transactions
 from orchestrator.core.store.changes import from_action, to_action
 from orchestrator.manager.migration.settings import ALL_DEFAULTS, add_defaults
@@ -40,11 +43,6 @@ def initialize(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str
 
     Raises AlreadyExists if this host already belongs to a cluster.
     """
-    from swarm.identity.keys import new_key_and_request
-
-    from orchestrator.core.identity.authority import RootAuthority
-    from orchestrator.core.identity.membership import bootstrap_objects
-
     paths = options.paths
     if paths.certificates.exists() or paths.raft.exists():
         raise AlreadyExists(

@@ -30,6 +30,7 @@ from swarm.basics.clock import Clock, timestamp
 from swarm.basics.errors import FailedPrecondition, InternalError, InvalidArgument
 from swarm.basics.ids import IdSource
 from swarm.host.durable import write_atomically
+from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Role
 from swarm.identity.tokens import new_secret
 from swarm.network.addresses import join_address
@@ -39,11 +40,13 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.consensus import Member
 from orchestrator.core.identity import unlock_key
+from orchestrator.core.identity.authority import RootAuthority
 from orchestrator.core.identity.joins import check_data_path
 from orchestrator.core.identity.membership import new_node, require_cluster, split_advertised
 from orchestrator.core.identity.revocation import revoke
 from orchestrator.core.identity.users import credentials
 from orchestrator.core.queries.standby import is_on_standby
+from orchestrator.core.raft import recovery
 from orchestrator.core.raft.disk import LocalDirectory
 from orchestrator.core.store import (
     Change,
@@ -104,8 +107,6 @@ def recover(options: OfflineOptions, ids: IdSource) -> dict[str, Any]:
 
     Raises FailedPrecondition if this host is no manager, AlreadyExists if a manager is running.
     """
-    from orchestrator.core.raft import recovery
-
     paths = options.paths
     keys = keys_of(paths)
     member = _member(options, keys)
@@ -128,8 +129,6 @@ def recover(options: OfflineOptions, ids: IdSource) -> dict[str, Any]:
 
 def _dry_run(paths: ManagerPaths, member: Member, keys: ManagerKeys) -> Any:
     """Tries the recovery on a copy. Opening a log modifies it, and a running manager may be using the original."""
-    from orchestrator.core.raft import recovery
-
     for attempt in range(COPY_ATTEMPTS):
         with tempfile.TemporaryDirectory(prefix="recovery-", dir=paths.manager) as directory:
             copy = Path(directory) / "raft"
@@ -184,8 +183,6 @@ def inspect(path: Path) -> dict[str, Any]:
 
 
 def _read(path: Path) -> tuple[Any, Snapshot]:
-    from orchestrator.core.raft import recovery
-
     summary = recovery.inspect(path)
     snapshot, *_ = load(summary.index, recovery.state_of(path))
     if snapshot.cluster is None:
@@ -198,8 +195,6 @@ def restore(options: OfflineOptions, clock: Clock, ids: IdSource) -> dict[str, A
 
     Raises FailedPrecondition if this host is a worker or belongs to another cluster, AlreadyExists if a manager runs.
     """
-    from orchestrator.core.raft import recovery
-
     paths, path = options.paths, options.file
     assert path is not None
     _, snapshot = _read(path)
@@ -240,10 +235,6 @@ def restore(options: OfflineOptions, clock: Clock, ids: IdSource) -> dict[str, A
 
 def _new_identity(options: OfflineOptions, cluster: types.Cluster, clock: Clock, ids: IdSource) -> Member:
     """Creates a key, and a certificate from the snapshot's CA."""
-    from swarm.identity.keys import new_key_and_request
-
-    from orchestrator.core.identity.authority import RootAuthority
-
     authority, node_id = RootAuthority.from_cluster(cluster), ids()
     keys = new_key_and_request(options.hostname)
     chain = authority.issue_node(keys.csr_pem, node_id, types.NODE_ROLE_MANAGER, now=clock.wall())

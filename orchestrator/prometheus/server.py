@@ -18,6 +18,7 @@ from orchestrator.core.store.threads import in_thread
 from orchestrator.features.findings.observer import Observer
 from orchestrator.prometheus import discovery
 from orchestrator.prometheus.counters import TaskCounters
+from orchestrator.prometheus.metrics import manager_page
 
 
 class ManagerMetrics:
@@ -52,8 +53,6 @@ class ManagerMetrics:
             await listener.stop()
 
     async def page(self, *, with_reasons: bool) -> bytes:
-        from orchestrator.prometheus.metrics import manager_page
-
         await load()
         findings = await self._observer.findings() if self._consensus.leadership().ready else ()
         return manager_page(

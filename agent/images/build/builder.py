@@ -30,6 +30,7 @@ from agent.images.build.progress import Progress
 from agent.images.build.retention import CONTEXT, to_remove
 from agent.images.build.run.containers import StepContainers
 from agent.images.build.run.network import BuildNetworks
+from agent.images.build.snapshots import Workspace
 from agent.images.build.transfer.kept import KeptContexts
 from agent.images.interface import CacheRecord
 from agent.runtime.host import order_switch
@@ -134,8 +135,6 @@ class Builder:
     async def _build(
         self, options: BuildOptions, client: BuildClient, network: Path | None, progress: Progress
     ) -> None:
-        from agent.images.build.snapshots import Workspace
-
         layers = await self._store.storage.intact_layers()  # cached steps may be layers
         workspace = Workspace(self._work / secrets.token_hex(5), self._mounter if layers.driver == "overlay" else None)
         resources = AsyncExitStack()

@@ -10,6 +10,7 @@ The resolver imports this module and must stay small. Keep tasks and overlays ou
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import ctypes
 import os
@@ -124,8 +125,6 @@ class NamespaceThreads:
 
         A cancelled caller still waits until the job ends, so that it can undo what the job did.
         """
-        import asyncio  # the resolver does without it
-
         future = asyncio.get_running_loop().run_in_executor(self._pool, partial(self._in_host, job, *args, **kwargs))
         try:
             return await asyncio.shield(future)

@@ -13,6 +13,7 @@ from typing import NamedTuple, Protocol
 from swarm.basics.clock import Clock
 from swarm.basics.errors import SwarmError
 from swarm.concurrency.timers import sleep_about
+from swarm.monitoring import table
 from swarm.monitoring.exposition import Histogram, Page
 from swarm.rules.traffic import BOUNDS, MAX_WINDOW, bucket_range
 from swarm.specs.https.routes import route_name
@@ -112,8 +113,6 @@ class Meter:
 
     async def add_metrics(self, page: Page) -> None:
         """Adds the totals of the routes that exist."""
-        from swarm.monitoring import table
-
         await self.read(MAX_AGE)
         if self._snapshot is not None:
             page.add(table.PROXY_UP, bool(self._proxy.pid))

@@ -18,6 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, TextIO
 
 import typer
+from swarm.basics.errors import InvalidArgument
 from swarm.text.escaping import visible
 
 from orchestrator.cli.formatting.json_text import json_text
@@ -95,8 +96,6 @@ class InspectOptions:
 def check_format(name: str, known: tuple[str, ...] = ("table", "json"), *, templates: bool = False) -> None:
     """Raises a usage error if the format is unknown."""
     if templates and "{{" in name:
-        from swarm.basics.errors import InvalidArgument
-
         from orchestrator.cli.formatting.templates import Template
 
         try:

@@ -8,8 +8,11 @@ from functools import cached_property, partial
 
 import typer
 from swarm.basics.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError, Unavailable
+from swarm.basics.ids import container_id
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
+from swarm.v1.node_pb2 import InspectImageRequest
+from swarm.v1.plugins_pb2 import GetPluginRequest
 
 from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
 from orchestrator.cli.formatting import docker_objects, output
@@ -94,8 +97,6 @@ class Inspector:
         return paired(translate(found, sizes=self._sizes), times=("Start", "End"))
 
     def _image(self, reference: str) -> Record:
-        from swarm.v1.node_pb2 import InspectImageRequest
-
         from orchestrator.docker.images import inspected
 
         caller = self._host.images if self._host.node else self._session.images()
@@ -140,8 +141,6 @@ class Inspector:
         return docker_objects.service(summary, self._networks if summary.service.virtual_ips else {}, revisions)
 
     def _task(self, reference: str) -> Record:
-        from swarm.basics.ids import container_id
-
         found = self._managers.call(lambda stub: stub.GetTask, control.GetRequest(reference=reference))
         if found.task.status.container.container_id:  # as in its host's list of containers
             found.task.status.container.container_id = container_id(found.task.id)
@@ -158,8 +157,6 @@ class Inspector:
         return self._managers.call(lambda stub: stub.ListNodes, control.ListRequest(page_size=1))
 
     def _plugin(self, reference: str) -> Record:
-        from swarm.v1.plugins_pb2 import GetPluginRequest
-
         request = GetPluginRequest(reference=reference)
         return docker_objects.plugin(self._managers.call(lambda stub: stub.GetPlugin, request))
 

@@ -8,6 +8,7 @@ There is one `Image` for each digest, not for each name, so an image that a revi
 from __future__ import annotations
 
 from collections.abc import Set
+from difflib import get_close_matches
 from typing import cast
 
 from swarm.images.rights import repository_of
@@ -37,8 +38,6 @@ def by_name(snapshot: Snapshot, reference: str) -> Image | None:
 
 def similar_name(snapshot: Snapshot, reference: str) -> str:
     """The published name that a mistyped NAME[:TAG] most likely means. Empty if none is close."""
-    from difflib import get_close_matches  # only errors need it
-
     repository, _, tag = swarm_name(reference).rpartition(":")
     tags: dict[str, list[str]] = {}
     for name in (each.name for image in table(snapshot) for each in image.names):

@@ -19,6 +19,8 @@ from itertools import islice
 from pathlib import Path
 from typing import IO
 
+from swarm.basics.errors import DeadlineExceeded, InternalError
+
 SYNC_TIMEOUT = 600.0  # seconds for a whole file system
 MAX_SINGLE_SYNCS = 200  # each one waits for the disk, so one sync of the file system is faster for more files
 
@@ -135,7 +137,6 @@ async def sync_trees(*roots: Path) -> None:
 
 async def sync_file_system(path: Path) -> None:
     """Syncs all that any program has written to the file system of `path`. Raises SwarmError."""
-    from swarm.basics.errors import DeadlineExceeded, InternalError
     from swarm.host.threads import in_own_thread
 
     try:

@@ -1,6 +1,6 @@
 """Keeps the memory of long-running processes small: limits their heaps, and returns freed memory to the system.
 
-Daemons also import the code for rare work inside the function that needs it. `test_footprint.py` lists these modules.
+Daemons also import heavy libraries and whole features inside the function that needs them.
 """
 
 from __future__ import annotations

@@ -22,6 +22,7 @@ from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 
+from swarm.basics.packing import unpacked
 from swarm.identity.authorization import Action, allowed
 from swarm.identity.peers import Peer
 
@@ -103,8 +104,6 @@ def _hide_in_process(process: Any) -> None:
 
 
 def _hide_in_packed(carrier: Any) -> None:
-    from swarm.basics.packing import unpacked
-
     inner = unpacked(carrier)
     if inner is None:  # a newer manager's type, whose sensitive fields are not known here
         carrier.ClearField("value")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -15,6 +16,4 @@ class MetricsService(MetricsServicer):
         self._page = page
 
     async def Scrape(self, request: ScrapeRequest, context: Any) -> ScrapeResponse:
-        import gzip  # many daemons are never asked for their metrics
-
         return ScrapeResponse(page=await asyncio.to_thread(gzip.compress, await self._page(), compresslevel=1))

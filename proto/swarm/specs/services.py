@@ -41,6 +41,7 @@ from swarm.specs.syntax.checks import (
 )
 from swarm.specs.syntax.setting import Flag, Given, Many, One, Pairs, Section, Setting, SettingContext, Switch, unique
 from swarm.specs.syntax.values import Choice, Count, Cpus, Memory, Number, Ratio, Span, Swap, Text
+from swarm.specs.templates import SAMPLE, expand_container, expanded_command, task_budget
 from swarm.v1 import types_pb2 as types
 
 MAX_PORTS = 1024
@@ -361,8 +362,6 @@ def name_of_image(image: str) -> str:
 
 def check_service_spec(spec: types.ServiceSpec) -> None:
     """Checks a spec without looking at the rest of the cluster. Raises InvalidArgument for the first problem."""
-    from swarm.specs.templates import SAMPLE, expand_container, expanded_command, task_budget
-
     check_count("ports", len(spec.ports), MAX_PORTS)  # first, because this error is clearer than the one about size
     if spec.ByteSize() > MAX_SPEC_BYTES:
         raise refuse("spec", f"is {spec.ByteSize()} bytes large; at most {MAX_SPEC_BYTES} are allowed")

@@ -23,11 +23,12 @@ from swarm.rules.volume_versions import contains, is_left_behind
 from swarm.v1.types_pb2 import HeldVolume, Volume
 
 from agent.volumes.copies import About, copied_to
+from agent.volumes.replication.comparison.leftovers import Leftover
+from agent.volumes.replication.comparison.sender import Comparison
 from agent.volumes.store import VolumeStore
 
 if TYPE_CHECKING:  # most hosts send no copies
     from agent.volumes.replication.capture import Quiesce
-    from agent.volumes.replication.comparison.sender import Comparison
     from agent.volumes.replication.rounds import Round
     from agent.volumes.replication.transfer import CopyTarget
 
@@ -102,8 +103,6 @@ class Comparisons:
 
     async def after_round(self, volume: Volume, targets: Mapping[str, CopyTarget], made: Round, began: float) -> None:
         """Call this before the volume's next round. `began` is monotonic. It can be cancelled."""
-        from agent.volumes.replication.comparison.sender import Comparison
-
         name, primary = volume.spec.name, volume.home
         for node_id, target in targets.items():
             is_complete, record = node_id not in made.problems, made.comparisons.get(node_id)
@@ -152,8 +151,6 @@ class Comparisons:
             wanted[name], states[name] = (name, store.copies.content(name), partial(self._note_compared, about)), state
         known = {old: each for old, each in self._leftovers.items() if old in states and each[0] == states[old]}
         for old in wanted.keys() - known.keys():
-            from agent.volumes.replication.comparison.leftovers import Leftover
-
             name, successor, if_same = wanted[old]
             known[old] = states[old], Leftover(name, store.path(old), successor, partial(if_same, old))
             self._wake.beat()

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Annotated
 
 import typer
+from swarm.basics.errors import InvalidArgument
 
 from orchestrator.cli.container_host import session_caller
 from orchestrator.cli.invocation import OnNode, session
@@ -42,7 +43,6 @@ def cp(
     options: CopyFlags,
 ) -> None:
     """Copy files between a running task or container and this machine."""
-    from swarm.basics.errors import InvalidArgument
     from swarm.host import copying
     from swarm.v1 import inside_pb2 as inside
 
@@ -78,7 +78,6 @@ def split(word: str) -> tuple[str, str]:
 
 def _copy(context: typer.Context, opening: inside.Opening, work: Callable[[IO[bytes]], None] | None, node: str) -> int:
     """Runs `work`, which packs or unpacks, on its own thread at the other end of a pipe. Raises its errors."""
-    from swarm.basics.errors import InvalidArgument
     from swarm.host.copying import TarError
 
     from orchestrator.cli.interactive.exec_client import Client

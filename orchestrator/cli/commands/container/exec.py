@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated
 
 import typer
+from swarm.basics.errors import InvalidArgument
 
 from orchestrator.cli.container_host import container_named, session_caller
 from orchestrator.cli.flags.commands import CommandFlags
@@ -119,7 +120,6 @@ def _run_session(
     context: typer.Context, opening: inside.Opening, *, tty: bool, keys: str, detached: bool = False, node: str = ""
 ) -> int:
     """Runs a session on this terminal. Returns the exit code."""
-    from swarm.basics.errors import InvalidArgument
     from swarm.v1 import inside_pb2 as inside
 
     from orchestrator.cli.interactive import terminal

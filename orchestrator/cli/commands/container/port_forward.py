@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
+from swarm.basics.errors import InvalidArgument, PermissionDenied, SwarmError
 from swarm.network.addresses import join_address
 
 from orchestrator.cli.container_host import session_caller
@@ -84,8 +85,6 @@ def forward_ports(
 
 def _check_deploys(client: Session, peer: Peer, tasks: Sequence[str]) -> None:
     """Raises PermissionDenied if the member deploys in other teams, and only views that of the tasks."""
-    from swarm.basics.errors import PermissionDenied
-
     from orchestrator.client.teams import list_teams, owner_of
 
     teams = list_teams(client.control(stale=True))
@@ -97,8 +96,6 @@ def _check_deploys(client: Session, peer: Peer, tasks: Sequence[str]) -> None:
 
 def ports_of(word: str) -> tuple[int, int]:
     """`8080:80` → (8080, 80); `80` is the same port at both ends; `:80` any free port here. Raises InvalidArgument."""
-    from swarm.basics.errors import InvalidArgument
-
     local, colon, remote = word.rpartition(":")
     local = local or ("0" if colon else remote)
     if not (local.isdecimal() and remote.isdecimal() and int(local) < 65536 and 0 < int(remote) < 65536):
@@ -116,7 +113,6 @@ def forward_connection(
     node: str = "",
 ) -> None:
     """One connection, on a thread and a session of its own."""
-    from swarm.basics.errors import SwarmError
     from swarm.v1 import inside_pb2 as inside
 
     from orchestrator.cli.interactive.exec_client import Client

@@ -10,10 +10,11 @@ from functools import cache, partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
-from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.specs.images.references import parse_image_reference, swarm_name
 from swarm.specs.images.registries import PUBLIC_REGISTRY
 from swarm.v1 import node_pb2 as node
+from swarm.v1.types_pb2 import Login
 
 from orchestrator.cli.commands.image.images import Credentials, Quiet, opened, pinned, with_password
 from orchestrator.cli.container_host import ContainerHost
@@ -168,9 +169,6 @@ def _cannot_publish(client: Session) -> FailedPrecondition:
 
 def _has_hub_login(client: Session) -> bool:
     """Whether the user or the swarm is logged in to Docker Hub, so that a name such as `ann/web` is ambiguous."""
-    from swarm.basics.errors import SwarmError
-    from swarm.v1.types_pb2 import Login
-
     from orchestrator.cli.images.credentials import own_login
 
     try:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
+from swarm.basics.errors import InvalidArgument
 
 from orchestrator.cli.flags.commands import CommandFlags
 from orchestrator.cli.invocation import Service, session
@@ -42,7 +43,6 @@ def run(
 
     The service needs no running task. Flags come before SERVICE. The exit code is the command's.
     """
-    from swarm.basics.errors import InvalidArgument
     from swarm.specs.syntax.values import Words
     from swarm.v1.control_pb2 import CreateOneOffRequest
     from swarm.v1.types_pb2 import OneOff

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
+import yaml
 from swarm.basics.errors import InvalidArgument, SwarmError
 
 from orchestrator.cli.commands.stack.age_keys import DataKeys
@@ -63,8 +64,6 @@ class FileFlags:
 
 def as_compose_file(document: Any) -> str:
     """The model as the text of a Compose file."""
-    import yaml
-
     dumper = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
     return yaml.dump(escaped(document), Dumper=dumper, sort_keys=False, allow_unicode=True, width=120)
 

@@ -27,6 +27,7 @@ from orchestrator.cli.flags.swarm_settings import (
     change_cluster,
     show_unlock_key,
 )
+from orchestrator.cli.flags.text_files import read_text
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import one_of, session
 from orchestrator.cli.startup.lazy import takes
@@ -105,8 +106,6 @@ def join_command(token: str, *addresses: str) -> str:
 
 def read_token(text: str) -> str:
     """The token itself, or @FILE, which keeps the secret out of the list of processes."""
-    from orchestrator.cli.flags.text_files import read_text
-
     return read_text(text[1:]).strip() if text.startswith("@") else text
 
 

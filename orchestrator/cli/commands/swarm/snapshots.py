@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 from collections.abc import Callable, Iterator, Sequence
@@ -288,8 +289,6 @@ def _load_images(client: Session, file: Path) -> None:
 
 def read(file: Path) -> dict[str, Any]:
     """A summary of the snapshot. A manager process reads it, because only that knows the format. Raises InvalidArgument."""
-    import asyncio
-
     command = python("-m", "orchestrator.manager", "inspect", str(file))
     done = asyncio.run(run(command, timeout=TRANSFER_TIMEOUT, check=False))
     if done.exit_code != 0:

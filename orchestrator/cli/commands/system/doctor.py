@@ -17,6 +17,7 @@ from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import some_of
 from swarm.v1 import system_pb2 as system
 from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import BackupPlan
 
 from orchestrator.cli.commands.system.acceptance.results import Outcome, explanations, rows, totals
 from orchestrator.cli.formatting import output
@@ -64,7 +65,6 @@ class FullFlags:
         from swarm.specs.networking.domains import parse_domain
         from swarm.specs.storage.backups import check_plan
         from swarm.specs.syntax.quantities import duration
-        from swarm.v1.types_pb2 import BackupPlan
 
         from orchestrator.cli.commands.system.acceptance.plan import Options
 

@@ -6,6 +6,7 @@ With every driver except `none`, the node also keeps a rotated log of limited si
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from urllib.parse import quote_plus, urlsplit
 
 from swarm.basics.errors import InvalidArgument
 from swarm.specs.syntax.checks import check_count, check_text, in_field, refuse
@@ -90,8 +91,6 @@ def _address(*schemes: str) -> Check:
 def server_address(value: str, schemes: Sequence[str], where: str) -> tuple[str, str, int]:
     """Parses `tcp://HOST:PORT` or `unix:///PATH` into (scheme, host or path, port). The port is 0 if none is given.
     Raises InvalidArgument."""
-    from urllib.parse import urlsplit  # imported here to keep `--help` fast
-
     parts = urlsplit(value if "://" in value else f"{schemes[0]}://{value}")
     try:
         host, port = in_ascii(parts.hostname or ""), parts.port or 0
@@ -192,8 +191,6 @@ def details(
     options: Mapping[str, str], labels: Mapping[str, str], environment: Iterable[str], values: Mapping[str, str]
 ) -> str:
     """The attributes and the tag, as `docker logs --details` shows them. Placeholders that `values` lacks are empty."""
-    from urllib.parse import quote_plus  # imported here to keep `--help` fast
-
     chosen = attributes(options, labels, environment)
     if options.get("tag"):
         chosen["tag"] = expanded(options["tag"], Values({**dict.fromkeys(SAMPLE.plain, ""), **values}))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from importlib.metadata import packages_distributions
 
 import pytest
 from swarm.host.footprint import SMALL_BLOCKS
@@ -34,62 +33,28 @@ asyncio.run(greet())
     assert "ssl.SSLError" in done.stderr, done.stderr
 
 
-# No daemon needs these until a user needs a rare feature.
-HEAVY = "prometheus_client yaml typer pyroute2 httpcore"
-# swarmd and the manager start without these too.
-RARE = "decimal difflib tarfile zoneinfo google.protobuf.json_format swarm.http.connection swarm.monitoring.table"
 SWARMD = "import agent.main, agent.daemon, agent.images.store, agent.network.plane, agent.runtime.oci"
 MANAGER = "import orchestrator.manager.__main__, orchestrator.manager.process"
 
 
-def loaded_by(start: str) -> set[str]:
-    program = f"import sys; before = set(sys.modules); {start}; print(*sys.modules.keys() - before)"
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=True)
-    return set(done.stdout.split())
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("start", "unwanted"),
+    ("start", "mebibytes"),
     [
-        ("import agent.network.resolver", "grpc google"),
-        (
-            SWARMD,
-            f"{RARE} dnslib agent.images.registry.client agent.node.recovery agent.volumes.replication.capture "
-            "agent.volumes.replication.transfer agent.volumes.file_lists agent.services.builds agent.images.confined "
-            "swarm.builds.patterns swarm.specs.services swarm.v1.control_pb2_grpc",
-        ),
-        (
-            MANAGER,
-            f"{RARE} orchestrator.api.services.logs orchestrator.manager.offline orchestrator.docker.parts "
-            "orchestrator.monitoring.panels",
-        ),
-        ("import orchestrator.docker_api.__main__, orchestrator.docker_api.apis", ""),
+        ("import agent.network.resolver", 18),
+        (SWARMD, 45),
+        (MANAGER, 53),
+        ("import orchestrator.docker_api.__main__, orchestrator.docker_api.apis", 31),
     ],
     ids=["resolver", "swarmd", "manager", "docker-api"],
 )
-def test_a_daemon_starts_without_the_modules_that_it_rarely_uses(start: str, unwanted: str) -> None:
-    """They would stay in memory on every host. Import them in the function that needs them."""
-    assert loaded_by(start) & {*HEAVY.split(), *unwanted.split()} == set()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("start", "allowed"),
-    [
-        ("import agent.network.resolver", "dnslib"),
-        (SWARMD, "asyncinotify msgpack webencodings google grpc grpc_tools typing_extensions"),
-        (
-            MANAGER,
-            "webencodings google grpc grpc_tools typing_extensions cryptography _cffi_backend bcrypt pysyncobj rpds",
-        ),
-    ],
-    ids=["resolver", "swarmd", "manager"],
-)
-def test_a_daemon_starts_with_only_the_libraries_that_every_swarm_needs(start: str, allowed: str) -> None:
-    """Import the library of a new feature in the function that needs it."""
-    libraries = {name.partition(".")[0] for name in loaded_by(start)} & packages_distributions().keys()
-    assert libraries <= {"agent", "orchestrator", "swarm", *allowed.split()}
+def test_a_daemon_starts_within_its_memory(start: str, mebibytes: int) -> None:
+    """Import a heavy library or a whole feature in the function that needs it. All other imports belong at the top."""
+    program = f"{start}; print(open('/proc/self/status').read().partition('RssAnon:')[2].split()[0])"
+    command = [sys.executable, "-c", program]
+    for _ in range(2):  # the first run may have to compile the modules
+        done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=True)
+    assert int(done.stdout) >> 10 < mebibytes
 
 
 @pytest.mark.slow
