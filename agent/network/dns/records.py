@@ -9,9 +9,11 @@ wins. A name without a serving task resolves to the starting ones. A task alias 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 from swarm.v1 import types_pb2 as types
+from swarm.v1.dispatcher_pb2 import ServiceEndpoint
 
 from agent.network.dns.protocol import RESOLVER_ADDRESS
 from agent.network.view import NetworkView, OverlayView
@@ -35,10 +37,11 @@ def _records(overlay: OverlayView) -> Record:
                 hostnames.setdefault(f"{endpoint.hostname}.{domain}".lower(), []).append(endpoint.address)
             reverse[endpoint.address] = endpoint.hostname
     reverse.update({service.virtual_ip: service.name for service in overlay.services if service.virtual_ip})
-    names = _service_names(overlay, overlay.serving(), hostnames)
-    if not all(names.values()):  # by name, because services may share an alias
-        starting = _service_names(overlay, overlay.backends(), hostnames)
-        names = {name: names[name] or found for name, found in starting.items()}
+    serving = overlay.serving()
+    names = _service_names(overlay.services, serving, hostnames)
+    unserved = (service for service in overlay.services if service.service_id not in serving)
+    for name, starting in _service_names(unserved, overlay.backends(), hostnames).items():
+        names[name] = names[name] or starting  # by name, because services may share an alias
     return {
         "name": overlay.network.spec.name,
         "subnet": overlay.network.subnet,
@@ -49,10 +52,10 @@ def _records(overlay: OverlayView) -> Record:
 
 
 def _service_names(
-    overlay: OverlayView, tasks_of: dict[str, list[str]], hostnames: dict[str, list[str]]
+    services: Iterable[ServiceEndpoint], tasks_of: dict[str, list[str]], hostnames: dict[str, list[str]]
 ) -> dict[str, list[str]]:
     names: dict[str, list[str]] = {}
-    for service in overlay.services:
+    for service in services:
         tasks = tasks_of.get(service.service_id, [])
         of_tasks = [alias.lower() for alias in service.task_aliases]
         hosts = {alias.lower(): hostname.lower() for alias, hostname in service.host_aliases.items()}
