@@ -7,6 +7,9 @@ keeps it there. A packet that is still addressed to a virtual IP after that has 
 prerouting and forward hooks do the same for packets that the container routes, as a VPN gateway does.
 Each mapped port of a virtual IP has a rule of its own.
 
+After a new rule, the kernel validates all chains of the table, and every container on the network pays for that. So only a
+virtual IP with several backends or mapped ports has a chain. The others are elements of one map.
+
 Published ports: a packet arrives with the client's own address, from the bridge of the node that the client connected
 to. The packet's source MAC identifies that node and sets the connection's mark. Replies carry the mark, which routes
 them out of the ingress interface. There the egress hook addresses them to the node's bridge.
@@ -46,6 +49,7 @@ Mappings = Mapping[str, Mapping[PortKey, int]]  # virtual IP → the tasks' port
 _Entries = tuple[tuple[str, Dnat | None], ...]  # the argument of `_balancers`, hashable
 
 BLOCK = 32  # node numbers; the containers of a larger swarm know whole blocks
+_BALANCING = ("ip daddr vmap @vips", "dnat to ip daddr map @sole_backends", f"ip daddr @served {MISSED}")
 
 
 @dataclass(frozen=True)
@@ -105,18 +109,23 @@ def _dnat(backends: tuple[str, ...], start: int) -> Dnat | None:
 
 def _balancers(virtual_ips: Mapping[str, Dnat | None], mappings: Mappings | None = None) -> Table:
     """The part of a container's table that implements these virtual IPs. None stands for one without backends."""
-    chains, verdicts = {}, {}
-    for address, dnat in virtual_ips.items():
-        if dnat is not None:
+    served = {address: dnat for address, dnat in virtual_ips.items() if dnat is not None}
+    chains, verdicts, sole_backends = {}, {}, {}
+    for address, dnat in served.items():
+        mapped = [
+            f"{protocol} dport {port} {statement}"
+            for (protocol, port), target in (mappings or {}).get(address, {}).items()
+            for statement in (f"{dnat} : {target}", MISSED)
+        ]
+        if mapped or len(dnat.backends) > 1:
             name = f"vip_{socket.inet_aton(address).hex()}"
-            mapped = (
-                f"{protocol} dport {port} {statement}"
-                for (protocol, port), target in (mappings or {}).get(address, {}).items()
-                for statement in (f"{dnat} : {target}", MISSED)
-            )
-            chains[name], verdicts[address] = Chain((*mapped, dnat, MISSED)), f"goto {name}"
+            chains[name], verdicts[address] = Chain((*mapped, dnat)), f"jump {name}"
+        else:
+            sole_backends[address] = dnat.backends[0]
     sets = {
         "vips": ElementSet("map", "ipv4_addr : verdict", verdicts),
+        "sole_backends": ElementSet("map", "ipv4_addr : ipv4_addr", sole_backends),
+        "served": ElementSet("set", "ipv4_addr", dict.fromkeys(served, "")),
         "addresses": ElementSet("set", "ipv4_addr", dict.fromkeys(virtual_ips, "")),
     }
     return Table("ip", TABLE, sets, chains)
@@ -226,12 +235,12 @@ def task_tables(
                 f"ip daddr {RESOLVER_ADDRESS} {protocol} dport 53 dnat to {RESOLVER_ADDRESS}:{RESOLVER_PORT}"
                 for protocol in ("udp", "tcp")
             ),
-            "ip daddr vmap @vips",
+            *_BALANCING,
         ),
         "type nat hook output priority -100; policy accept;",
     )
     refusals = ["ip daddr @addresses meta l4proto tcp reject with tcp reset", "ip daddr @addresses reject"]
-    chains["forward_nat"] = Chain(("ip daddr vmap @vips",), "type nat hook prerouting priority -100; policy accept;")
+    chains["forward_nat"] = Chain(_BALANCING, "type nat hook prerouting priority -100; policy accept;")
     chains["forward_filter"] = Chain(tuple(refusals), "type filter hook forward priority 0; policy accept;")
     ingress = wiring.ingress
     if ingress is not None:

@@ -1,8 +1,8 @@
 """Encodes the commands of `ruleset` as netlink messages, for the changes of virtual IPs.
 
 A change of a service reaches every container on its network. libnftables would first read each container's whole table,
-so its cost grows with the number of services. This encoder knows only what these changes need: regular chains, `Dnat` rules,
-and elements with IPv4 addresses as keys and `goto CHAIN` as values.
+so its cost grows with the number of services. This encoder knows only what these changes need: regular chains, `Dnat` rules
+with several backends, and elements with IPv4 addresses as keys and an address or `jump CHAIN` as values.
 
 Pure. The numbers of messages and attributes come from linux/netfilter/nf_tables.h.
 """
@@ -22,8 +22,8 @@ _BEGIN, _END = 16, 17
 _NEW_CHAIN, _DELETE_CHAIN, _NEW_RULE, _DELETE_RULES, _NEW_SET, _NEW_ELEMENTS, _DELETE_ELEMENTS = 3, 5, 6, 8, 9, 12, 14
 # Without NLM_F_APPEND, a new rule comes first.
 _FLAGS = dict.fromkeys((_NEW_CHAIN, _NEW_SET, _NEW_ELEMENTS), NLM_F_CREATE) | {_NEW_RULE: NLM_F_CREATE | NLM_F_APPEND}
-_DROP, _GOTO = 0, 0xFFFFFFFC
-_VERDICT_REGISTER, _REGISTER = 0, 1
+_JUMP = 0xFFFFFFFD
+_REGISTER = 1
 _DNAT = 1
 _UNNAMED = "__map%d"  # the kernel fills in a number
 _UNNAMED_MAP = 0x1 | 0x2 | 0x8  # anonymous, constant, map
@@ -63,32 +63,26 @@ def _messages(command: Command, map_id: int) -> Iterator[Message]:
             yield _DELETE_CHAIN, text(3, chain)
         case ("add rule", chain, Dnat(backends)):
             yield from _rule(chain, backends, map_id)
-        case ("add rule", chain, "drop"):
-            drop = _expression("immediate", _number(1, _VERDICT_REGISTER), _verdict("drop"))
-            yield _NEW_RULE, text(2, chain) + nested(4, drop)
         case (action, name, Elements(pairs)):
-            elements = _elements(_value(1, socket.inet_aton(key)) + _verdict(value) for key, value in pairs)
+            elements = _elements(_value(1, socket.inet_aton(key)) + _data(value) for key, value in pairs)
             yield _NEW_ELEMENTS if action == "add element" else _DELETE_ELEMENTS, text(2, name) + elements
         case _:
             raise NotImplementedError(command)
 
 
-def _verdict(value: str) -> bytes:
-    verdict = _number(1, _DROP) if value == "drop" else _number(1, _GOTO) + text(2, value.removeprefix("goto "))
-    return nested(2, nested(2, verdict)) if value else b""
+def _data(value: str) -> bytes:
+    """The value of an element. Those of a set have none."""
+    if value.startswith("jump "):
+        return nested(2, nested(2, _number(1, _JUMP), text(2, value.removeprefix("jump "))))
+    return _value(2, socket.inet_aton(value)) if value else b""
 
 
 def _rule(chain: str, backends: tuple[str, ...], map_id: int) -> Iterator[Message]:
-    if len(backends) == 1:
-        choice = _expression("immediate", _number(1, _REGISTER), _value(2, socket.inet_aton(backends[0])))
-    else:
-        yield from _map(map_id, backends)
-        choice = _expression("numgen", _number(1, _REGISTER), _number(2, len(backends)), _number(3, 0))
-        choice += _expression(
-            "lookup", text(1, _UNNAMED), _number(2, _REGISTER), _number(3, _REGISTER), _number(4, map_id)
-        )
+    yield from _map(map_id, backends)
+    turn = _expression("numgen", _number(1, _REGISTER), _number(2, len(backends)), _number(3, 0))
+    choice = _expression("lookup", text(1, _UNNAMED), _number(2, _REGISTER), _number(3, _REGISTER), _number(4, map_id))
     translation = _expression("nat", _number(1, _DNAT), _number(2, socket.AF_INET), _number(3, _REGISTER))
-    yield _NEW_RULE, text(2, chain) + nested(4, choice, translation)
+    yield _NEW_RULE, text(2, chain) + nested(4, turn, choice, translation)
 
 
 def _map(map_id: int, backends: tuple[str, ...]) -> Iterator[Message]:

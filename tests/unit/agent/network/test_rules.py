@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 from dataclasses import replace
 
+import pytest
 from swarm.basics import names
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -81,10 +82,13 @@ def test_published_ports_lead_to_serving_tasks() -> None:
 
 def test_a_packet_that_misses_the_backends_during_a_change_is_dropped_and_not_refused() -> None:
     seen = _full()
-    tables = host_table(published_ports(seen, {}), realised(seen).values(), {}, "n1"), _tables(seen, _wiring(seen))[0]
-    for table in tables:
-        balancers = [chain for name, chain in table.chains.items() if name.startswith(("port_", "vip_"))]
-        assert balancers and all("dnat" in str(chain.rules[0]) and chain.rules[1:] == ("drop",) for chain in balancers)
+    of_host = host_table(published_ports(seen, {}), realised(seen).values(), {}, "n1")
+    balancers = [chain for name, chain in of_host.chains.items() if name.startswith("port_")]
+    assert balancers and all("dnat" in str(chain.rules[0]) and chain.rules[1:] == ("drop",) for chain in balancers)
+    of_container, _ = _tables(seen, _wiring(seen))
+    assert of_container.sets["vips"].elements == {"10.0.16.2": "jump vip_0a001002"}  # so that the packet comes back
+    assert set(of_container.sets["served"].elements) == {"10.0.16.2"}
+    assert {of_container.chains[name].rules[-1] for name in ("output_nat", "forward_nat")} == {"ip daddr @served drop"}
 
 
 def test_a_port_without_a_task_refuses() -> None:
@@ -140,7 +144,7 @@ def test_internal_networks_are_not_translated_to_the_outside() -> None:
 def test_a_virtual_ip_without_a_task_is_refused_but_known() -> None:
     seen = _full(serving=False)
     table, _ = _tables(seen, _wiring(seen))
-    assert not table.sets["vips"].elements
+    assert not table.sets["vips"].elements and not table.sets["served"].elements
     assert set(table.sets["addresses"].elements) == {"10.0.16.2"}
 
 
@@ -165,7 +169,8 @@ def test_every_nodes_bridge_has_a_mark_and_a_zone() -> None:
     assert 0 < node_zone(65536) <= 65535
 
 
-def test_a_change_of_one_service_changes_one_chain() -> None:
+@pytest.mark.parametrize(("backends", "chains"), [(1, set()), (2, {"vip_0a001003"})])
+def test_a_new_service_changes_one_chain_and_none_if_it_has_one_task(backends: int, chains: set[str]) -> None:
     wiring = _wiring(_full())
     before, _ = _tables(_full(), wiring)
     grown = view(
@@ -175,11 +180,12 @@ def test_a_change_of_one_service_changes_one_chain() -> None:
             *_full().overlays[1].endpoints,
             *_full().overlays[1].services,
             service(BACKEND, "other", "10.0.16.3"),
-            endpoint(BACKEND, "o1", "n2", "10.0.16.9", service_id="other"),
+            *(endpoint(BACKEND, f"o{n}", "n2", f"10.0.16.1{n}", service_id="other") for n in range(backends)),
         ),
     )
     after, _ = _tables(grown, wiring)
-    assert {name for name in after.chains if after.chains[name] != before.chains.get(name)} == {"vip_0a001003"}
+    assert {name for name in after.chains if after.chains[name] != before.chains.get(name)} == chains
+    assert after.sets["sole_backends"].elements == ({} if chains else {"10.0.16.3": "10.0.16.10"})
 
 
 def test_the_rules_for_tunnels_follow_the_data_path_port() -> None:

@@ -83,6 +83,7 @@ def test_netlink_messages_and_libnftables_write_the_same_virtual_ips() -> None:
         {"10.1.0.1": (), "10.1.0.2": many[:1], "10.1.0.3": many[:3]},
         {"10.1.0.1": many[:2], "10.1.0.2": many, "10.1.0.3": ()},
         {"10.1.0.2": many[:1]},
+        {"10.1.0.2": many[1:2]},
         {},
     ]
 
