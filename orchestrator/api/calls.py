@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 
 import grpc
 from google.protobuf.message import Message
+from swarm.audit.calls import current_call
 from swarm.basics.clock import Clock
 from swarm.basics.errors import Conflict, InvalidArgument, Unavailable
 from swarm.basics.ids import IdSource
@@ -152,6 +153,7 @@ class Calls(ControlServicer):
         async with self._writing:
             known = self._replayed(kind, request_id)
             if known is not None:
+                current_call().is_recorded = True  # with the first request
                 return known[0]
             objects = await retry(attempt, backoff=CONFLICTS, rng=self.rng, on=(Conflict,))
         return next((obj for obj in objects if isinstance(obj, kind)), None)

@@ -9,7 +9,7 @@ from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.overview_pb2 import ListAuditResponse
 
 from orchestrator.console.health import BAD, DONE, GOOD, WAIT
-from orchestrator.console.markup import Markup, Page, breakable, moment, tag
+from orchestrator.console.markup import Markup, Page, breakable, moment, prose, tag
 from orchestrator.console.pages.parts import Row, block, heading, link_button, pill, table
 from orchestrator.wording.audit import details
 
@@ -57,6 +57,6 @@ def _row(record: AuditRecord, wanted: Mapping[str, str]) -> Row:
         tag("a", breakable(actor.user), href=_path(wanted, user=actor.user)) if actor.user else actor.role,
         actor.origin,
         moment(record.at.seconds, "date"),
-        details(record),
+        prose(details(record)),
     )
     return Row(cells)

@@ -20,6 +20,7 @@ from swarm.basics.names import some_of
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.store_pb2 import Command
+from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_STARTED, Service
 
 from orchestrator.core.store import kinds
 from orchestrator.core.store.snapshot import ObjectChange, Snapshot
@@ -28,6 +29,7 @@ from orchestrator.core.store.tables import node_name
 CHANGE_BYTES, OTHER_BYTES = 4 << 20, 512 << 10  # of the share for changes, and of each other share
 MAX_FIELDS = 8  # named in one record
 STACK_SETTINGS = 9  # the feature level from which they have records; all managers must derive the same ones
+SERVICE_VERBS = 11  # the level from which a stop, a start, a promotion and a rollback are no "service update"
 # Users change these only by way of other objects.
 _IMPLIED = (
     kinds.REVISION,
@@ -119,7 +121,23 @@ def _describe(change: ObjectChange, level: int) -> tuple[str, str, str] | None:
         return (f"{noun} update", name, f"version {new.number}") if is_version else (f"{noun} create", name, "")
     fields = [path for path in _changed_fields(old, new) if not path.startswith("meta.")]
     settings = [path.removeprefix("spec.") for path in fields if path.startswith("spec.")]
+    if kind is kinds.SERVICE and level >= SERVICE_VERBS:
+        verb, settings = _of_service(old, new, settings or fields)
+        return f"service {verb}", name, some_of(settings, MAX_FIELDS)
     return f"{noun} update", name, some_of(settings or fields, MAX_FIELDS)
+
+
+def _of_service(old: Service, new: Service, fields: list[str]) -> tuple[str, list[str]]:
+    """The command that makes this change, and those of the changed fields that are worth naming."""
+    if old.spec == new.spec and old.stopped != new.stopped:
+        return "stop" if new.stopped else "start", []
+    if old.spec == new.spec and old.canary != new.canary:
+        return "update" if new.HasField("canary") else "rollback", ["canary"]
+    if old.revision_id == new.revision_id:
+        return "update", fields
+    if new.revision_id == old.canary.revision_id:
+        return "promote", fields
+    return "rollback" if new.update_status.state == UPDATE_STATE_ROLLBACK_STARTED else "update", fields
 
 
 def _of_stack(old: stacks.Stack, new: stacks.Stack) -> tuple[str, str, str] | None:

@@ -25,6 +25,7 @@ CHANGE, ACCESS, LOGIN, REFUSAL = TYPES = ("change", "access", "login", "refusal"
 _READS = ("Get", "List", "Check", "Find", "Resolve", "Verify", "Try", "Exchange", "Report", "Who")
 UNRECORDED = {  # anybody may call these, so they must not fill the log; each with the record that stands for it
     "/swarm.v1.UserLogin/StartLogin": "it stores nothing, and `LogIn` has the record",
+    "/swarm.v1.UserLogin/LogIn": "it writes the record of a login itself, and a resumed session has had one",
     "/swarm.v1.SiteLogin/RedeemSiteCode": "`CreateSiteCode` has the record, with the user",
     "/swarm.v1.Webhooks/TriggerPoll": "it only advances a poll, and a deployment has its own record",
 }
@@ -48,6 +49,7 @@ _VARIANTS = {  # a flag of the request, and the actions with and without it
     "SetServiceStopped": ("stopped", "service stop", "service start"),
     "SetMonitoring": ("enabled", "monitoring enable", "monitoring disable"),
 }
+_OF_UPDATES = ("rollback", "promote")  # flags of `UpdateService` that are commands of their own
 _NAMING = (
     "reference", "references", "name", "names", "target", "tags", "volume", "domain", "stack", "user", "host", "service_id",
 )  # fmt: skip
@@ -85,6 +87,8 @@ def _action(method: str, request: Any) -> str:
     service, _, name = method.rpartition(".")[2].partition("/")
     if service.endswith("Inside") and name == "Connect":
         return "exec"
+    if name == "UpdateService" and (verb := next((each for each in _OF_UPDATES if getattr(request, each, False)), "")):
+        return f"service {verb}"
     if name in _VARIANTS and request is not None:  # a call may be refused before its request is read
         flag, with_flag, without = _VARIANTS[name]
         return with_flag if getattr(request, flag) else without

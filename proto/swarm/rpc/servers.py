@@ -26,7 +26,7 @@ import logging
 import os
 import shutil
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -84,6 +84,7 @@ FORWARDED_ORIGIN_KEY = "swarm-forwarded-origin"  # for the audit log
 
 HANDSHAKE_TIMEOUT = 20.0  # seconds for TLS
 REQUEST_TIMEOUT = 20.0  # seconds for the one request of a call to arrive
+REFUSED_REQUEST_TIMEOUT = 1.0  # seconds for which a refusal waits for the request
 MAX_CALLS_PER_PEER = 64  # concurrent calls from one worker or one anonymous address
 MAX_CALLS_PER_USER = 512  # concurrent calls with certificates of one name; a team or its CI may share one
 MAX_ANONYMOUS_CALLS = 512  # concurrent calls from all anonymous addresses together
@@ -303,15 +304,14 @@ class _Interceptor(grpc.aio.ServerInterceptor):
             return grpc.stream_stream_rpc_method_handler(self._streaming(method, handler), **codec)
         return grpc.stream_unary_rpc_method_handler(self._unary(method, handler), **codec)
 
-    def _admit(self, method: str, context: grpc.aio.ServicerContext[Any, Any]) -> tuple[Peer, ...]:
-        """Admits the caller of `method`, or raises. Returns the peers that must stay members during the call. First
+    def _callers(self, method: str, context: grpc.aio.ServicerContext[Any, Any]) -> tuple[Peer, ...]:
+        """Identifies the caller of `method`, or raises. Returns the peers that must stay members during the call. First
         comes the direct caller, then the original caller if a manager forwarded the call."""
         caller = self._with_current_role(self._identify(context))
         forwarded = self._forwarded_peer(caller, context)
         _note_caller(forwarded or caller, method, context, forwarded=forwarded is not None)
         peers = (self.with_rights(caller),) if forwarded is None else (caller, self.with_rights(forwarded))
         self._check_members(peers)
-        authorize(peers[-1], method)
         _peer.set(peers[-1])
         _forwarded.set(forwarded is not None)
         return peers
@@ -366,10 +366,16 @@ class _Interceptor(grpc.aio.ServerInterceptor):
             expires_at=float(expires_at),
         )
 
-    @contextlib.contextmanager
-    def _admitted(self, method: str, context: grpc.aio.ServicerContext[Any, Any]) -> Iterator[tuple[Peer, ...]]:
+    @contextlib.asynccontextmanager
+    async def _admitted(
+        self, method: str, requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]
+    ) -> AsyncIterator[tuple[Peer, ...]]:
         with AuditedCall(method=method, record=self.audit) as call:
-            peers = self._admit(method, context)
+            peers = self._callers(method, context)
+            if peers[-1].is_user and not allowed(peers[-1], method):  # the record of the refusal needs the target
+                with contextlib.suppress(SwarmError), self._slot(peers[0], context):
+                    call.request = await first_request(requests, REFUSED_REQUEST_TIMEOUT)
+            authorize(peers[-1], method)
             call.is_hidden = lambda name: self.hides(peers[-1], name)
             with self._slot(peers[0], context):
                 if self.waits_for(peers[0]) and is_patient(context) and (address := caller_address(context)):
@@ -391,8 +397,8 @@ class _Interceptor(grpc.aio.ServerInterceptor):
 
     def _unary(self, method: str, handler: Any) -> Any:
         async def serve(requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]) -> Any:
-            async with _ErrorHandler(method, context):
-                with self._admitted(method, context) as peers, self.call_priority.serving():
+            async with _ErrorHandler(method, context), self._admitted(method, requests, context) as peers:
+                with self.call_priority.serving():
                     if handler.request_streaming:
                         response = await handler.stream_unary(self._requests(method, peers, requests), context)
                     else:
@@ -405,16 +411,15 @@ class _Interceptor(grpc.aio.ServerInterceptor):
         async def serve(
             requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]
         ) -> AsyncIterator[Any]:
-            async with _ErrorHandler(method, context):
-                with self._admitted(method, context) as peers:
-                    if handler.request_streaming:
-                        responses = handler.stream_stream(self._requests(method, peers, requests), context)
-                    else:
-                        responses = handler.unary_stream(await self._request(method, peers, requests), context)
-                    async with contextlib.aclosing(self._while_allowed(method, peers, responses)) as checked:
-                        async for response in checked:
-                            current_call().succeeded()
-                            yield redacted(peers[-1], method, response)
+            async with _ErrorHandler(method, context), self._admitted(method, requests, context) as peers:
+                if handler.request_streaming:
+                    responses = handler.stream_stream(self._requests(method, peers, requests), context)
+                else:
+                    responses = handler.unary_stream(await self._request(method, peers, requests), context)
+                async with contextlib.aclosing(self._while_allowed(method, peers, responses)) as checked:
+                    async for response in checked:
+                        current_call().succeeded()
+                        yield redacted(peers[-1], method, response)
 
         return serve
 
@@ -424,10 +429,9 @@ class _Interceptor(grpc.aio.ServerInterceptor):
         It gets a third argument, which it must call for each message: that raises if the caller has lost its access."""
 
         async def serve(requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]) -> None:
-            async with _ErrorHandler(method, context):
-                with self._admitted(method, context) as peers:
-                    authorize(peers[-1], Action.SEE_SENSITIVE)  # its responses do not pass `redacted`
-                    await handler.stream_stream(requests, context, lambda: self._check_allowed(method, peers))
+            async with _ErrorHandler(method, context), self._admitted(method, requests, context) as peers:
+                authorize(peers[-1], Action.SEE_SENSITIVE)  # its responses do not pass `redacted`
+                await handler.stream_stream(requests, context, lambda: self._check_allowed(method, peers))
 
         return serve
 

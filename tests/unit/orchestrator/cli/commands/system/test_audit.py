@@ -64,6 +64,16 @@ def test_changes_are_recorded_once_with_the_names_of_fields_and_without_values(s
     assert b"hunter2" not in b"".join(restored.audit.all())
 
 
+@pytest.mark.slow
+def test_the_record_of_a_service_names_the_command(swarm: Swarm) -> None:
+    swarm.run("service create -q --name web --update-monitor 1ms --rollback-monitor 1ms v1")
+    canary = "update -d --canary 1 --image v2"
+    commands = ["stop -q", "start -q", canary, "rollback -q", canary, "promote -q", "rollback -q"]
+    for command in commands:
+        swarm.run(f"service {command} web")
+    assert [each.partition("|")[0] for each in audit(swarm)[1:]] == [f"service {each.split()[0]}" for each in commands]
+
+
 def test_what_the_leader_does_for_a_release_counts_for_its_user(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SUDO_USER", "ann")
     swarm.deploy(COMPOSE)
