@@ -8,9 +8,10 @@ Services are updated one by one, because one log entry cannot hold a large confi
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, PermissionDenied, ResourceExhausted
 from swarm.specs.containers.secret_variables import secrets_of
 from swarm.specs.containers.task_parts import configs_of, containers_of
 from swarm.specs.https.routes import route_secrets
@@ -72,6 +73,26 @@ def check_routes(managers: Caller[ControlStub], secret: types.FileSpec) -> None:
     for service in list_services(managers):
         with in_field(f'service "{service.spec.name}"'):
             check_contents(() if service.removing else service.spec.routes, {secret.name: secret})
+
+
+def update_warnings(managers: Caller[ControlStub], services: Iterable[types.Service], file: File) -> Iterator[str]:
+    """What the managers would say when these services get new content. A dry run of a restart stands in for that."""
+
+    def restart(spec: types.ServiceSpec) -> types.ServiceSpec:
+        spec.task.force_update += 1
+        return spec
+
+    for service in services:
+        if service.removing or not references(types.ServiceSpec(task=service.spec.task), file):
+            continue
+        try:
+            yield from change_service(
+                managers, service.id, restart, no_resolve_image=True, dry_run=True
+            ).response.warnings
+        except (FailedPrecondition, InvalidArgument, ResourceExhausted) as error:
+            yield f"{service.spec.name} would keep the old content: {error}"
+        except PermissionDenied:
+            continue  # viewers get no dry runs
 
 
 def take_newest(managers: Caller[ControlStub], service: types.Service, file: File) -> Changed:

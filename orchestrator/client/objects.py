@@ -1,4 +1,7 @@
-"""Reads and changes nodes, services and other objects, and streams logs. Several commands and the console share these calls."""
+"""Reads and changes nodes, services and other objects, and streams logs. Several commands and the console share these calls.
+
+A change that is given a `version` raises Conflict if the object has another one.
+"""
 
 from __future__ import annotations
 
@@ -75,14 +78,16 @@ def get_object(managers: Caller[ControlStub], kind: str, reference: str) -> Any:
     return unpacked(managers.call(lambda stub: stub.GetObject, request).object)
 
 
-def change_object(managers: Caller[ControlStub], kind: str, reference: str, change: Callable[[Any], None]) -> Any:
+def change_object(
+    managers: Caller[ControlStub], kind: str, reference: str, change: Callable[[Any], None], *, version: int = 0
+) -> Any:
     """Reads an object, calls `change` on its spec, and writes it. Returns the new object."""
 
     def attempt() -> Any:
         read = get_object(managers, kind, reference)
         change(read.spec)
         request = control.UpdateObjectRequest(
-            kind=kind, reference=read.id, spec=packed(read.spec), version=read.meta.version
+            kind=kind, reference=read.id, spec=packed(read.spec), version=version or read.meta.version
         )
         return unpacked(managers.call(lambda stub: stub.UpdateObject, request).object)
 
@@ -132,6 +137,7 @@ def change_service(
     reference: str,
     change: Callable[[types.ServiceSpec], types.ServiceSpec],
     *,
+    version: int = 0,
     no_resolve_image: bool = False,
     dry_run: bool = False,
     login: types.LoginSpec | None = None,
@@ -149,7 +155,7 @@ def change_service(
         request = control.UpdateServiceRequest(
             reference=read.id,
             spec=change(spec_to_change(managers, read, canary=bool(canary_tasks))),
-            version=read.meta.version,
+            version=version or read.meta.version,
             no_resolve_image=no_resolve_image,
             dry_run=dry_run,
             login=login,
@@ -179,6 +185,7 @@ def roll_back(
     managers: Caller[ControlStub],
     reference: str,
     *,
+    version: int = 0,
     revision: int = 0,
     dry_run: bool = False,
     if_failed: bool = False,
@@ -188,6 +195,7 @@ def roll_back(
     read = get_service(managers, reference) if dry_run else types.Service()
     request = control.UpdateServiceRequest(
         reference=reference,
+        version=version,
         rollback=True,
         skips_rolled_back=True,
         revision=revision,
@@ -198,14 +206,16 @@ def roll_back(
     return Changed(read, managers.call(lambda stub: stub.UpdateService, request))
 
 
-def promote_canary(managers: Caller[ControlStub], reference: str, *, dry_run: bool = False) -> Changed:
+def promote_canary(
+    managers: Caller[ControlStub], reference: str, *, version: int = 0, dry_run: bool = False
+) -> Changed:
     """Updates all tasks to the revision of the canary."""
     read = get_service(managers, reference)
-    request = control.UpdateServiceRequest(reference=read.id, promote=True, dry_run=dry_run)
+    request = control.UpdateServiceRequest(reference=read.id, version=version, promote=True, dry_run=dry_run)
     return Changed(read, managers.call(lambda stub: stub.UpdateService, request))
 
 
-def restart_service(managers: Caller[ControlStub], name: str, *, dry_run: bool = False) -> Changed:
+def restart_service(managers: Caller[ControlStub], name: str, *, version: int = 0, dry_run: bool = False) -> Changed:
     """Replaces the tasks and keeps their image. A stopped service starts."""
 
     def forced(spec: types.ServiceSpec) -> types.ServiceSpec:
@@ -219,7 +229,7 @@ def restart_service(managers: Caller[ControlStub], name: str, *, dry_run: bool =
         raise FailedPrecondition(f'service "{name}" waits for the restore of volume "{volume}"; finish that first')
     if stack := service.restore_stop.stack:
         raise FailedPrecondition(f'service "{name}" waits for the restore of stack "{stack}"; finish that first')
-    changed = change_service(managers, service.id, forced, no_resolve_image=True, dry_run=dry_run)
+    changed = change_service(managers, service.id, forced, version=version, no_resolve_image=True, dry_run=dry_run)
     if changed.response.service.stopped and not dry_run:
         request = control.SetServiceStoppedRequest(reference=service.id)
         changed.response.service.CopyFrom(managers.call(lambda stub: stub.SetServiceStopped, request).service)

@@ -154,6 +154,11 @@ class Session:
         """A session whose calls try each endpoint at most once."""
         return Session(self._endpoints, failover_timeout=0.0, effects=self._effects)
 
+    def with_request_id(self, request_id: str) -> Session:
+        """A session whose writes all have this id. The managers apply equal requests with one id only once."""
+        effects = replace(self._effects, new_id=lambda: request_id)
+        return Session(self._endpoints, failover_timeout=self._policy.failover_timeout, effects=effects)
+
     @property
     def has_daemon(self) -> bool:
         """Whether the command runs on a host with a node daemon, or could not reach anything else."""

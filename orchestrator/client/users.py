@@ -9,7 +9,7 @@ from swarm.basics.errors import FailedPrecondition
 from swarm.network.addresses import split_address
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import Cluster
-from swarm.v1.users_pb2 import Access, ListAccessRequest, UserSpec
+from swarm.v1.users_pb2 import Access, ListAccessRequest, User
 from swarm.v1.users_pb2_grpc import UsersStub
 
 from orchestrator.client.login.addresses import LoginAddress, digest_of, parse_manager
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from orchestrator.client.session import Session
 
 
-def find_user(client: Session, name: str) -> UserSpec | None:
+def find_user(client: Session, name: str) -> User | None:
     """Looks for the exact name: a short one may also be the beginning of another user's id."""
-    return next((user.spec for user in list_objects(client.control(), "user") if user.spec.name == name), None)
+    return next((user for user in list_objects(client.control(), "user") if user.spec.name == name), None)
 
 
 def list_access(managers: Caller[UsersStub]) -> Mapping[str, Access]:

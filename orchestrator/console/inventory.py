@@ -13,7 +13,7 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.client.calls import ALL_NODES_TIMEOUT, pages
-from orchestrator.client.files import named_by
+from orchestrator.client.files import behind, named_by
 from orchestrator.client.objects import list_objects, list_services
 from orchestrator.console.reading import read_services
 
@@ -34,6 +34,7 @@ class File:
 
     newest: types.Secret | types.Config
     services: Sequence[str]  # that use any version
+    behind: Sequence[str] = ()  # those of them that use an older one
 
 
 def read_stacks(managers: Caller[ControlStub]) -> dict[str, list[control.ServiceSummary]]:
@@ -45,12 +46,16 @@ def read_stacks(managers: Caller[ControlStub]) -> dict[str, list[control.Service
 
 
 def read_files(managers: Caller[ControlStub], kind: str) -> list[File]:
-    used_by: dict[str, set[str]] = defaultdict(set)
-    for service in list_services(managers):
-        for used in named_by(service.spec, kind):
-            used_by[used.name].add(service.spec.name)
-    newest = {file.spec.name: file for file in sorted(list_objects(managers, kind), key=lambda file: file.number)}
-    return [File(newest[name], sorted(used_by[name])) for name in sorted(newest)]
+    used_by: dict[str, list[types.Service]] = defaultdict(list)
+    for service in sorted(list_services(managers), key=lambda each: each.spec.name):
+        for name in {used.name for used in named_by(service.spec, kind)}:
+            used_by[name].append(service)
+
+    def described(file: types.Secret | types.Config) -> File:
+        services = used_by[file.spec.name]
+        return File(file, [each.spec.name for each in services], [each.spec.name for each in behind(services, file)])
+
+    return [described(file) for file in sorted(list_objects(managers, kind), key=lambda file: file.spec.name)]
 
 
 def read_volumes(managers: Caller[ControlStub], *, sizes: bool = False) -> control.ListVolumesResponse:

@@ -12,7 +12,7 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from typing import Any, NamedTuple
 
-from swarm.basics.errors import SwarmError, Unavailable
+from swarm.basics.errors import NotFound, PermissionDenied, SwarmError, Unavailable
 
 from orchestrator.console.markup import Markup, Page, tag
 
@@ -70,10 +70,17 @@ async def page_events(
                 made = await page()
                 yield _event({"notice": "", "regions": changes(shown, made)})
                 shown, seen, shown_at = made, found, began
+        except (NotFound, PermissionDenied):
+            raise  # the user may have lost a right, which the next connection finds out
         except SwarmError as error:
             seen = None
             yield notice(error)
         await asyncio.sleep(max(pause, LOAD_FACTOR * (time.monotonic() - began)))
+
+
+def reload() -> bytes:
+    """Makes the browser load the page again."""
+    return _event({"reload": True})
 
 
 def notice(error: SwarmError) -> bytes:

@@ -117,6 +117,7 @@ class ServiceDetails:
     findings: Sequence[overview.Finding] | None = ()  # None: unknown
     team: str = ""
     network_names: Mapping[str, str] = field(default_factory=dict)  # by id
+    can_roll_back: bool = False
 
 
 @dataclass(frozen=True)
@@ -182,7 +183,8 @@ def read_service(connections: Managers, reference: str, usage: Usage, now: float
     managers = connections.control
     summary = read_summary(managers, reference)
     id_ = summary.service.id
-    revisions = managers.call(lambda stub: stub.ListRevisions, control.GetRequest(reference=id_)).revisions
+    listing = managers.call(lambda stub: stub.ListRevisions, control.GetRequest(reference=id_))
+    revisions, can_roll_back = listing.revisions, bool(listing.rollback_id)
     tasks = _tasks(managers, control.Filter(key="service", value=id_))
     health = _health(managers, id_).get(id_, ())
     names = network_names(managers)
@@ -190,7 +192,18 @@ def read_service(connections: Managers, reference: str, usage: Usage, now: float
     team = owner_of(list_teams(managers), summary.service.spec.name)
     findings = read_findings(connections)
     return ServiceDetails(
-        now, summary, tasks, revisions, health, neighbours, connections.rights, usage, findings, team, names
+        now,
+        summary,
+        tasks,
+        revisions,
+        health,
+        neighbours,
+        connections.rights,
+        usage,
+        findings,
+        team,
+        names,
+        can_roll_back,
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -30,6 +31,11 @@ class Rights:
         if path in ("audit", "users", "user"):
             return self.is_admin
         return self.sees_all or path not in ("images", "node")
+
+    def digest(self) -> str:
+        """Differs if the rights do."""
+        held = (self.is_admin, self.sees_all, sorted(self.teams), sorted(team.name for team in self.deploys))
+        return hashlib.sha256(repr(held).encode()).hexdigest()[:12]
 
     def __str__(self) -> str:
         if self.sees_all:

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, closing
 from functools import partial
 from typing import TYPE_CHECKING, Any
-from urllib.parse import parse_qsl, urlencode
+from urllib.parse import urlencode
 
 from swarm.basics.errors import (
     DeadlineExceeded,
@@ -28,13 +28,13 @@ from swarm.http.messages import Document, Request, plain
 
 from orchestrator.client.aio import AsyncCaller
 from orchestrator.console import layout
-from orchestrator.console.changes.effect import Effect
-from orchestrator.console.changes.table import effect_of
+from orchestrator.console.answers import Answers
+from orchestrator.console.changes.plan import Form
 from orchestrator.console.contents import Shared, page_at
-from orchestrator.console.live import line_events, notice, page_events
+from orchestrator.console.live import line_events, notice, page_events, reload
 from orchestrator.console.log_search import check_request, file_name, log_file, log_request
 from orchestrator.console.markup import Page
-from orchestrator.console.pages.change import error_page, question_page, report_page
+from orchestrator.console.pages.change import error_page
 from orchestrator.console.pages.events import event_lines
 from orchestrator.console.pages.logs import log_lines
 from orchestrator.console.paths import FRONT, number_in
@@ -47,7 +47,6 @@ if TYPE_CHECKING:
 
 THREADS = 64  # calls that wait for managers at the same time; an open page needs one
 MAX_LOADED = 16
-MAX_FORM_BYTES = 2 << 20  # holds the largest secret, with each byte escaped
 EVENTS = "text/event-stream"
 _STATUSES = (
     (InvalidArgument, "400 Bad Request"),
@@ -73,6 +72,7 @@ class Site:
         self._numbers = itertools.count()
         self._shared = Shared(connect, self._threads.submit)
         self._rights = Rights()  # as last read
+        self._answers = Answers(partial(self._in_thread, self._with_rights))
 
     def close(self) -> None:
         """Lets the threads end. Call it after the last response has ended."""
@@ -113,19 +113,15 @@ class Site:
         self._loaded[number] = page
         if len(self._loaded) > MAX_LOADED:
             del self._loaded[next(iter(self._loaded))]
-        return layout.document(page, self._frame(path), live=f"live/{path}?{urlencode({**query, 'loaded': number})}")
+        live = urlencode({**query, "loaded": number, "rights": self._rights.digest()})
+        return layout.document(page, self._frame(path), live=f"live/{path}?{live}")
 
     async def _change(self, request: Request) -> Document:
         """Asks before a change, and makes it after a POST."""
-        if request.method != "POST":
-            form = dict(request.query)
-            effect = await self._in_thread(self._effect, form, True)
-            return layout.document(question_page(effect, form), self._frame("change"))
-        form = dict(parse_qsl((await request.content(MAX_FORM_BYTES)).decode(errors="replace")))
-        effect = await self._in_thread(self._effect, form, False)
-        if effect.report is not None:
-            return layout.document(report_page(effect.report), self._frame("change"))
-        return plain("303 See Other", f"the change is made; see {effect.back}", Location=effect.back)
+        answer = await self._answers.to(request)
+        if isinstance(answer, Page):
+            return layout.document(answer, self._frame("change"))
+        return plain("303 See Other", f"continue at {answer}", Location=answer)
 
     async def _download(self, query: Mapping[str, str]) -> Document:
         """The logs as a file."""
@@ -152,10 +148,9 @@ class Site:
         with closing(self._connect()) as session:
             return page_at(path, query, self._managers(session), self._shared, self._now())
 
-    def _effect(self, form: Mapping[str, str], dry_run: bool) -> Effect:
+    def _with_rights(self, step: Callable[[Session, Rights, Form], object], form: Form) -> object:
         with closing(self._connect()) as session:
-            self._managers(session)  # the header needs the rights
-            return effect_of(session, form, dry_run=dry_run)
+            return step(session, self._managers(session).rights, form)
 
     async def _events(self, path: str, query: Mapping[str, str]) -> AsyncGenerator[bytes, None]:
         """What changes on the page at `path`. Ends if no manager can be reached. The browser asks again some seconds later."""
@@ -163,6 +158,9 @@ class Site:
             of, after = query.get("of", ""), number_in(query, "after")
             with closing(self._connect()) as session:
                 managers = await self._in_thread(self._managers, session)
+                if query.get("rights") not in (None, managers.rights.digest()):  # the page shows too much or too little
+                    yield reload()
+                    return
                 if path == "logs":
                     events = line_events(log_lines(session, query, after, self._now()), self._in_thread)
                 elif path == "events":

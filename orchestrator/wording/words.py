@@ -70,6 +70,11 @@ def short_image(name: str) -> str:
     return name.partition("@")[0].rpartition("/")[2]
 
 
+def with_short_digests(text: str) -> str:
+    """The text with the first 12 digits of each digest."""
+    return re.sub(r"(sha256:[0-9a-f]{12})[0-9a-f]{52}", r"\1…", text)
+
+
 def shorten(text: str, length: int, whole: bool = False) -> str:
     """Shortens the text to one line of at most `length` characters."""
     line = " ".join(text.split())

@@ -49,7 +49,7 @@ def test_each_way_in_names_its_caller_and_the_log_outlives_its_leader(tmp_path: 
         expected = {
             "change ann as root ssh: network create one",
             f"change bob {here}: network remove one",
-            f"refusal vic {here}: service remove",
+            f"refusal vic {here}: service remove any",
             f"access bob {here}: exec web.1",
             "change root docker: secret create db",
             "change root docker: container create solo",

@@ -15,7 +15,7 @@ from dataclasses import KW_ONLY, dataclass
 
 from swarm.audit.calls import acting_for, current_call, record_login
 from swarm.basics.clock import Clock, seconds_of
-from swarm.basics.errors import FailedPrecondition, InvalidArgument, ResourceExhausted, Unauthenticated
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, ResourceExhausted, Unauthenticated, UserDisabled
 from swarm.basics.ids import IdSource
 from swarm.identity.peers import Role, peer_from_certificate
 from swarm.identity.tokens import new_secret
@@ -107,6 +107,10 @@ class LoginService(UserLoginServicer):
         if request.HasField("job_token"):
             claims = await self._job_claims(request.job_token, now)
             return await self._log_in(request, lambda snapshot: logins.by_job(snapshot, claims, token, now), now)
+        if attempt := request.attempt:
+            return await self._log_in(
+                request, lambda snapshot: logins.by_attempt(snapshot, request.token, attempt, now), now
+            )
         return await self._log_in(request, lambda snapshot: logins.by_token(snapshot, request.token, token, now), now)
 
     async def _by_provider(self, request: users.LogInRequest, token: str, now: float) -> users.LogInResponse:
@@ -140,7 +144,7 @@ class LoginService(UserLoginServicer):
             login = decide(self.store.snapshot())
             name = login.user.spec.name
             if login.user.spec.disabled:
-                raise Unauthenticated(f"user {name!r} is disabled; ask an administrator")
+                raise UserDisabled(f"user {name!r} is disabled; ask an administrator")
             self._limit(self._certificates, f"user {name!r}")
             if login.changes:
                 with acting_for(Actor()):  # the audit log gets one record, below

@@ -107,8 +107,9 @@ class FileCommands(ObjectCommands):
         return takes(FileChanges)(update)
 
     def _list_tasks(self, managers: Managers, file: Any) -> None:
-        services = [each for each in files.using(list_services(managers), file) if files.replaces_tasks(each, file)]
-        if services:
+        using = files.using(list_services(managers), file)
+        show_warnings(list(files.update_warnings(managers, using, file)))
+        if services := [each for each in using if files.replaces_tasks(each, file)]:
             wanted = [control.Filter(key="service", value=service.id) for service in services]
             print_tasks(managers, [*wanted, control.Filter(key="desired-state", value="running")], TaskListOptions())
         else:

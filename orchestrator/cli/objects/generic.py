@@ -134,6 +134,7 @@ class ObjectCommands:
             def apply(spec: Any) -> None:
                 change_labels(spec, options)
                 change(spec, options)
+                self._confirm_update(context, spec, options)
 
             def update_one(reference: str) -> None:
                 self.change(managers, reference, apply)
@@ -157,6 +158,9 @@ class ObjectCommands:
 
     def change(self, managers: Managers, reference: str, change: Callable[[Any], None]) -> Any:
         return change_object(managers, self._kind, reference, change)
+
+    def _confirm_update(self, context: typer.Context, spec: Any, options: Any) -> None:
+        """Gets the new spec before `update` writes it, and may raise."""
 
     # ----------------------------------------------------------------------------------------------------- printing
 

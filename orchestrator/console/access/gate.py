@@ -68,7 +68,7 @@ class Gate:
             return file
         if public := self._public.get((request.method, request.path)):
             return await public(request)
-        session = await self.sessions.of(request)
+        session = await self.sessions.resumed(request)
         if session is None:
             return _to_login(request)
         if request.path == site_login.AUTHORIZE:

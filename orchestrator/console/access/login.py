@@ -24,7 +24,7 @@ from orchestrator.console.access import browsers
 from orchestrator.console.access.browsers import SESSION_COOKIE, Attempts, local_path, redirect, with_cookie
 from orchestrator.console.access.login_pages import choice_page, link_page
 from orchestrator.console.access.managers import CALL_TIMEOUT, Managers
-from orchestrator.console.access.sessions import Sessions
+from orchestrator.console.access.sessions import BrowserSession, Sessions
 
 CALLBACK = "/callback"
 ATTEMPT_COOKIE = "__Host-swarm-attempt"  # and a random suffix
@@ -41,7 +41,7 @@ class Login:
     async def begin(self, request: Request) -> Document:
         back = local_path(request.query.get("back", ""))
         if "token" in request.query:
-            return layout.document(link_page(request.query["token"]))
+            return layout.document(link_page(request.query["token"], secrets.token_urlsafe()))
         if await self._sessions.of(request):
             return redirect(back)
         self._attempts.count(request)
@@ -54,7 +54,9 @@ class Login:
 
     async def with_token(self, request: Request) -> Document:
         form = dict(parse_qsl((await request.content()).decode(errors="replace")))
-        return await self._finish(request, LogInRequest(token=form.get("token", "")), "/")
+        return await self._finish(
+            request, LogInRequest(token=form.get("token", ""), attempt=form.get("attempt", "")), "/"
+        )
 
     async def from_provider(self, request: Request) -> Document:
         name, attempt = _attempt_of(request)
@@ -74,10 +76,13 @@ class Login:
 
     async def end(self, request: Request) -> Document:
         if session := await self._sessions.of(request):
-            with suppress(Unauthenticated):  # it has just ended
-                await session.caller.call(lambda channel: UsersStub(channel).LogOut, LogOutRequest(), CALL_TIMEOUT)
-            self._sessions.drop(session)
+            await self._log_out(session)
         return with_cookie(redirect("/login"), SESSION_COOKIE, "", 0)
+
+    async def _log_out(self, session: BrowserSession) -> None:
+        with suppress(Unauthenticated):  # it has just ended
+            await session.caller.call(lambda channel: UsersStub(channel).LogOut, LogOutRequest(), CALL_TIMEOUT)
+        self._sessions.drop(session)
 
     async def _to_provider(self, request: Request, back: str) -> Document:
         wanted = StartLoginRequest(
@@ -94,7 +99,10 @@ class Login:
         return _with_attempt(redirect(started.url), request, cookie.decode())
 
     async def _finish(self, request: Request, proof: LogInRequest, back: str) -> Document:
+        earlier = await self._sessions.of(request)
         session = await self._sessions.log_in(request, proof)
+        if earlier is not None and earlier.token != session.token:  # its cookie is replaced, so no logout could end it
+            await self._log_out(earlier)
         return with_cookie(redirect(back), SESSION_COOKIE, session.token, SESSION_SECONDS)
 
     def _callback(self, request: Request) -> str:

@@ -28,14 +28,15 @@ def choice_page(providers: Sequence[str], back: str) -> Page:
     )
 
 
-def link_page(token: str) -> Page:
-    """Only the button uses the token, because chats and mail servers fetch links."""
+def link_page(token: str, attempt: str) -> Page:
+    """Only the button uses the token, because chats and mail servers fetch links. `attempt` is as in `LogInRequest`."""
     return titled(
         "Log in",
         tag("p", "This link works once. Continue only if it was made for you."),
         tag(
             "form",
             tag("input", type="hidden", name="token", value=token),
+            tag("input", type="hidden", name="attempt", value=attempt),
             tag("button", "Log in", class_="button primary", autofocus=True),
             method="post",
             action="login",

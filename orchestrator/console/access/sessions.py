@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import TypeVar
 
 from swarm.basics.clock import Clock
-from swarm.basics.errors import PermissionDenied, ResourceExhausted, SwarmError, Unauthenticated
+from swarm.basics.errors import PermissionDenied, ResourceExhausted, SwarmError, Unauthenticated, UserDisabled
 from swarm.http.messages import Document, Request
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsMaterial
@@ -107,13 +107,23 @@ class Sessions:
         self._dropped: list[tuple[float, BrowserSession]] = []  # with the time until which requests may use each
 
     async def of(self, request: Request) -> BrowserSession | None:
-        """The session of the request's cookie. None if it has none, or if that has ended."""
+        """The session of the request's cookie. None if it has none, or if that does not work."""
+        with suppress(UserDisabled):
+            return await self.resumed(request)
+        return None
+
+    async def resumed(self, request: Request) -> BrowserSession | None:
+        """Like `of`, but raises UserDisabled, after which the cookie may work again."""
         token = cookie_of(request, SESSION_COOKIE)
         if (session := self._by_token.get(token)) is not None:
             session.used_at = self._clock.monotonic()
         elif token:
-            with suppress(Unauthenticated):
+            try:
                 return await self.log_in(request, LogInRequest(token=token))
+            except UserDisabled:
+                raise
+            except Unauthenticated:
+                return None
         return session
 
     async def log_in(self, request: Request, proof: LogInRequest) -> BrowserSession:

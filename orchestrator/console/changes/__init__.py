@@ -1,1 +1,1 @@
-"""What users can change on the pages. Each change has a dry run, whose result the confirmation shows."""
+"""What users can change on the pages. `plan` says what a change consists of, and `confirmation` makes it safe."""

@@ -3,56 +3,80 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from swarm.specs.networking.domains import parse_domain
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import ForecastRequest
 
-from orchestrator.client.objects import change_node
-from orchestrator.console.changes.effect import Change, Effect, Form
+from orchestrator.client.forecasts import get_forecast
+from orchestrator.client.objects import AVAILABILITIES, get_node
+from orchestrator.console.changes.plan import Change, Form, Plan, Subject
 from orchestrator.console.paths import node_path
+from orchestrator.console.reading import read_routes
+from orchestrator.wording.departures import Departures
+from orchestrator.wording.forecasts import forecast_findings, statement
 from orchestrator.wording.objects import name_of
+from orchestrator.wording.users import when
 
 if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
     from orchestrator.client.session import Session
 
 
-def _renew(session: Session, form: Form, dry_run: bool) -> Effect:
-    managers = session.control()
-    domain = parse_domain(form["of"])
-    if not dry_run:
-        managers.call(lambda stub: stub.RenewSiteCertificate, control.RenewSiteCertificateRequest(domain=domain))
-    lines = ["Orders a certificate now. The current one is served until the new one arrives"]
-    return Effect(f"Renew the certificate of {domain}?", lines, "domains")
+def _read_domain(session: Session, text: str) -> Subject[str]:
+    domain = parse_domain(text)
+    routes = (each for each in read_routes(session.control()) if each.route.domain == domain)
+    expiry = next((when(each.expires_at) for each in routes if each.HasField("expires_at")), "")
+    return Subject("domain", domain, domain, {"Expiry of the certificate": expiry}, "domains")
 
 
-def _drain(session: Session, form: Form, dry_run: bool) -> Effect:
-    managers = session.control()
-    node = _make_available(managers, form["of"], types.AVAILABILITY_DRAIN, dry_run)
-    lines = ["Its tasks move to other nodes, and it gets no new ones"]
-    return Effect(f"Drain {name_of(node)}?", lines, node_path(node.id))
+def _renew(session: Session, domain: str, _: Form) -> Plan:
+    request = control.RenewSiteCertificateRequest(domain=domain)
+    return Plan(
+        f"Renew the certificate of {domain}?",
+        ["Orders a certificate now. The current one is served until the new one arrives"],
+        lambda: session.control().call(lambda stub: stub.RenewSiteCertificate, request),
+    )
 
 
-def _activate(session: Session, form: Form, dry_run: bool) -> Effect:
-    managers = session.control()
-    node = _make_available(managers, form["of"], types.AVAILABILITY_ACTIVE, dry_run)
+def _read(session: Session, reference: str) -> Subject[types.Node]:
+    """The version is no fact, because it also changes with the node's reports."""
+    node = get_node(session.control(), reference)
+    availability = next((word for word, each in AVAILABILITIES.items() if each == node.spec.availability), "active")
+    return Subject("node", name_of(node), node, {"Availability": availability}, node_path(node.id))
+
+
+def _drain(session: Session, node: types.Node, _: Form) -> Plan:
+    """Shows what `node drain --dry-run` shows."""
+    (forecast,) = get_forecast(session.overview(), ForecastRequest(drain=node.id)).forecasts
+    listed = session.control().call(lambda stub: stub.ListDepartures, control.GetRequest(reference=node.id))
+    volumes, findings = Departures(node, name_of(node), listed.departures), forecast_findings(forecast)
+    warnings = [" → ".join(filter(None, (statement(each), each.advice))) for each in findings if not each.note]
+    return Plan(
+        f"Drain {name_of(node)}?",
+        ["It gets no new tasks, and its tasks move if another node can take them"],
+        partial(_make_available, session, node, types.AVAILABILITY_DRAIN),
+        warnings=[*warnings, *volumes.staying("Would stay")],
+        outlook=[*(statement(each) for each in findings if each.note), *volumes.would_move()],
+    )
+
+
+def _activate(session: Session, node: types.Node, _: Form) -> Plan:
     lines = ["It gets tasks again. Those that run elsewhere stay there"]
-    return Effect(f"Make {name_of(node)} active?", lines, node_path(node.id))
+    activate = partial(_make_available, session, node, types.AVAILABILITY_ACTIVE)
+    return Plan(f"Make {name_of(node)} active?", lines, activate)
 
 
-def _make_available(
-    managers: Caller[ControlStub], reference: str, availability: types.Availability.ValueType, dry_run: bool
-) -> types.Node:
-    def change(spec: types.NodeSpec) -> None:
-        spec.availability = availability
-
-    if dry_run:
-        return managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=reference)).node
-    return change_node(managers, reference, change)
+def _make_available(session: Session, node: types.Node, availability: types.Availability.ValueType) -> None:
+    request = control.UpdateNodeRequest(reference=node.id, spec=node.spec, version=node.meta.version)
+    request.spec.availability = availability
+    session.control().call(lambda stub: stub.UpdateNode, request)
 
 
-CHANGES: Mapping[str, Change] = {"renew": _renew, "drain": _drain, "activate": _activate}
+CHANGES: Mapping[str, Change[Any]] = {
+    "renew": Change(_read_domain, _renew),
+    "drain": Change(_read, _drain),
+    "activate": Change(_read, _activate),
+}

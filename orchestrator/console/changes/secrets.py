@@ -11,7 +11,8 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.client import files
 from orchestrator.client.objects import change_object, get_object, list_services
-from orchestrator.console.changes.effect import CONTENT, Change, Effect, Form, Report
+from orchestrator.console.changes.plan import CONTENT, Change, Form, Plan, Report, Subject
+from orchestrator.wording import words
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
@@ -20,22 +21,28 @@ if TYPE_CHECKING:
     from orchestrator.client.session import Session
 
 
-def _rotate(session: Session, form: Form, dry_run: bool) -> Effect:
-    managers = session.control()
-    secret = get_object(managers, "secret", form["of"])
-    name = secret.spec.name
-    lines = [_consequence(service, secret) for service in files.using(list_services(managers), secret)]
-    lines = lines or ["No service uses it"]
+def _read(session: Session, name: str) -> Subject[types.Secret]:
+    secret = get_object(session.control(), "secret", name)
+    facts = {"Version": str(secret.number or 1), "ID": words.short_id(secret.id)}
+    return Subject("secret", secret.spec.name, secret, facts, "secrets")
+
+
+def _rotate(session: Session, secret: types.Secret, form: Form) -> Plan:
+    managers, name = session.control(), secret.spec.name
+    services = files.using(list_services(managers), secret)
+    lines = [_consequence(service, secret) for service in services] or ["No service uses it"]
     if stack := secret.spec.labels.get(STACK_LABEL):
         lines.append(
             f"The next deployment of stack {stack} sets the content from its files again, so change it there too"
         )
-    report = None
-    if not dry_run:
+
+    def rotate() -> Report:
         content = form.get(CONTENT, "").replace("\r\n", "\n").encode()  # browsers send each line break as CR LF
-        rotated = _store(managers, name, content)
-        report = Report(f"Secret {name} is at version {rotated.number}", list(_roll(managers, rotated)), "secrets")
-    return Effect(f"Rotate the secret {name}?", lines, "secrets", asks_for="New content", report=report)
+        rotated = _store(managers, secret, content)
+        return Report(f"Secret {name} is at version {rotated.number}", list(_roll(managers, rotated)), "secrets")
+
+    warnings = list(files.update_warnings(managers, services, secret))
+    return Plan(f"Rotate the secret {name}?", lines, rotate, warnings=warnings, asks_for="New content")
 
 
 def _consequence(service: types.Service, secret: types.Secret) -> str:
@@ -44,15 +51,15 @@ def _consequence(service: types.Service, secret: types.Secret) -> str:
     return f"Gives {service.spec.name} the new content, and leaves its tasks as they are"
 
 
-def _store(managers: Caller[ControlStub], name: str, content: bytes) -> types.Secret:
+def _store(managers: Caller[ControlStub], secret: types.Secret, content: bytes) -> types.Secret:
     if not content:  # managers would take it for the hidden content
-        raise InvalidArgument(f'the new content is empty; secret "{name}" keeps its content')
+        raise InvalidArgument(f'the new content is empty; secret "{secret.spec.name}" keeps its content')
 
     def change(spec: types.FileSpec) -> None:
         spec.data = content
         files.check_routes(managers, spec)
 
-    stored: types.Secret = change_object(managers, "secret", name, change)
+    stored: types.Secret = change_object(managers, "secret", secret.id, change, version=secret.meta.version)
     return stored
 
 
@@ -69,4 +76,4 @@ def _roll(managers: Caller[ControlStub], secret: types.Secret) -> Iterator[str]:
             yield from warnings
 
 
-CHANGES: Mapping[str, Change] = {"rotate": _rotate}
+CHANGES: Mapping[str, Change[types.Secret]] = {"rotate": Change(_read, _rotate)}

@@ -2,23 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from swarm.basics.errors import NotFound
+from swarm.basics.errors import FailedPrecondition, NotFound
 from swarm.basics.names import some_of
 from swarm.v1 import control_pb2 as control
+from swarm.v1.sources_pb2 import Source, SourceSpec
+from swarm.v1.stacks_pb2 import Release, StackRequest
 
-from orchestrator.client.objects import RESOLVE_TIMEOUT, change_object
+from orchestrator.client.objects import RESOLVE_TIMEOUT, change_object, get_object
 from orchestrator.client.stacks.current import of_stack, read_current
 from orchestrator.client.stacks.removal import begin_removal, check_unshared, finish_removal, forget_releases
 from orchestrator.client.stacks.target import RemoteTarget
-from orchestrator.console.changes.effect import Change, Effect, Form, Report
+from orchestrator.console.changes.plan import Change, Form, Plan, Report, Subject
 from orchestrator.console.paths import number_in, stack_path
 from orchestrator.stacks.model import Stack
-from orchestrator.stacks.plan import removals
+from orchestrator.stacks.plan import Remove, removals
 from orchestrator.wording import words
 from orchestrator.wording.releases import images_of
 
@@ -28,83 +29,113 @@ if TYPE_CHECKING:
 MAX_NAMED = 20
 
 
-def _roll_back_stack(session: Session, form: Form, dry_run: bool) -> Effect:
+class Stored(NamedTuple):
+    name: str
+    history: control.GetStackResponse
+    steps: Sequence[Remove]  # of its removal
+
+
+def _read(session: Session, name: str) -> Subject[Stored]:
     managers = session.control()
-    name, number = form["of"], number_in(form, "number")
-    stack = managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=name))
-    target = next((release for release in stack.releases if release.number == number), None)
+    history = managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=name))
+    steps = removals(Stack(name), read_current(managers, of_stack(name)))
+    last = history.releases[0] if history.releases else None
+    newest = max(
+        (step.stored.meta.created_index for step in steps), default=0
+    )  # a new stack has the same numbers again
+    facts = {
+        "Last release": f"{last.number} by {last.actor.user or 'the swarm'}" if last else "",
+        "Objects": f"{len(steps)}, the newest from change #{newest}" if steps else "",
+        "Waiting requests": ", ".join(str(each.number) for each in _waiting(history)),
+    }
+    return Subject("stack", name, Stored(name, history, steps), facts, stack_path(name))
+
+
+def _waiting(history: control.GetStackResponse) -> list[StackRequest]:
+    return [each for each in history.requests if each.stage == StackRequest.STAGE_WAITING]
+
+
+def _roll_back(session: Session, stack: Stored, form: Form) -> Plan:
+    name, history, number = stack.name, stack.history, number_in(form, "number")
+    target = next((release for release in history.releases if release.number == number), None)
     if target is None:
         raise NotFound(f'stack "{name}" has no release {number}; choose one on the page of the stack')
-    # Before the real rollback, the user has confirmed the dry run's warning about a one-way release.
-    request = control.RollBackStackRequest(name=name, number=number, dry_run=dry_run, crosses_one_way=True)
-    warnings = managers.call(lambda stub: stub.RollBackStack, request, timeout=RESOLVE_TIMEOUT).release.warnings
-    since = {change for release in stack.releases if release.number > number for change in release.changes}
+
+    def roll_back(*, dry_run: bool = False) -> Release:
+        # Before the real rollback, the user has confirmed the dry run's warning about a one-way release.
+        request = control.RollBackStackRequest(name=name, number=number, dry_run=dry_run, crosses_one_way=True)
+        return session.control().call(lambda stub: stub.RollBackStack, request, timeout=RESOLVE_TIMEOUT).release
+
+    since = {change for release in history.releases if release.number > number for change in release.changes}
     lines = [
         f"Images: {images_of(target) or 'none'}",
-        f"Changed since then: {', '.join(sorted({*since, *stack.drift})) or 'nothing'}",
+        f"Changed since then: {', '.join(sorted({*since, *history.drift})) or 'nothing'}",
         "Services, configs and secrets return to that release, and later ones are removed",
         "No job runs again and no volume changes, so migrations stay applied",
-        *(f"Warning: {each}" for each in warnings),
     ]
-    return Effect(f"Roll back {name} to release {number}?", lines, stack_path(name))
+    return Plan(f"Roll back {name} to release {number}?", lines, roll_back, warnings=roll_back(dry_run=True).warnings)
 
 
-def _approve(session: Session, form: Form, dry_run: bool) -> Effect:
-    managers, name, number = session.control(), form["of"], number_in(form, "number")
-    stack = managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=name))
-    if not dry_run:
-        request = control.ApproveStackRequest(name=name, number=number)
-        managers.call(lambda stub: stub.ApproveStack, request, timeout=RESOLVE_TIMEOUT)
-    lines = [f"You accept this: {each.detail}" for each in stack.requests if each.number == number]
-    return Effect(f"Approve request {number} of {name}?", lines, stack_path(name))
+def _approve(session: Session, stack: Stored, form: Form) -> Plan:
+    request = control.ApproveStackRequest(name=stack.name, number=number_in(form, "number"))
+    lines = [f"You accept this: {each.detail}" for each in _waiting(stack.history) if each.number == request.number]
+    if not lines:
+        raise FailedPrecondition(f"request {request.number} waits for no approval; look at the stack again")
+    return Plan(
+        f"Approve request {request.number} of {stack.name}?",
+        lines,
+        lambda: session.control().call(lambda stub: stub.ApproveStack, request, timeout=RESOLVE_TIMEOUT),
+    )
 
 
-def _remove(session: Session, form: Form, dry_run: bool) -> Effect:
+def _remove(session: Session, stack: Stored, _: Form) -> Plan:
     """As `stack rm`. If the tasks take longer to stop than the browser waits, this still finishes."""
-    managers, stack = session.control(), Stack(form["of"])
+    name, is_clone, said = stack.name, stack.history.stack.HasField("copy"), list[str]()
     named: dict[str, list[str]] = {}
-    for step in removals(stack, read_current(managers, of_stack(stack.name))):
+    for step in stack.steps:
         named.setdefault(step.kind, []).append(step.stored.spec.name)
     if not named:
-        raise NotFound(f"nothing found in stack: {stack.name}")
+        raise NotFound(f"nothing found in stack: {name}")
     lines = [f"Removes {words.plural(len(names), kind)}: {some_of(names, MAX_NAMED)}" for kind, names in named.items()]
-    stored = control.GetStackResponse()
-    with suppress(NotFound):  # it has no releases
-        stored = managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=stack.name))
-    is_clone = stored.stack.HasField("copy")
     lines.append("Its releases are lost, so no rollback can undo this")
     lines.append("It is a clone, so its volumes and images go too" if is_clone else "Its volumes stay")
-    if stored.source.id:
+    if stack.history.source.id:
         lines.append("Following its repository or images ends")
-    check_unshared(RemoteTarget(managers, lambda _: None), [stack.name])
-    report = None
-    if is_clone and not dry_run:
-        forget_releases(RemoteTarget(managers, lambda _: None), [stack.name])  # the leader does the rest
-        report = Report(f"Stack {stack.name} is being removed", [], "stacks")
-    elif not dry_run:
-        said: list[str] = []
-        target = RemoteTarget(managers, said.extend)
-        forget_releases(target, [stack.name])
-        finish_removal(target, stack, begin_removal(target, stack, said.append), said.append)
-        report = Report(f"Stack {stack.name} was removed", said, "stacks")
-    return Effect(f"Remove the stack {stack.name}?", lines, stack_path(stack.name), is_final=True, report=report)
+    target = RemoteTarget(session.control(), said.extend)
+    check_unshared(target, [name])
+
+    def remove() -> Report:
+        forget_releases(target, [name])
+        if is_clone:  # the leader does the rest
+            return Report(f"Stack {name} is being removed", [], "stacks")
+        finish_removal(target, Stack(name), begin_removal(target, Stack(name), said.append), said.append)
+        return Report(f"Stack {name} was removed", said, "stacks")
+
+    return Plan(f"Remove the stack {name}?", lines, remove, is_final=True)
 
 
-def _set_paused(session: Session, form: Form, dry_run: bool, *, paused: bool) -> Effect:
-    name = form["of"]
-    if not dry_run:
-        change_object(session.control(), "source", name, lambda spec: setattr(spec, "paused", paused))
+def _read_source(session: Session, name: str) -> Subject[Source]:
+    source = get_object(session.control(), "source", name)
+    facts = {"Following": "paused" if source.spec.paused else "on"}
+    return Subject("stack", source.spec.name, source, facts, stack_path(source.spec.name))
+
+
+def _set_paused(session: Session, source: Source, _: Form, *, paused: bool) -> Plan:
+    def change(spec: SourceSpec) -> None:
+        spec.paused = paused
+
+    write = partial(change_object, session.control(), "source", source.id, change, version=source.meta.version)
     if paused:
         lines = ["Pushes and new images are not deployed until you resume", "A running build is stopped"]
-        return Effect(f"Pause following for {name}?", lines, stack_path(name))
+        return Plan(f"Pause following for {source.spec.name}?", lines, write)
     lines = ["The newest commit or image is deployed, unless it was deployed or rolled back before"]
-    return Effect(f"Resume following for {name}?", lines, stack_path(name))
+    return Plan(f"Resume following for {source.spec.name}?", lines, write)
 
 
-CHANGES: Mapping[str, Change] = {
-    "release": _roll_back_stack,
-    "approve": _approve,
-    "remove-stack": _remove,
-    "pause-source": partial(_set_paused, paused=True),
-    "resume-source": partial(_set_paused, paused=False),
+CHANGES: Mapping[str, Change[Any]] = {
+    "release": Change(_read, _roll_back),
+    "approve": Change(_read, _approve),
+    "remove-stack": Change(_read, _remove),
+    "pause-source": Change(_read_source, partial(_set_paused, paused=True)),
+    "resume-source": Change(_read_source, partial(_set_paused, paused=False)),
 }

@@ -2,26 +2,43 @@
 
 from __future__ import annotations
 
-from orchestrator.console.changes.effect import CONTENT, Effect, Form, Report
+from collections.abc import Iterable
+
+from orchestrator.console.changes.confirmation import Question, Stale
+from orchestrator.console.changes.plan import CONTENT, Report
 from orchestrator.console.markup import Markup, Page, prose, tag
 from orchestrator.console.pages.parts import link_button
+from orchestrator.wording.words import with_short_digests
+
+_STALE = "This confirmation is out of date. Either you have sent it already, or something has changed meanwhile."
 
 
-def question_page(effect: Effect, form: Form) -> Page:
-    """`form` is sent again when the user confirms."""
+def question_page(asked: Question) -> Page:
+    plan, form, back = asked
     text = tag("textarea", name=CONTENT, rows=4, required=True, autocomplete="off", spellcheck="false")
     answer = tag(
         "form",
         (tag("input", type="hidden", name=name, value=value) for name, value in form.items() if name != CONTENT),
-        tag("label", effect.asks_for, text, class_="asked") if effect.asks_for else None,
-        tag("button", "Confirm", class_="primary final" if effect.is_final else "primary"),
-        link_button("Cancel", effect.back),
+        tag("label", plan.asks_for, text, class_="asked") if plan.asks_for else None,
+        tag("button", "Confirm", class_="primary final" if plan.is_final else "primary"),
+        link_button("Cancel", back),
         method="post",
         action="change",
         class_="actions",
     )
-    effects = tag("ul", *(tag("li", line) for line in effect.lines), class_="effects")
-    return _dialog(effect.question, effects, answer)
+    warnings = (tag("p", "Warning: ", prose(with_short_digests(each)), class_="warning") for each in plan.warnings)
+    return _dialog(with_short_digests(plan.question), _list([*plan.lines, *plan.outlook]), *warnings, answer)
+
+
+def stale_page(stale: Stale) -> Page:
+    """It has no button that changes something, which the second half of a double click could hit."""
+    again = link_button("Start again", stale.again) if stale.again else None
+    ways = tag("div", link_button("Show the current state", stale.back), again, class_="actions")
+    return _dialog("Nothing was done this time", tag("p", _STALE), _list(stale.news), ways)
+
+
+def _list(lines: Iterable[str]) -> Markup:
+    return tag("ul", (tag("li", prose(with_short_digests(line))) for line in lines), class_="effects")
 
 
 def report_page(report: Report) -> Page:

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from orchestrator.console.health import BAD, GOOD, WAIT
 from orchestrator.console.markup import Markup, tag
 from orchestrator.wording.spec_diff import Difference
+from orchestrator.wording.words import with_short_digests
 
 _SIGNS = (("-", "removed", BAD), ("+", "added", GOOD), ("~", "changed", WAIT))
 
@@ -17,7 +18,7 @@ def difference_list(found: Iterable[Difference]) -> Markup | None:
             "li",
             tag("i", sign, aria_hidden="true"),
             tag("span", f"{word} ", class_="hidden"),
-            f"{title}: {text}",
+            f"{title}: {with_short_digests(text)}",
             class_=kind,
         )
         for title, *sides in found

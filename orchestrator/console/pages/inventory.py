@@ -50,10 +50,12 @@ def files_page(kind: str, files: Sequence[File], rights: Rights, now: float) -> 
     def row(file: File) -> Row:
         newest, name = file.newest, file.newest.spec.name
         rotate = form("rotate", name, "Rotate…") if kind == "secret" and rights.may_change(name) else None
-        changed = age(newest.meta.created_at, now)
-        return Row(
-            (tag("strong", breakable(name)), str(newest.number or 1), changed, service_links(file.services), rotate)
+        changed = age(newest.meta.updated_at, now)  # a rollback makes an old object the newest version again
+        cells = (tag("strong", breakable(name)), str(newest.number or 1), changed, service_links(file.services), rotate)
+        older = (
+            f"Older content is still in {some_of(file.behind, MAX_NAMED)}. `swarmctl {kind} update {name}` replaces it"
         )
+        return Row(cells, older if file.behind else "")
 
     columns = (kind.capitalize(), "Version", "Changed", "Services", "")
     nothing = f"There is no {kind}. `swarmctl {kind} create` creates one."

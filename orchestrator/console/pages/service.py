@@ -137,7 +137,7 @@ def actions(details: ServiceDetails) -> dict[str, Markup]:
         text = tag("input", name="image", value=image, required=True, size=32, spellcheck="false")
         forms["image"] = form("image", name, "Update…", tag("label", "Image ", text))
         forms["restart"] = form("restart", name, "Restart…")
-        if service.previous_revision_id:
+        if details.can_roll_back:
             forms["rollback"] = form("rollback", name, "Roll back…")
     forms["run"] = form("start", name, "Start…") if service.stopped else form("stop", name, "Stop…")
     forms["remove"] = form("remove", service.id, "Remove…")
@@ -161,8 +161,8 @@ def canary_card(details: ServiceDetails, traffic: Traffic | None) -> Markup | No
         for side, image, id_ in sides
     }
     forms = (
-        form("promote", name, "Promote…", canary=canary.revision),
-        form("rollback", name, "End canary…", canary=canary.revision),
+        form("promote", name, "Promote…"),
+        form("end-canary", name, "End canary…"),
     )
     facts = f"{words.short_image(canary.image)} · {details.summary.canary_running}/{canary.tasks} tasks{share}"
     return tag(

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from swarm.v1.teams_pb2 import TeamSpec
 from swarm.v1.users_pb2 import Credential, User
 
-from orchestrator.console.changes.users import ADMIN
+from orchestrator.console.changes.users import ADMIN, VIEWER
 from orchestrator.console.health import BAD, GOOD
 from orchestrator.console.markup import Markup, Page, Region, breakable, tag
 from orchestrator.console.pages.parts import Row, above, age, block, facts, form, heading, pill, table, team_link
@@ -59,7 +59,7 @@ def _choice_of_right(teams: Sequence[TeamSpec], *, admin: bool) -> Markup:
     for team in teams:
         options |= {team.name: f"Deploy in {team.name}", f"{team.name}:view": f"View {team.name}"}
     if admin:
-        options[ADMIN] = "Administrator"
+        options |= {VIEWER: "View the whole swarm", ADMIN: "Administrator"}
     choices = (tag("option", text, value=value) for value, text in options.items())
     return tag("select", choices, name="right", required=True, aria_label="Rights")
 
@@ -101,6 +101,8 @@ def _actions(user: User) -> Iterator[Markup]:
 def _rights(user: User) -> Iterator[tuple[str, Row]]:
     if user.spec.rights.admin:
         yield ADMIN, Row(("All", "administer the swarm", form("remove-right", user.id, "Remove…", right=ADMIN)))
+    if user.spec.rights.viewer:
+        yield VIEWER, Row(("All", "view", form("remove-right", user.id, "Remove…", right=VIEWER)))
     for each in user.spec.rights.teams:
         remove = form("remove-right", user.id, "Remove…", right=each.team)
         yield each.team, Row((team_link(each.team), "deploy" if each.deploy else "view", remove))

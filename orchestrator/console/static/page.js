@@ -122,6 +122,7 @@ function receive(event) {
 }
 
 async function apply(message) {
+  if (message.reload) return location.reload();
   const text = message.notice ?? "";
   if (notice.textContent !== text) notice.textContent = text; // otherwise screen readers would read it again
   notice.hidden = !text;

@@ -26,12 +26,13 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from swarm.basics.errors import InternalError, InvalidArgument
-from swarm.basics.ids import is_id
 from swarm.basics.names import MANAGER_TLS_NAME, WORKER_TLS_NAME
 from swarm.identity.keys import ders_of, pem_of
 from swarm.identity.peers import BACKDATED_SECONDS, Role
 from swarm.identity.tokens import JoinToken, ca_digest
 from swarm.v1 import types_pb2
+
+from orchestrator.validation.users import check_proves_no_node
 
 DAY = 86400.0
 CA_VALIDITY = 20 * 365 * DAY
@@ -74,18 +75,12 @@ def tls_names(subject: Subject) -> tuple[str, ...]:
     if subject.role in _NODE_TLS_NAMES:
         return (subject.name, _NODE_TLS_NAMES[subject.role], "localhost")
     for field, name in (("name", subject.name), *(("addresses", address) for address in subject.addresses)):
-        if _proves_node(name):
-            raise InvalidArgument(f"{field}: {name!r} is how a node proves itself; choose another")
+        check_proves_no_node(field, name)
     if subject.role is Role.SERVER and not subject.addresses:
         raise InvalidArgument("addresses: a server's certificate needs at least one host name or IP address")
     if subject.role not in (Role.ADMIN, Role.VIEWER, Role.USER, Role.SERVER):
         raise InvalidArgument(f"role: no certificate can carry {subject.role.value!r}")
     return subject.addresses
-
-
-def _proves_node(name: str) -> bool:
-    plain = name.lower().rstrip(".")
-    return plain in (MANAGER_TLS_NAME, WORKER_TLS_NAME) or is_id(plain)
 
 
 class RootAuthority:

@@ -36,6 +36,7 @@ from orchestrator.validation import trust
 from orchestrator.validation.files import MAX_CONFIG_BYTES, MAX_OBJECT_NAME, MAX_SECRET_BYTES, check_file_spec
 from orchestrator.validation.sources import check_source_spec
 from orchestrator.validation.teams import check_team_name, check_team_spec
+from orchestrator.validation.users import check_user_name
 
 
 def _accept(*_: Any) -> None:
@@ -111,7 +112,7 @@ PLAIN: dict[Kind[Any], Checks] = {
     ),
     kinds.LOGIN: Checks(logins.check_registry, spec=logins.check_login_spec, creation=logins.check_room),
     kinds.USER: Checks(
-        user_specs.check_user_name,
+        check_user_name,
         spec=user_specs.check_user_spec,
         creation=user_specs.check_teams_exist,
         update=lambda snapshot, _, spec: user_specs.check_teams_exist(snapshot, spec),

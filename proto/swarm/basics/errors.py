@@ -144,6 +144,10 @@ class CertificateOutdated(Unauthenticated):
     """The certificate of a user who logged in has expired, or its CA was replaced. The client can renew it."""
 
 
+class UserDisabled(Unauthenticated):
+    """The token is valid, and works again if its user is enabled."""
+
+
 class NodeRemoved(Unauthenticated):
     """This manager does not know the caller as a member. Only a majority of managers can confirm that it was
     removed."""

@@ -298,7 +298,8 @@ def allowed(caller: Peer, action: str, target: ActionTarget | None = None) -> bo
         return False
     if is_member(caller) and _member_may(caller, action, target):
         return True
-    return caller.role in _roles(action, target, relayed=caller.relayed)
+    roles = _roles(action, target, relayed=caller.relayed)
+    return caller.role in roles or caller.certified_role in roles  # a viewer who logged in may also log out
 
 
 def is_for_viewers(method: str) -> bool:
@@ -325,10 +326,9 @@ def authorize(caller: Peer, action: str, target: ActionTarget | None = None) -> 
         raise PermissionDenied(_refusal_of_member(caller, action, target))
     if caller.role is Role.VIEWER and Role.ADMIN in _roles(action, target, relayed=caller.relayed):
         refused = "change it or enter its containers" if is_method else action
-        raise PermissionDenied(
-            f"{caller.name!r} is a viewer, who may look at the swarm and not {refused}; "
-            "an administrator's certificate comes from `swarmctl cert issue --role admin`"
-        )
+        certificate = "an administrator's certificate comes from `swarmctl cert issue --role admin`"
+        advice = "ask an administrator" if caller.session else certificate
+        raise PermissionDenied(f"{caller.name!r} is a viewer, who may look at the swarm and not {refused}; {advice}")
     raise PermissionDenied(f"the role {caller.role.value} of {caller.name!r} may not {doing}")
 
 

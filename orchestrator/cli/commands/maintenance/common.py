@@ -11,10 +11,10 @@ from swarm.basics.clock import seconds_of
 from swarm.specs.syntax import quantities
 from swarm.v1.overview_pb2 import Forecast, ForecastRequest, Maintenance, MaintenanceRequest
 
-from orchestrator.cli.formatting.forecasts import get_forecast
 from orchestrator.cli.formatting.plans import is_confirmed
 from orchestrator.cli.invocation import new_session
 from orchestrator.client import tunnels
+from orchestrator.client.forecasts import get_forecast
 from orchestrator.client.session import Session
 
 

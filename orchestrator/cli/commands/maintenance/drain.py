@@ -12,7 +12,6 @@ from typing import Annotated
 import typer
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, PermissionDenied
 from swarm.basics.names import some_of
-from swarm.rules.stay_causes import why_stays
 from swarm.text.advice import swarmctl
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -32,6 +31,7 @@ from orchestrator.cli.invocation import Managers, Node, session
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import change_node, get_node, resolve_self
+from orchestrator.wording.departures import Departures
 
 BEGIN_TIMEOUT = 2.0  # seconds that --detach waits to learn the first targets
 
@@ -79,10 +79,9 @@ def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
 def _preview(managers: Managers, request: control.GetRequest, name: str) -> None:
     """Names the volumes that would move, and those that would stay. The forecast has only what services notice."""
     departures = managers.call(lambda stub: stub.ListDepartures, request).departures
-    watch = _Watch(managers, get_node(managers, request.reference), name, quiet=True, departures=departures)
-    if leaving := watch.leaving():
-        output.note(f"Would move from {name}: {some_of(leaving)}")
-    watch.note_staying("Would stay")
+    volumes = Departures(get_node(managers, request.reference), name, departures)
+    for sentence in (*volumes.would_move(), *volumes.staying("Would stay")):
+        output.note(sentence)
 
 
 @dataclass
@@ -120,27 +119,15 @@ class _Watch:
             output.note(f"Stopped waiting; the drain continues. To end it: {end}")
             raise
 
-    def note_staying(self, verb: str = "Stays") -> list[str]:
+    def note_staying(self) -> list[str]:
         """Names what stays, except the old contents of this drain's moves. Returns the data that is left behind."""
-        staying: dict[str, list[str]] = {}
-        left = []
-        for each in self.departures:
-            is_stranded = not each.cause and self._is_stranded(each)
-            name = each.name or "further volumes"
-            if is_stranded or (each.cause and (each.left_behind or each.name not in self.begun)):
-                staying.setdefault(f"{self.name} is down" if is_stranded else why_stays(each.cause), []).append(name)
-            if is_stranded or each.left_behind:
-                left.append(name)
-        for why, names in staying.items():
-            output.note(f"{verb} on {self.name}: {', '.join(names)} ({why})")
-        return left
+        volumes = Departures(self.node, self.name, self.departures)
+        for sentence in volumes.staying("Stays", self.begun):
+            output.note(sentence)
+        return volumes.left_behind()
 
     def leaving(self) -> list[str]:
-        return [each.name for each in self.departures if not each.cause and not self._is_stranded(each)]
-
-    def _is_stranded(self, departure: control.VolumeDeparture) -> bool:
-        """A move that has begun outlasts a short silence of the node."""
-        return self.node.status.state == types.NODE_STATE_DOWN and not departure.HasField("moving")
+        return Departures(self.node, self.name, self.departures).leaving()
 
     def _look(self) -> None:
         node_of = cache(partial(get_node, self.managers))

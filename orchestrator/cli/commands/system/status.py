@@ -16,11 +16,12 @@ from swarm.v1.overview_pb2_grpc import OverviewStub
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.findings import EXIT_PROBLEMS, finding_lines, text_width
-from orchestrator.cli.formatting.forecasts import get_forecast, note_forecast, print_forecast
+from orchestrator.cli.formatting.forecasts import note_forecast, print_forecast
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import Service, session
 from orchestrator.client.caller import Caller
+from orchestrator.client.forecasts import get_forecast
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.wording.encryption import coverage

@@ -17,12 +17,14 @@ from swarm.v1.types_pb2 import Cluster
 from swarm.v1.users_pb2_grpc import UsersStub
 
 from orchestrator.cli import completion
+from orchestrator.cli.commands.user.objects import AcceptsLockout, confirm_lockout
 from orchestrator.cli.commands.user.users import USERS, RightsFlags
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.invocation import session
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client import lab_ports
+from orchestrator.client.lockout import revocation_warnings
 from orchestrator.client.login.addresses import LoginAddress
 from orchestrator.client.session import Session
 from orchestrator.client.users import find_user, login_address
@@ -96,10 +98,10 @@ def _invite(
 
 
 def _ensure_user(context: typer.Context, client: Session, name: str, options: InviteFlags) -> None:
-    spec = find_user(client, name)
-    if spec is None:
+    user, has_rights = find_user(client, name), options.team or options.admin or options.viewer
+    if user is None:
         USERS.new(context, name, options, options.spec())
-    elif options.label or ((options.team or options.admin) and options.spec().rights != spec.rights):
+    elif options.label or (has_rights and options.spec().rights != user.spec.rights):
         raise AlreadyExists(
             f'user "{name}" exists with other settings; give only the name, or run `swarmctl user update`'
         )
@@ -128,8 +130,12 @@ def revoke(
     context: typer.Context,
     name: UserName,
     identity: Annotated[str, typer.Argument(metavar="[ID]", help="From `user sessions`; default: all")] = "",
+    *,
+    yes: AcceptsLockout = False,
 ) -> None:
     """End a user's sessions, invitations and tokens."""
+    user = USERS.get(session(context).control(), name)
+    confirm_lockout(revocation_warnings(session(context), user, identity), yes=yes)
     request = users.RevokeCredentialsRequest(user=name, id=identity)
     session(context).managers(UsersStub).call(lambda stub: stub.RevokeCredentials, request)
     output.line(identity or name)

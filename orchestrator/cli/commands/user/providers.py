@@ -10,14 +10,17 @@ from typing import Annotated, Any
 import typer
 from swarm.basics.errors import InvalidArgument, SwarmError
 from swarm.specs.syntax.quantities import duration
+from swarm.v1.control_pb2 import RemoveRequest
 from swarm.v1.users_pb2 import CheckProviderRequest, IdentityProviderSpec
 from swarm.v1.users_pb2_grpc import UsersStub
 
-from orchestrator.cli.commands.user.objects import LoginCommands
+from orchestrator.cli import completion
+from orchestrator.cli.commands.user.objects import AcceptsLockout, LoginChanges, LoginCommands, confirm_lockout
 from orchestrator.cli.flags.text_files import read_text
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import session
-from orchestrator.cli.objects.generic import ChangeFlags, NewFlags
+from orchestrator.cli.invocation import for_each, session
+from orchestrator.cli.objects.generic import NewFlags
+from orchestrator.client.lockout import lockout_warnings
 from orchestrator.wording.users import TEAM, change_teams
 
 
@@ -117,7 +120,7 @@ class CreateFlags(ProviderFlags, NewFlags):
 
 
 @dataclass
-class UpdateFlags(ProviderFlags, ChangeFlags):
+class UpdateFlags(ProviderFlags, LoginChanges):
     group_rm: Annotated[
         list[str] | None, typer.Option("--group-rm", metavar="GROUP", help="Remove all rights of a group")
     ] = None
@@ -139,5 +142,25 @@ def _change(spec: IdentityProviderSpec, flags: UpdateFlags) -> None:
     flags.apply(spec)
 
 
+def rm(
+    context: typer.Context,
+    references: Annotated[
+        list[str],
+        typer.Argument(metavar="PROVIDER…", help="Names or ids", autocompletion=completion.names_of("provider")),
+    ],
+    *,
+    yes: AcceptsLockout = False,
+) -> None:
+    managers = session(context).control()
+
+    def remove(reference: str) -> None:
+        provider = PROVIDERS.get(managers, reference)
+        confirm_lockout(lockout_warnings(session(context), "provider", provider.spec.name, None), yes=yes)
+        managers.call(lambda stub: stub.RemoveObject, RemoveRequest(kind="provider", reference=provider.id))
+        output.line(reference)
+
+    for_each(references, remove)
+
+
 create, update = PROVIDERS.create(CreateFlags, _spec), PROVIDERS.update(UpdateFlags, _change)
-ls, inspect, rm = PROVIDERS.ls(), PROVIDERS.inspect(), PROVIDERS.rm()
+ls, inspect = PROVIDERS.ls(), PROVIDERS.inspect()

@@ -14,13 +14,14 @@ from swarm.v1.users_pb2 import User, UserSpec
 from swarm.v1.users_pb2_grpc import UsersStub
 
 from orchestrator.cli import completion
-from orchestrator.cli.commands.user.objects import LoginCommands
+from orchestrator.cli.commands.user.objects import AcceptsLockout, LoginChanges, LoginCommands, confirm_lockout
 from orchestrator.cli.flags.text_files import read_text
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import FilterFlag, filters, for_each, reading, session
-from orchestrator.cli.objects.generic import ChangeFlags, NewFlags
+from orchestrator.cli.objects.generic import NewFlags
 from orchestrator.cli.startup.lazy import takes
+from orchestrator.client.lockout import lockout_warnings
 from orchestrator.client.objects import list_objects
 from orchestrator.client.users import list_access
 from orchestrator.wording.users import TEAM, change_teams, rights_of, standing_of
@@ -42,12 +43,15 @@ class RightsFlags(NewFlags):
         typer.Option("--team", metavar=TEAM, help="Let the user deploy in a team, or only view", autocompletion=_TEAMS),
     ] = None
     admin: Annotated[bool, typer.Option("--admin", help="Make the user an administrator: root on all hosts")] = False
+    viewer: Annotated[bool, typer.Option("--viewer", help="Let the user view the whole swarm, and change nothing")] = (
+        False
+    )
 
     def spec(self) -> UserSpec:
-        if not self.team and not self.admin:
-            raise InvalidArgument("a new user needs rights; add --team TEAM or --admin")
+        if not (self.team or self.admin or self.viewer):
+            raise InvalidArgument("a new user needs rights; add --team TEAM, --viewer or --admin")
         spec = UserSpec()
-        spec.rights.admin = self.admin
+        spec.rights.admin, spec.rights.viewer = self.admin, self.viewer
         change_teams(spec.rights, self.team or (), "--team")
         return spec
 
@@ -89,7 +93,7 @@ class CreateFlags(JobFlags, RightsFlags):
 
 
 @dataclass
-class UpdateFlags(JobFlags, ChangeFlags):
+class UpdateFlags(JobFlags, LoginChanges):
     team_add: Annotated[
         list[str] | None,
         typer.Option("--team-add", metavar=TEAM, help="Add or change a membership", autocompletion=_TEAMS),
@@ -100,6 +104,9 @@ class UpdateFlags(JobFlags, ChangeFlags):
     admin: Annotated[bool | None, typer.Option("--admin/--no-admin", help="Whether the user is an administrator")] = (
         None
     )
+    viewer: Annotated[
+        bool | None, typer.Option("--viewer/--no-viewer", help="Whether the user views the whole swarm")
+    ] = None
     disable: Annotated[
         bool | None, typer.Option("--disable/--enable", help="Refuse all logins and calls of the user")
     ] = None
@@ -110,6 +117,8 @@ def _change(spec: UserSpec, flags: UpdateFlags) -> None:
     flags.apply_jobs(spec)
     if flags.admin is not None:
         spec.rights.admin = flags.admin
+    if flags.viewer is not None:
+        spec.rights.viewer = flags.viewer
     if flags.disable is not None:
         spec.disabled = flags.disable
 
@@ -139,6 +148,7 @@ def rm(
     force: Annotated[
         bool, typer.Option("--force", "-f", help="Forget users of an identity provider, so that they can log in anew")
     ] = False,
+    yes: AcceptsLockout = False,
 ) -> None:
     """Remove users. Their sessions, tokens and open streams end.
 
@@ -148,6 +158,7 @@ def rm(
 
     def remove(reference: str) -> None:
         user = USERS.get(managers, reference)
+        confirm_lockout(lockout_warnings(session(context), "user", user.spec.name, None), yes=yes)
         managers.call(lambda stub: stub.RemoveObject, RemoveRequest(kind="user", reference=user.id, force=force))
         output.line(reference)
         if user.HasField("account") and not force:

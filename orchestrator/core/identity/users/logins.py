@@ -22,8 +22,8 @@ from swarm.v1.users_pb2 import Credential, IdentityProvider, JobTrust, ProviderA
 from orchestrator.core.identity.users import credentials
 from orchestrator.core.identity.users.credentials import DAY, HOUR, IDLE_TIMEOUT, JOB_VALIDITY, new_credential
 from orchestrator.core.identity.users.rights import granted, users_of
-from orchestrator.core.identity.users.specs import NAME_CHARACTERS, check_user_name
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds
+from orchestrator.validation.users import NAME_CHARACTERS, check_user_name
 
 Claims = Mapping[str, Any]
 MAX_JOB_TOKEN_VALIDITY = 31 * DAY  # the store remembers a token until it expires
@@ -48,6 +48,13 @@ def by_token(snapshot: Snapshot, shown: str, token: str, now: float) -> Login:
     session = credentials.after_use(credential, now)
     how = "token" if session.type == Credential.TOKEN else ""
     return Login(user, session, shown, [] if session is credential else [Update(session)], how)
+
+
+def by_attempt(snapshot: Snapshot, shown: str, attempt: str, now: float) -> Login:
+    """Like `by_token`, but a repeat with the same secret `attempt` gets the same session. Raises Unauthenticated."""
+    token = _id_from(["id", shown, attempt]) + _id_from(["secret", shown, attempt])
+    is_repeat = token[:ID_LENGTH] in snapshot.table(kinds.CREDENTIAL)
+    return by_token(snapshot, token if is_repeat else shown, token, now)
 
 
 def groups_claim(provider: IdentityProvider) -> str:
@@ -109,7 +116,7 @@ def by_provider(snapshot: Snapshot, provider: IdentityProvider, claims: Claims, 
         name = _free_name(snapshot, provider, claims)
         user = User(id=_id_from(token), spec=UserSpec(name=name), account=_account(provider, claims))
         created.append(Create(user))
-    if not any(each.admin or each.teams for each in granted(snapshot, user)):
+    if not any(each.admin or each.viewer or each.teams for each in granted(snapshot, user)):
         reason = _why_no_rights(provider, claims)
         raise PermissionDenied(
             f'{user.spec.name!r} {reason}; ask an administrator to check the groups of provider "{provider.spec.name}"'

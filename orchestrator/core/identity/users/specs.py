@@ -10,33 +10,22 @@ from urllib.parse import urlsplit
 from swarm.basics.errors import InUse, InvalidArgument, NotFound
 from swarm.basics.names import some_of
 from swarm.identity.keys import ders_of
-from swarm.identity.peers import Role
 from swarm.specs.syntax.checks import check_count, check_duration, check_text, in_field
 from swarm.text.advice import swarmctl
 from swarm.v1.teams_pb2 import Team
 from swarm.v1.users_pb2 import IdentityProviderSpec, Rights, UserSpec
 
-from orchestrator.core.identity.authority import MAX_CA_BYTES, Subject, tls_names
+from orchestrator.core.identity.authority import MAX_CA_BYTES
 from orchestrator.core.identity.users.credentials import IDLE_TIMEOUT
 from orchestrator.core.store import Snapshot, kinds
+from orchestrator.validation.users import check_rights
 
-NAME_CHARACTERS = "A-Za-z0-9_.@+-"
 MAX_ENTRIES = 500  # teams, groups, scopes or claims
 _SAME_FOR_ALL_JOBS = ("iss", "aud")
 
 
-def check_user_name(name: str) -> None:
-    if not re.fullmatch(f"[A-Za-z0-9][{NAME_CHARACTERS}]{{0,63}}", name):
-        raise InvalidArgument(
-            f"name: {name[:80]!r} is no name for a user; write up to 64 letters, digits and _.@+-, and "
-            "begin with a letter or digit, as in ann@example.com"
-        )
-    if name in (Role.LOCAL.value, Role.ANONYMOUS.value):
-        raise InvalidArgument(f"name: {name!r} is reserved; choose another")
-    tls_names(Subject(name, Role.USER))
-
-
 def check_user_spec(spec: UserSpec) -> None:
+    check_rights(spec.rights)
     if not spec.HasField("jobs"):
         return
     _check_issuer("--job-issuer", spec.jobs.issuer, spec.jobs.ca_pem)

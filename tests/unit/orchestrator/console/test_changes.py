@@ -7,10 +7,8 @@ from collections.abc import Iterator
 from contextlib import closing
 from hashlib import sha256
 from pathlib import Path
-from urllib.parse import urlencode
 
 import pytest
-from swarm.http.messages import Request, sent
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.teams_pb2 import Team, TeamSpec
@@ -19,11 +17,10 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.console.site import Site
 from orchestrator.core.store import Create, kinds
+from tests.support.confirmations import ask, confirm, get, text
 from tests.support.members import served_to_members
 from tests.unit.orchestrator.api.support import ServedApi, web
 from tests.unit.orchestrator.console.test_pages import words_in
-from tests.unit.orchestrator.console.test_rights import get
-from tests.unit.orchestrator.console.test_site import text
 
 pytestmark = pytest.mark.slow
 
@@ -45,15 +42,6 @@ def site(served: ServedApi, tmp_path: Path) -> Iterator[Site]:
         target = Target(host=host, tls=str(tmp_path / "admin"))
         with closing(Site(lambda: Session(target.find()), now=served.api.clock.wall)) as site:
             yield site
-
-
-async def ask(site: Site, change: str, of: str, **form: str) -> str:
-    return text(await get(site, f"change?{urlencode({'change': change, 'of': of, **form})}"))
-
-
-async def confirm(site: Site, change: str, of: str, **form: str) -> str:
-    body = sent(urlencode({"change": change, "of": of, **form}).encode())
-    return text(await site.handle(Request("POST", "change", body=body), "change"))
 
 
 def stored(served: ServedApi) -> types.Service:
@@ -85,8 +73,9 @@ async def test_a_rotation_updates_the_services_and_never_shows_the_content(site:
 
 async def test_a_user_is_invited_changed_and_removed(site: Site, served: ServedApi) -> None:
     assert "root on all hosts" in await ask(site, "invite", "cy", right="@admin")
-    assert "was not found" in await confirm(site, "invite", "cy", right="typo")
-    assert "choose the rights" in await confirm(site, "invite", "cy")
+    assert "was not found" in await ask(site, "invite", "cy", right="typo")
+    assert "no name for a user" in await ask(site, "invite", "c y", right="shop")
+    assert "choose the rights" in await ask(site, "invite", "cy")
     assert not len(served.api.snapshot.table(kinds.USER))
     invitation = re.search(r"swarmctl user login ([^<]+)", await confirm(site, "invite", "cy", right="shop:view"))
     assert invitation is not None
@@ -94,9 +83,11 @@ async def test_a_user_is_invited_changed_and_removed(site: Site, served: ServedA
     assert [each.secret_hash for each in served.api.snapshot.table(kinds.CREDENTIAL)] == [
         sha256(token.encode()).digest()
     ]
-    assert "exists with other rights" in await confirm(site, "invite", "cy", right="@admin")
+    assert "exists with other rights" in await ask(site, "invite", "cy", right="@admin")
     assert "cy shop:view invitation -" in words_in(text(await get(site, "team?name=shop")))
     for change, form, row in (
+        ("add-right", {"right": "@viewer"}, "cy viewer, shop:view invitation"),
+        ("remove-right", {"right": "@viewer"}, "cy shop:view invitation"),
         ("add-right", {"right": "@admin"}, "cy admin, shop:view invitation"),
         ("remove-right", {"right": "shop"}, "cy admin invitation"),
         ("disable", {}, "cy admin disabled"),

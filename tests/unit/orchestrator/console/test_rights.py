@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from contextlib import closing
 from html import unescape
 from pathlib import Path
-from urllib.parse import parse_qsl, urlencode
+from urllib.parse import urlencode
 
 import pytest
 from swarm.basics.names import STACK_LABEL
-from swarm.http.messages import Document, Pairs, Request, sent
+from swarm.http.messages import Request, sent
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.teams_pb2 import Team, TeamSpec
@@ -20,10 +20,10 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.console.site import Site
 from orchestrator.core.store import Create
+from tests.support.confirmations import get, text
 from tests.support.members import served_to_members
 from tests.unit.orchestrator.api.support import ServedApi, web
 from tests.unit.orchestrator.console.test_pages import words_in
-from tests.unit.orchestrator.console.test_site import text
 
 pytestmark = pytest.mark.slow
 DEPLOYS = {"scale", "image", "restart", "stop", "remove", "remove-stack", "rotate"}
@@ -54,11 +54,6 @@ def site(user: str, tmp_path: Path) -> Iterator[Site]:
         target = Target(host=host, tls=str(tmp_path / user))
         with closing(Site(lambda: Session(target.find(), failover_timeout=0.0))) as site:
             yield site
-
-
-async def get(site: Site, link: str) -> Document:
-    path, _, query = link.removeprefix("./").partition("?")
-    return await site.handle(Request("GET", path, Pairs(parse_qsl(query))), path)
 
 
 def links_in(html: str) -> Iterator[str]:
@@ -108,3 +103,4 @@ async def test_what_is_not_offered_is_refused(site: Site) -> None:
     for form in forms:
         refused = await site.handle(Request("POST", "change", body=sent(form.encode())), "change")
         assert refused.status.startswith("403"), form
+        assert (await get(site, f"change?{form}")).status.startswith("403"), "a viewer gets no button Confirm"

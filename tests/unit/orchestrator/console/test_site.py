@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path
-from urllib.parse import urlencode, urlsplit
+from urllib.parse import parse_qsl, urlencode, urlsplit
 
 import pytest
 from swarm.http.messages import Document, Pairs, Request, sent
@@ -22,6 +22,7 @@ from orchestrator.client.target import Endpoints, Target
 from orchestrator.console.guard import Guard
 from orchestrator.console.layout import SECTIONS
 from orchestrator.console.site import Site
+from tests.support.confirmations import fields_of, text
 from tests.unit.orchestrator.api.support import ServedApi, web
 
 HOST = "127.0.0.1:8080"
@@ -45,6 +46,11 @@ class Browser:
     async def get(self, path: str, **query: str) -> Document:
         return await self.handle(Request("GET", FRONT + path, Pairs(query), Pairs(self.headers)))
 
+    async def ask(self, **form: str) -> Document:
+        """The page that follows a button."""
+        moved = await self.get("change", **form)
+        return await self.get("change", **dict(parse_qsl(urlsplit(moved.headers["Location"]).query)))
+
     async def post(self, path: str, origin: str = f"http://{HOST}", **form: str) -> Document:
         headers = {**self.headers, "origin": origin}
         return await self.handle(Request("POST", FRONT + path, Pairs(), Pairs(headers), sent(urlencode(form).encode())))
@@ -66,11 +72,6 @@ def guard() -> Guard:
 @pytest.fixture
 def browser(served: ServedApi, guard: Guard) -> Browser:
     return Browser(guard, Site(lambda: Session(Target(host=served.host).find()), now=served.api.clock.wall))
-
-
-def text(document: Document) -> str:
-    assert isinstance(document.body, bytes)
-    return document.body.decode()
 
 
 def replicas(served: ServedApi) -> int:
@@ -113,7 +114,7 @@ async def test_a_page_that_another_place_links_to_asks_again_for_itself(browser:
 
 async def test_other_sites_cannot_use_the_browser(browser: Browser, guard: Guard, served: ServedApi) -> None:
     await browser.open(guard.link(8080))
-    form = {"change": "scale", "of": "web", "replicas": "5"}
+    form = fields_of(text(await browser.ask(change="scale", of="web", replicas="5")))
     assert (await browser.post("change", "https://example.org", **form)).status.startswith("403")
     assert replicas(served) == 2
     browser.headers |= {"sec-websocket-key": "key", "origin": "http://127.0.0.1:8081"}
@@ -125,18 +126,17 @@ async def test_other_sites_cannot_use_the_browser(browser: Browser, guard: Guard
 
 async def test_a_change_is_asked_for_and_then_made(browser: Browser, guard: Guard, served: ServedApi) -> None:
     await browser.open(guard.link(8080))
-    form = {"change": "scale", "of": "web", "replicas": "5"}
-    question = text(await browser.get("change", **form))
+    question = text(await browser.ask(change="scale", of="web", replicas="5"))
     assert "Scale web to 5?" in question and "Replicas: 2 → 5" in question
     assert replicas(served) == 2
-    done = await browser.post("change", **form)
+    done = await browser.post("change", **fields_of(question))
     assert (done.status, done.headers["Location"]) == ("303 See Other", "service?name=web")
     assert replicas(served) == 5
 
 
 async def test_a_refused_change_says_why(browser: Browser, guard: Guard) -> None:
     await browser.open(guard.link(8080))
-    refused = await browser.get("change", change="rollback", of="web")
+    refused = await browser.ask(change="rollback", of="web")
     assert refused.status.startswith("409") and "not have a previous spec to return to" in text(refused)
     assert "incomplete" in text(await browser.get("change", change="format"))
     assert (await browser.get("service", name="none")).status.startswith("404")
@@ -223,13 +223,14 @@ async def test_a_restart_keeps_the_image(browser: Browser, guard: Guard, served:
     await browser.open(guard.link(8080))
     before = get_service(served.session.control(), "web").spec.task
     served.api.images["nginx:1"] = "sha256:" + "7" * 64
-    assert "Restart web?" in text(await browser.get("change", change="restart", of="web"))
-    await browser.post("change", change="restart", of="web")
+    question = text(await browser.ask(change="restart", of="web"))
+    assert "Restart web?" in question
+    await browser.post("change", **fields_of(question))
     after = get_service(served.session.control(), "web").spec.task
     assert (after.force_update, after.container) == (1, before.container)
 
 
-@pytest.mark.parametrize(("change", "image"), [("promote", "nginx:3"), ("rollback", "nginx:1")])
+@pytest.mark.parametrize(("change", "image"), [("promote", "nginx:3"), ("end-canary", "nginx:1")])
 async def test_a_decision_is_about_the_canary_that_the_user_saw(
     browser: Browser, guard: Guard, served: ServedApi, change: str, image: str
 ) -> None:
@@ -237,11 +238,13 @@ async def test_a_decision_is_about_the_canary_that_the_user_saw(
     managers = served.session.control()
     change_service(managers, "web", lambda _: web(image="nginx:2"), canary_tasks=1)
     page = text(await browser.get("service", name="web"))
-    assert "Promote…" in page and 'name="canary" value="2"' in page and "Restart…" not in page
+    assert "Promote…" in page and "Restart…" not in page
+    stale = fields_of(text(await browser.ask(change=change, of="web")))
     change_service(managers, "web", lambda _: web(image="nginx:3"), canary_tasks=1)
-    assert "has changed meanwhile" in text(await browser.post("change", change=change, of="web", canary="2"))
-    assert "nginx:3" in text(await browser.get("change", change=change, of="web", canary="3"))
-    for status in ("303", "409"):  # a second click must not roll back the service
-        assert (await browser.post("change", change=change, of="web", canary="3")).status.startswith(status)
+    assert "Canary of service web: revision 2 → revision 3" in text(await browser.post("change", **stale))
+    question = text(await browser.ask(change=change, of="web"))
+    assert "nginx:3" in question
+    for _ in "12":  # a second click must not roll back the service
+        assert (await browser.post("change", **fields_of(question))).status.startswith("303")
     service = get_service(managers, "web")
     assert service.spec.task.container.image == image and not service.HasField("canary")

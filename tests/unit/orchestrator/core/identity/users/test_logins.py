@@ -12,8 +12,8 @@ from swarm.v1.users_pb2 import Credential, IdentityProvider, JobTrust, Rights, U
 from orchestrator.core.identity.users import credentials, logins
 from orchestrator.core.identity.users.credentials import DAY, HOUR, MAX_PER_TYPE
 from orchestrator.core.identity.users.rights import MAX_BEHIND, check_rights_are_current, with_rights
-from orchestrator.core.identity.users.specs import check_user_name
 from orchestrator.core.store import Create, Remove, kinds
+from orchestrator.validation.users import check_user_name
 from orchestrator.wording.users import standing_of
 from tests.unit.orchestrator.api.support import Api
 

@@ -12,10 +12,10 @@ from orchestrator.core.identity.authority import MAX_CA_BYTES
 from orchestrator.core.identity.users.specs import (
     check_provider_spec,
     check_provider_update,
-    check_user_name,
     check_user_spec,
 )
 from orchestrator.core.store import Snapshot
+from orchestrator.validation.users import check_user_name
 
 
 def provider(**fields: Any) -> IdentityProviderSpec:

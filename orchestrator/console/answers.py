@@ -1,0 +1,64 @@
+"""Serves the confirmations of one user.
+
+A browser drops the first response of a double click. So the answers to the last confirmations are kept, and a repeat gets the
+same one. A console that lacks the answer finds the confirmation stale.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import parse_qsl
+
+from swarm.http.messages import Request
+
+from orchestrator.console.changes import confirmation
+from orchestrator.console.changes.confirmation import REQUEST, Question, Stale
+from orchestrator.console.changes.plan import Form, Report
+from orchestrator.console.markup import Page
+from orchestrator.console.pages.change import question_page, report_page, stale_page
+
+MAX_FORM_BYTES = 2 << 20  # holds the largest secret, with each byte escaped
+MAX_KEPT = 32
+REPEATED = "You had confirmed this already, so nothing was done again. This is the result from then."
+
+
+class Answers:
+    """`run` calls a function of `confirmation` in a thread, with the user's session and rights."""
+
+    def __init__(self, run: Callable[[Callable[..., Any], Form], asyncio.Future[Any]]) -> None:
+        self._run = run
+        self._kept: dict[bytes, asyncio.Future[Any]] = {}  # by the digest of the form; the oldest first
+
+    async def to(self, request: Request) -> Page | str:
+        """A page, or the address of one. Only a POST changes something. Raises SwarmError."""
+        if request.method == "POST":
+            return _shown(await self._confirmed(await request.content(MAX_FORM_BYTES)))
+        form = dict(request.query)
+        return _shown(await self._run(confirmation.ask if form.get(REQUEST) else confirmation.address, form))
+
+    async def _confirmed(self, body: bytes) -> Report | Stale | str:
+        key = hashlib.sha256(body).digest()
+        answer = self._kept.get(key)
+        if answer is None or (answer.done() and (answer.cancelled() or answer.exception())):
+            form = dict(parse_qsl(body.decode(errors="replace"), keep_blank_values=True))
+            answer = self._kept[key] = self._run(confirmation.confirm, form)
+            if len(self._kept) > MAX_KEPT:
+                del self._kept[next(iter(self._kept))]
+        elif answer.done() and isinstance(report := answer.result(), Report):
+            return report._replace(lines=[REPEATED, *report.lines])
+        result: Report | Stale | str = await asyncio.shield(answer)
+        return result
+
+
+def _shown(answer: Question | Report | Stale | str) -> Page | str:
+    match answer:
+        case Question():
+            return question_page(answer)
+        case Report():
+            return report_page(answer)
+        case Stale():
+            return stale_page(answer)
+    return answer

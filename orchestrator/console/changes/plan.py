@@ -1,0 +1,59 @@
+"""What each change consists of: the subject that it reads, and the plan that it makes from that. Neither writes anything.
+
+Only `confirmation` carries out a plan, so no change can avoid its checks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
+from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
+
+if TYPE_CHECKING:
+    from orchestrator.client.session import Session
+
+T = TypeVar("T")
+
+Form = Mapping[str, str]
+Facts = Mapping[str, str]  # short texts by their titles; addresses hold them, so they must not be secret
+CONTENT = "content"  # the field that `Plan.asks_for` adds to the confirmation
+
+
+@dataclass(frozen=True)
+class Subject(Generic[T]):
+    """What a change is about. If one of its `facts` changes, the confirmations that were shown before are stale."""
+
+    kind: str
+    name: str
+    stored: T
+    facts: Facts
+    page: str
+
+
+class Report(NamedTuple):
+    """What the user must read after a change."""
+
+    title: str
+    lines: Sequence[str]
+    onward: str  # the next page
+
+
+@dataclass(frozen=True)
+class Plan:
+    """What a change would do. The user confirms the question, the lines and the warnings."""
+
+    question: str
+    lines: Sequence[str]
+    # Makes the change, with the version of the subject if the request has one. Without a report, the subject's page follows.
+    carry_out: Callable[[], object]
+    _: KW_ONLY
+    warnings: Sequence[str] = ()
+    outlook: Sequence[str] = ()  # may differ a moment later, such as the names of tasks
+    is_final: bool = False  # nothing can undo it
+    asks_for: str = ""  # the label of a text that must never be in an address or on a page
+
+
+@dataclass(frozen=True)
+class Change(Generic[T]):
+    read: Callable[[Session, str], Subject[T]]  # takes the field `of`
+    plan: Callable[[Session, T, Form], Plan]

@@ -1,0 +1,66 @@
+"""A forecast in words."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+
+from swarm.basics.names import some_of
+from swarm.rules.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN
+from swarm.specs.scheduling.schedules import show_time
+from swarm.v1.overview_pb2 import Effect, Finding, Forecast
+
+MAX_EXPLAINED = 5  # effects of one type and outcome
+_VERBS = {
+    NEEDS_PERSON: "does not return by itself",
+    LOSES_DATA: "is back by itself",
+    UNKNOWN: "has an unknown outcome",
+    RETURNS: "is back by itself",
+    UNAFFECTED: "keeps serving",
+}
+_BAD = (NEEDS_PERSON, LOSES_DATA)
+
+
+def forecast_findings(forecast: Forecast) -> list[Finding]:
+    """Those that are no notes need the user's attention. Advice that several effects share follows the last of them."""
+    found = [] if forecast.keeps_quorum else [Finding(problem="The managers have no quorum, so they replace no tasks")]
+    affected = (each for each in forecast.effects if each.reason)
+    for _, group in groupby(affected, key=lambda each: (each.type, each.outcome)):
+        found += _findings(list(group))
+    last = {each.advice: number for number, each in enumerate(found)}
+    for number, each in enumerate(found):
+        each.advice = each.advice if last[each.advice] == number else ""
+    if unaffected := [each.name for each in forecast.effects if not each.reason]:
+        found.append(Finding(problem=f"Unaffected: {some_of(unaffected)}", note=True))
+    elif not forecast.effects:
+        found.append(Finding(problem="There are no services", note=True))
+    return found
+
+
+def statement(finding: Finding) -> str:
+    """The finding without its advice."""
+    return f"{finding.type} {finding.name} {finding.problem}" if finding.name else finding.problem
+
+
+def _findings(effects: Sequence[Effect]) -> Iterator[Finding]:
+    """The effects have one type and one outcome. If there are many, it explains only the first ones."""
+    is_note, count = effects[0].outcome not in _BAD, MAX_EXPLAINED if len(effects) > MAX_EXPLAINED + 1 else len(effects)
+    for each in effects[:count]:
+        yield Finding(type=each.type, name=each.name, problem=_sentence(each), advice=each.advice, note=is_note)
+    if others := [each.name for each in effects[count:]]:
+        yield Finding(
+            problem=f"The same outcome for {some_of(others)}",
+            advice="`swarmctl status --without NODE --format json` explains each",
+            note=is_note,
+        )
+
+
+def _sentence(effect: Effect) -> str:
+    text = _VERBS.get(effect.outcome, effect.outcome)
+    if effect.seconds and effect.outcome != UNKNOWN:
+        text += f" after {effect.seconds} s"
+    if effect.HasField("data_since"):
+        text += f", and loses at most the data since {show_time(effect.data_since.seconds, '')}"
+    elif effect.outcome == LOSES_DATA:
+        text += ", and loses all data"
+    return f"{text}: {effect.reason}"

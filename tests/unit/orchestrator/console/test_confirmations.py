@@ -1,0 +1,233 @@
+"""Each confirmation does what it showed, once. The API and the controllers are real, and each site is one console."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import urlencode
+
+import pytest
+from swarm.http.messages import Request, sent
+from swarm.v1.site_certificates_pb2 import SiteCertificate
+from swarm.v1.sources_pb2 import Source, SourceSpec
+from swarm.v1.stacks_pb2 import RELEASE_STATE_WAITING
+
+from orchestrator import console
+from orchestrator.client.session import Session
+from orchestrator.client.target import Target
+from orchestrator.console.changes.confirmation import CHANGES, SHOWN
+from orchestrator.console.site import Site
+from orchestrator.core.store import Create, Update, copy_of
+from orchestrator.stacks.states import is_finished
+from tests.support.confirmations import answer, ask, confirm, fields_of, get, text
+from tests.support.waiting import eventually
+from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SECOND, Swarm, swarm
+from tests.unit.orchestrator.console.test_pages import words_in
+
+__all__ = ["swarm"]
+pytestmark = pytest.mark.slow
+
+STALE = "Nothing was done this time"
+WEB = "service create -q --name web --update-monitor 1ms --rollback-monitor 1ms --secret key v1"
+UPDATE, CANARY = "service update -q --image v2 web", "service update -d --canary 1 --image v2 web"
+ANN = "user invite -q --admin --address 127.0.0.1 ann"
+
+
+class Case(NamedTuple):
+    of: str
+    steps: Sequence[str] = ()  # commands, or Compose files
+    form: dict[str, str] | None = None
+
+
+CASES = {
+    "scale": Case("web", [WEB], {"replicas": "3"}),
+    "image": Case("web", [WEB], {"image": "v2"}),
+    "rollback": Case("web", [WEB, UPDATE, UPDATE.replace("v2", "v3")]),
+    "end-canary": Case("web", [WEB, UPDATE.replace("v2", "v3"), CANARY]),
+    "promote": Case("web", [WEB, CANARY]),
+    "restart": Case("web", [WEB]),
+    "stop": Case("web", [WEB]),
+    "start": Case("web", [WEB, "service stop -q web"]),
+    "remove": Case("web", [WEB]),
+    "release": Case("s", [COMPOSE, SECOND], {"number": "1"}),
+    "approve": Case("s", [COMPOSE], {"number": "2"}),
+    "remove-stack": Case("s", [COMPOSE]),
+    "pause-source": Case("followed"),
+    "resume-source": Case("followed", ["source pause followed"]),
+    "rotate": Case("key", [WEB]),
+    "renew": Case("shop.test"),
+    "drain": Case("host1"),
+    "activate": Case("host1", ["node update --availability drain host1"]),
+    "invite": Case("bob", [], {"right": "@viewer"}),
+    "add-right": Case("ann", [ANN], {"right": "@viewer"}),
+    "remove-right": Case("ann", [ANN], {"right": "@admin"}),
+    "disable": Case("ann", [ANN]),
+    "enable": Case("ann", [ANN, "user update --disable ann"]),
+    "revoke": Case("ann", [ANN]),
+    "remove-user": Case("ann", [ANN]),
+}
+
+
+@pytest.fixture
+def sites(swarm: Swarm) -> Iterator[tuple[Site, Site]]:
+    def connect() -> Session:
+        return Session(Target(host=swarm.served.host).find())
+
+    swarm.file.write_text("old")
+    swarm.run(f"secret create key {swarm.file}")
+    with closing(Site(connect, now=swarm.api.clock.wall)) as one, closing(Site(connect)) as other:
+        yield one, other
+
+
+def run(swarm: Swarm, *steps: str) -> None:
+    for step in steps:
+        swarm.deploy(step) if "\n" in step else swarm.run(step)
+
+
+def prepare(swarm: Swarm, change: str) -> Case:
+    certificate = SiteCertificate(id="c1", spec={"name": "shop.test"}, in_use=True)
+    source = Source(id="s1", spec=SourceSpec(name="followed", url="https://git.invalid/shop"))
+    swarm.served.commit([Create(certificate), Create(source)])
+    run(swarm, *CASES[change].steps)
+    if change == "approve":
+        swarm.deploy(SECOND, "--rehearse --detach")
+        (rehearsal,) = map(copy_of, swarm.api.snapshot.releases.running_rehearsals())
+        rehearsal.state, rehearsal.error = RELEASE_STATE_WAITING, "there is no way back"
+        swarm.served.commit([Update(rehearsal)])
+    return CASES[change]
+
+
+def changes(swarm: Swarm) -> list[str]:
+    return swarm.run("audit -f type=change --format {{.Action}}|{{.Name}}|{{.Details}}").splitlines()
+
+
+def image(swarm: Swarm) -> str:
+    return swarm.api.snapshot.services.by_name("web").spec.task.container.image
+
+
+def test_no_other_form_changes_anything() -> None:
+    """A new form must use `parts.form`, and get a row in CHANGES and in CASES."""
+    root = Path(console.__file__).parent
+    posting = {
+        str(file.relative_to(root))
+        for file in root.rglob("*.*")
+        if file.suffix in (".py", ".js")
+        and "xterm" not in file.parts
+        and re.search(r"""['"]post['"]""", file.read_text(), re.IGNORECASE)
+    }
+    logins = {"layout.py", "access/gate.py", "access/login_pages.py", "access/webhooks.py"}
+    assert posting - logins == {"answers.py", "pages/change.py"}
+    assert CASES.keys() == CHANGES.keys()
+
+
+@pytest.mark.parametrize("change", CHANGES)
+async def test_a_change_is_made_only_after_its_confirmation_and_only_once(
+    swarm: Swarm, sites: tuple[Site, Site], change: str
+) -> None:
+    (site, other), (of, _, form) = sites, prepare(swarm, change)
+    before = changes(swarm)
+    question = await ask(site, change, of, **form or {})
+    for unbound in ({"change": change, "of": of, **(form or {})}, {**fields_of(question), SHOWN: ""}):
+        await site.handle(Request("POST", "change", body=sent(urlencode(unbound).encode())), "change")
+    assert changes(swarm) == before
+
+    clicks = await asyncio.gather(*(answer(site, question, content="new") for _ in "12"))
+    assert clicks[0] == clicks[1] and clicks[0].status[:3] in ("200", "303") and STALE not in text(clicks[0])
+    eventually(lambda: all(map(is_finished, swarm.api.snapshot.releases)))
+    made = changes(swarm)
+    assert made != before
+    assert (await answer(site, question, content="new")).status == clicks[0].status
+    assert (await answer(other, question, content="new")).status[:3] in ("200", "303")
+    assert changes(swarm) == made
+
+
+@pytest.mark.parametrize("change", ["rollback", "restart", "release", "rotate"])
+async def test_two_consoles_that_get_a_confirmation_together_make_one_change(
+    swarm: Swarm, sites: tuple[Site, Site], change: str
+) -> None:
+    of, _, form = prepare(swarm, change)
+    before, question = changes(swarm), await ask(sites[0], change, of, **form or {})
+    await asyncio.gather(*(answer(site, question, content="new") for site in sites))
+    snapshot = swarm.api.snapshot
+    if change == "release":
+        assert len(snapshot.releases) == 3
+    else:
+        (web,) = snapshot.services
+        assert len(web.edits) == (3 if change == "rollback" else 1), changes(swarm)[len(before) :]
+
+
+async def test_a_stale_rollback_does_nothing_and_says_what_has_changed(swarm: Swarm, sites: tuple[Site, Site]) -> None:
+    site, _ = sites
+    prepare(swarm, "rollback")
+    question = await ask(site, "rollback", "web")
+    assert "Roll back web to revision 2?" in question and not re.search("sha256:[0-9a-f]{13}", question)
+    swarm.run("service rollback -q web")
+    for page in (await answer(site, question), await get(site, f"change?{urlencode(fields_of(question))}")):
+        assert "Image of service web: v3 → v2" in text(page) and "Confirm<" not in text(page)
+    assert image(swarm) == "v2"
+
+    assert "Roll back web to revision 1?" in await ask(site, "rollback", "web"), "it skips what was rolled back"
+    await confirm(site, "rollback", "web")
+    assert image(swarm) == "v1" and "Roll back…" not in text(await get(site, "service?name=web"))
+
+
+async def test_a_reload_does_not_remove_a_stack_that_was_deployed_again(swarm: Swarm, sites: tuple[Site, Site]) -> None:
+    site, other = sites
+    swarm.deploy(COMPOSE)
+    question = await ask(site, "remove-stack", "s")
+    assert "Stack s was removed" in text(await answer(site, question))
+    swarm.deploy(COMPOSE)
+    assert "nothing was done again" in text(await answer(site, question))
+    assert STALE in text(await answer(other, question))
+    assert [service.removing for service in swarm.api.snapshot.services] == [False, False]
+
+
+async def test_a_repeat_does_nothing_after_a_colleague_has_undone_it(swarm: Swarm, sites: tuple[Site, Site]) -> None:
+    site, other = sites
+    run(swarm, WEB)
+    for change, form, undo in (("scale", {"replicas": "3"}, "scale -q web=1"), ("stop", {}, "start -q web")):
+        question = await ask(site, change, "web", **form)
+        await answer(site, question)
+        swarm.run(f"service {undo}")
+        await answer(other, question)
+        (web,) = swarm.api.snapshot.services
+        assert (web.spec.mode.replicated.replicas, web.stopped) == (1, False)
+
+
+async def test_a_drain_has_the_warnings_of_its_dry_run(swarm: Swarm, sites: tuple[Site, Site]) -> None:
+    site, _ = sites
+    earlier = await ask(site, "drain", "host1")
+    run(swarm, WEB)
+    warning = "service web does not return by itself"
+    assert warning in swarm.run("node drain --dry-run host1") and warning in await ask(site, "drain", "host1")
+    assert f"It would now say: {warning}" in text(await answer(site, earlier))
+    assert "Drain" not in swarm.run("node ls")
+
+
+async def test_a_rotation_says_that_it_ends_a_canary(swarm: Swarm, sites: tuple[Site, Site]) -> None:
+    run(swarm, WEB, CANARY)
+    for said in (await ask(sites[0], "rotate", "key"), swarm.run("secret update --dry-run key")):
+        assert "this update ends the canary" in said
+    assert swarm.api.snapshot.services.by_name("web").HasField("canary")
+
+
+async def test_secrets_name_the_services_with_older_content(swarm: Swarm, sites: tuple[Site, Site]) -> None:
+    site, _ = sites
+    run(swarm, WEB)
+    await confirm(site, "rotate", "key", "new")
+    assert "Older content" not in text(await get(site, "secrets"))
+    await confirm(site, "rollback", "web")
+    assert "Older content is still in web" in text(await get(site, "secrets"))
+
+
+async def test_a_rollback_of_a_stack_counts_as_the_last_change_of_its_files(
+    swarm: Swarm, sites: tuple[Site, Site]
+) -> None:
+    run(swarm, COMPOSE, SECOND)
+    swarm.api.clock.advance(120)
+    swarm.run("stack rollback -q s")
+    assert "s_site 3 just now" in words_in(text(await get(sites[0], "configs")))
