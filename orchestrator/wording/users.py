@@ -33,7 +33,7 @@ def change_teams(rights: Rights, added: Iterable[str], flag: str, removed: Itera
 def described(rights: Rights) -> list[str]:
     teams = [f"{each.team}:{'deploy' if each.deploy else 'view'}" for each in rights.teams]
     roles = [role for role, is_held in (("admin", rights.admin), ("viewer", rights.viewer)) if is_held]
-    return [*roles, *(f"{each.team}:{'deploy' if each.deploy else 'view'}" for each in rights.teams)]
+    return [*roles, *teams]
 
 
 def rights_of(user: User) -> str:
