@@ -115,7 +115,7 @@ LIMITS = {
         ),
     ),
     "Logs": (
-        ("one line; a longer one arrives in pieces", _size(reading.MAX_LINE)),
+        ("one line for a log server or Docker's API; a longer one arrives in pieces", _size(reading.MAX_LINE)),
         ("log of a task, unless its options say otherwise", _size(log_drivers.DEFAULT_SIZE)),
         ("options of a log driver", log_drivers.MAX_OPTIONS),
     ),

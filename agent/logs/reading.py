@@ -18,19 +18,20 @@ from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable
 from datetime import datetime
 from functools import lru_cache
-from itertools import accumulate, dropwhile, takewhile
+from itertools import accumulate, chain, dropwhile, takewhile
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 from weakref import WeakKeyDictionary
 
 from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.rules.long_lines import PIECE_BYTES, Pieces, is_cut
 
 from agent.host.inotify import SharedWatch
 from agent.logs.files import NumberedFile, files_with_output
 
 CHUNK = 64 * 1024
 FIRST_TAIL_BYTES = 8 * 1024  # most tails are short, and all that is read is parsed
-MAX_LINE = 256 * 1024  # bytes; longer lines are returned in pieces
+MAX_LINE = PIECE_BYTES  # longer lines are returned in pieces
 # How many unread files a reader keeps open, and how many bytes. Rotation may have deleted them.
 FILES_AHEAD, BYTES_AHEAD = 64, 64 << 20
 
@@ -68,7 +69,7 @@ class Joiner:
 
     def __init__(self) -> None:
         self._pieces: dict[bytes, bytearray] = {}
-        self._newest: dict[bytes, int] = {}  # time of the last piece of each stream
+        self._newest: dict[bytes, int] = {}  # time of the last piece of each stream whose line has not ended
 
     @property
     def idle(self) -> bool:
@@ -93,13 +94,18 @@ class Joiner:
             return None
         line = LogLine(at, fields[1].decode(), bytes(pieces), whole)
         pieces.clear()
+        if whole:
+            del self._newest[fields[1]]
         return line
 
     def unfinished(self) -> list[LogLine]:
-        """Returns the incomplete last lines of a container that exited without a line feed."""
-        begun = [(stream, bytes(pieces)) for stream, pieces in self._pieces.items() if pieces]
+        """Returns the incomplete last lines of a container that exited without a line feed.
+
+        One is empty if its line was cut at its very end. It tells readers that no further piece comes."""
+        begun = [LogLine(at, name.decode(), bytes(self._pieces[name]), False) for name, at in self._newest.items()]
         self._pieces.clear()
-        return [LogLine(self._newest[stream], stream.decode(), text, whole=False) for stream, text in begun]
+        self._newest.clear()
+        return begun
 
 
 def _is_last_piece(record: bytes) -> bool:
@@ -415,7 +421,7 @@ class LogFile:
                     skipped = max((file.number for file in files[:index]), default=0)
                     self._start_at(files, index, offset)
                     break
-        newest: deque[LogLine] = deque(maxlen=max(0, count))
+        newest = _Newest(count)
         # Later output is not part of the tail. A container may write faster than we read.
         left = sum(file.size for file in files_with_output(self._path) if not 0 < file.number <= skipped)
         left -= self._streams[0].tell() if self._streams else 0
@@ -423,12 +429,28 @@ class LogFile:
             left -= len(data)
             for line in self._lines_in(data):
                 if until_ns is not None and line.at_ns > until_ns:
-                    return list(newest), True
-                newest.append(line)
+                    return newest.lines(), True
+                newest.add(line)
             await asyncio.sleep(0)
-        if exited:
-            newest.extend(self.unfinished())
-        return list(newest), False
+        for line in self.unfinished() if exited else ():
+            newest.add(line)
+        return newest.lines(), False
+
+
+class _Newest:
+    """Keeps the last `count` lines, each with all its pieces."""
+
+    def __init__(self, count: int) -> None:
+        self._lines: deque[list[LogLine]] = deque(maxlen=max(0, count))
+        self._pieces = Pieces[LogLine]()
+
+    def add(self, piece: LogLine) -> None:
+        if found := self._pieces.add(piece.stream, piece, is_cut(piece.line, piece.whole)):
+            self._lines.append(found)
+
+    def lines(self) -> list[LogLine]:
+        self._lines.extend(self._pieces.unfinished())
+        return list(chain.from_iterable(self._lines))
 
 
 async def _first_of(*awaitables: Awaitable[object]) -> None:

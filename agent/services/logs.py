@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, Iterable, Sequence
+from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass, field, replace
+from itertools import chain
 from operator import itemgetter
 from pathlib import Path
 from typing import Any
@@ -20,6 +21,7 @@ from swarm.basics.errors import InvalidArgument, first_error
 from swarm.basics.names import MAX_LOG_TASKS
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rules.log_lines import Filter, Line, LineWriter, Source, grep_filter, in_order
+from swarm.rules.long_lines import LinePieces, joined
 from swarm.specs.containers.log_drivers import file_limit
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
@@ -82,15 +84,26 @@ class Searched:
         """`tail` counts the kept lines only, so it needs the whole log."""
         if tail == 0:
             return
-        newest: deque[Line] = deque(maxlen=tail)
-        async with aclosing(self.log.lines(**limits)) as batches:
+        newest: deque[list[Line]] = deque(maxlen=tail)
+        async with aclosing(self._matches(limits)) as batches:
             async for batch in batches:
                 if tail is not None:
-                    newest.extend(self.keep(batch))
-                elif found := self.keep(batch):
-                    yield found
+                    newest.extend(batch)
+                elif batch:
+                    yield list(chain.from_iterable(batch))
         if newest:
-            yield list(newest)
+            yield list(chain.from_iterable(newest))
+
+    async def _matches(self, limits: Mapping[str, Any]) -> AsyncGenerator[list[list[Line]], None]:
+        """Each match is the pieces of one line."""
+        pieces = LinePieces()
+        async with aclosing(self.log.lines(**limits)) as batches:
+            async for batch in batches:
+                yield self._kept(map(pieces.feed, batch))
+        yield self._kept(pieces.unfinished())
+
+    def _kept(self, lines: Iterable[list[Line]]) -> list[list[Line]]:
+        return [pieces for pieces in lines if pieces and self.keep([joined(pieces)])]
 
 
 Log = TaskLog | AccessLines | Searched
@@ -156,6 +169,8 @@ class NodeAgentService(NodeAgentServicer):
     async def TaskLogs(self, request: node.TaskLogsRequest, context: Any) -> AsyncGenerator[control.LogRecord, None]:
         if len(request.task_ids) > MAX_LOG_TASKS:
             raise InvalidArgument(f"the logs of at most {MAX_LOG_TASKS} tasks can be asked for at once")
+        if context is not None:  # a read through the session has none
+            await context.send_initial_metadata(())  # otherwise a quiet log would look like a node that does not answer
         logs = self._access_lines(request)
         containers = {task_id: self._engine.get(task_id) for task_id in request.task_ids}
         all_run = all(container is not None and container.is_running for container in containers.values())

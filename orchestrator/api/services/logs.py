@@ -397,12 +397,12 @@ class NodeLogs:
             await asyncio.sleep(next(delays))
 
     def _skip_to_beginning(self) -> None:
-        """Makes the next call ask for all lines since the command began.
+        """Makes the next call ask for all lines from `since` on, or else since the command began.
 
         Otherwise `tail` would cut off some of them when the node is back."""
-        if self.request.tail >= 0:
-            self.request.tail = -1
+        if self.request.tail == 0 or (self.request.tail > 0 and not self.request.HasField("since")):
             self.request.since.FromNanoseconds(max(self.request.since.ToNanoseconds(), int(self._began * 1e9)))
+        self.request.tail = -1
 
     def take(self, node: types_pb2.Node, of_call: LineReader, record: control_pb2.LogRecord) -> list[Line]:
         """The lines of a record. Moves the start of the request behind them, so that the next call continues there."""

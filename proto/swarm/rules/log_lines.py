@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from swarm.text.escaping import plain_line
 from swarm.text.regular_expressions import any_of
 from swarm.v1 import control_pb2 as control
 
@@ -51,11 +52,13 @@ Filter = Callable[[list[Line]], list[Line]]
 
 
 def grep_filter(grep: str) -> Filter:
-    """Keeps the lines in which the RE2 expression occurs, and notices. Raises InvalidArgument."""
+    """Keeps the lines in which the RE2 expression occurs, and notices. Raises InvalidArgument.
+
+    It searches the text that users read, without colours and other escape sequences."""
     if not grep:
         return lambda lines: lines
     search = any_of([grep], f"cannot search for {grep[:80]!r}").search
-    return lambda lines: [line for line in lines if line.source.notice or search(line.text)]
+    return lambda lines: [line for line in lines if line.source.notice or search(plain_line(line.text).encode())]
 
 
 @dataclass

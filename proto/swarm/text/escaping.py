@@ -22,6 +22,8 @@ _CONTROL_CHARACTERS = re.compile(
     r"\ud800-\udfff]"
 )
 _COLOUR = re.compile(r"(\x1b\[[0-9;:]*m)")  # also bold, underlined and the like
+# ECMA-48: control sequences, strings such as titles and links, and the choice of a character set or of another mode.
+_SEQUENCE = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|[\]PX^_][^\x07\x1b]*(?:\x07|\x1b\\)|[ -/]+[0-~]|[78=>DEMc])")
 _PLAIN = "\x1b[0m"
 
 
@@ -50,6 +52,12 @@ def visible_output(text: str, *, colours: bool) -> str:
         return "".join(map(visible, parts[::2]))
     shown = "".join(part if number % 2 else visible(part) for number, part in enumerate(parts))
     return f"{shown}{_PLAIN}" if len(parts) > 1 else shown
+
+
+def plain_line(line: bytes) -> str:
+    """A line that a process printed, without its escape sequences. Other control characters become visible."""
+    text = line.decode("utf-8", "replace")
+    return text if text.isprintable() else visible(_SEQUENCE.sub("", text).removesuffix("\r"))
 
 
 def is_word(text: str) -> bool:

@@ -12,6 +12,7 @@ import typer
 from swarm.basics.clock import rfc3339_fixed
 from swarm.basics.errors import Unavailable
 from swarm.rules.log_lines import Line, Source, grep_filter
+from swarm.rules.long_lines import whole_lines
 from swarm.specs.syntax.quantities import count
 from swarm.text.escaping import visible, visible_output
 from swarm.v1 import control_pb2 as control
@@ -105,7 +106,7 @@ def target_logs(context: typer.Context, target: ContainerOrTask, *, options: Tar
             getattr(request, name).CopyFrom(getattr(wanted, name))
     printer = Printer(replace(options, raw=True), colour=False)
     caller, method = host.logs
-    for line in resumed_logs(caller, request, method):
+    for line in whole_lines(resumed_logs(caller, request, method)):
         printer.show(line)
 
 
@@ -135,7 +136,7 @@ def show_logs(context: typer.Context, subject: control.ServiceLogsRequest, optio
     request.MergeFrom(subject)
     printer = Printer(options, colour=output.is_terminal())
     is_missing = False
-    for line in resumed_logs(session(context).control(), request):
+    for line in whole_lines(resumed_logs(session(context).control(), request)):
         printer.show(line)
         is_missing |= line.source.missing
     if is_missing:

@@ -74,6 +74,13 @@ def test_an_endless_line_is_given_out_in_pieces() -> None:
     text = record(1, "x" * 8192, tag="P").encode().strip()
     found = [line for _ in range(2 * reading.MAX_LINE // 8192) if (line := joiner.feed(text)) is not None]
     assert [len(line.line) for line in found] == [reading.MAX_LINE, reading.MAX_LINE]
+    assert [line.line for line in joiner.unfinished()] == [b""], "readers learn that no further piece comes"
+
+
+async def test_the_tail_counts_a_long_line_once(tmp_path: Path) -> None:
+    path = tmp_path / "log"
+    path.write_text(record(1, "old") + record(2, "x" * 8192, tag="P") * 70 + record(2, "end") + record(3, "new"))
+    assert "".join(await collect(path, tail=2)) == "x" * 8192 * 70 + "endnew"
 
 
 @pytest.mark.parametrize("broken", [b"", b"stdout F x", b"yesterday stdout F x", b"2026-01-01T00:00:00Z nowhere F x"])

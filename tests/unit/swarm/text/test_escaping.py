@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from swarm.text.escaping import is_word, visible, visible_in_json, visible_output
+from swarm.text.escaping import is_word, plain_line, visible, visible_in_json, visible_output
 
 STEERING = ["\x00", "\x08", "\r", "\x1b[2J", "\x1b]0;t\x07", "\x7f", "\x85", "\x9b2J", "\u2028", "\ufeff", "\u200b"]
 STEERING += [*"\u061c\u200e\u200f\u202a\u202b\u202c\u202d\u202e\u2066\u2067\u2068\u2069"]
@@ -31,6 +31,18 @@ def test_control_characters_are_written_out(text: str) -> None:
 def test_all_scripts_stay_readable(text: str) -> None:
     assert visible(text) == text and is_word(text) and visible_output(text, colours=True) == text
     assert json.loads(visible_in_json(json.dumps(text, ensure_ascii=False))) == text
+
+
+@pytest.mark.parametrize(
+    ("line", "shown"),
+    [
+        (b"\x1b[01;31m\x1b[KERROR\x1b(B\x1b[m: full\r", "ERROR: full"),
+        (b"\x1b]8;;http://a.test\x1b\\link\x1b]8;;\x07\x1b[?25l", "link"),
+        (b"\x1b]0;no end \x00 \xff", "\\x1b]0;no end \\x00 \ufffd"),
+    ],
+)
+def test_a_plain_line_has_no_escape_sequences(line: bytes, shown: str) -> None:
+    assert plain_line(line) == shown
 
 
 def test_output_keeps_its_colours_and_nothing_else() -> None:

@@ -207,6 +207,16 @@ async def test_a_node_that_returns_is_followed_from_the_beginning_of_the_command
         assert made.agents["w1"].requests[-1].tail == -1
 
 
+async def test_a_node_that_returns_sends_its_lines_from_the_wanted_time_on(tmp_path: Path) -> None:
+    async with hosts(tmp_path, "w1") as made, asyncio.timeout(TIMEOUT):
+        made.agents["w1"].lines = {"a": [b"before the command", b"meanwhile"]}
+        made.agents["w1"].refusals = 2
+        await made.add_task("a", 1, "w1")
+        stream = made.stream(Limits(agent_timeout=0), follow=True, tail=5, since=timestamp(999.0))
+        _, first = await collect(stream, lambda records: len(records) == 2)
+        assert first.line == b"before the command"
+
+
 async def test_following_begins_in_the_order_of_time(tmp_path: Path) -> None:
     async with hosts(tmp_path, "w1", "w2") as made:
         made.agents["w1"].lines = {"a": [b"1", b"2", b"3"]}
