@@ -109,9 +109,10 @@ class OverviewService(OverviewServicer):
         observed = self.observer.observed()
         if not observed.consensus.leader_id:
             observed = replace(observed, answers=await ask_what_runs(snapshot, self.agent_channel))
-        return await in_thread(
-            snapshot, partial(status_of, observed=observed, now=self.clock.wall(), caller=current_peer())
-        )
+        now = self.clock.wall()
+        status = await in_thread(snapshot, partial(status_of, observed=observed, now=now, caller=current_peer()))
+        self.observer.dates.stamp(status.findings, now)
+        return status
 
     async def GetForecast(
         self, request: overview_pb2.ForecastRequest, context: Context

@@ -168,6 +168,7 @@ class Manager:
             lambda: {me.name: supervisor.problems()},
             lambda: keys().peer.expires_at,
             faults=Faults(),
+            dates_file=options.paths.manager / "findings.json",
         )
         self._notifier = Notifier(
             self.store, self._transactions, self.consensus, self._observer, clock=self._clock, rng=self._rng
@@ -542,6 +543,7 @@ class Manager:
                 lambda snapshot, seconds: read_traffic(snapshot, self._channels.to_agent, seconds),
             ),
             "first reports": partial(self._observer.watch_start, self._dispatcher.knows_nodes),
+            "dates of findings": self._observer.watch_findings,
             "other managers": self._observer.watch_managers,
             "causes of silence": partial(self._observer.watch_silent_nodes, self._examine),
             "garbage collection": footprint.keep_small,

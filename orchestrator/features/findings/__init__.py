@@ -4,7 +4,8 @@ Each finding says what is wrong, where, since when, how urgent it is, and what t
 what the leading manager observes (`Observed`). May import `controllers`, `identity` and the layers below them.
 
 Begin with `all_findings` below, which runs each check. The checks are grouped by subject: `cluster/`, `network/`, `routes/`,
-`workloads/`, `storage/` and `stacks/`. `finding` has the fields and kinds, and `teams` decides which members see a finding.
+`workloads/`, `storage/` and `stacks/`. `finding` has the fields and kinds, `dates` says since when each holds, and `teams`
+decides which members see a finding.
 """
 
 from __future__ import annotations

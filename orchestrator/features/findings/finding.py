@@ -12,7 +12,7 @@ from swarm.text.advice import without_arrow
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.site_certificates_pb2 import SiteProblem
 from swarm.v1.system_pb2 import Running
-from swarm.v1.types_pb2 import HostProblem
+from swarm.v1.types_pb2 import HostProblem, Notice
 
 from orchestrator.core.consensus import ConsensusStatus, Member
 from orchestrator.core.store.faults import STRICT, Fault, Faults
@@ -126,6 +126,18 @@ class Observed:
     compared: Mapping[Member, Compared] = field(default_factory=dict)  # only on the leader
 
 
+Key = tuple[str, str, str]
+# One outage of a service may pass through several of these kinds.
+_OUTAGE = frozenset(
+    ("down", "lacks-tasks", "stalled", "crashing", "waits-for-data", "update-paused", "not-listening", "server-errors")
+)
+
+
+def key_of(found: Finding | Notice) -> Key:
+    """What identifies a problem."""
+    return found.type, found.name, "" if found.type == "service" and found.kind in _OUTAGE else found.kind
+
+
 def most_urgent_first(findings: Iterable[Finding]) -> list[Finding]:
     """Keeps the order within each severity."""
     return sorted(findings, key=lambda each: SEVERITIES.index(each.severity))
@@ -143,7 +155,8 @@ def finding(
 ) -> Finding:
     """`problem` completes a sentence that begins with type and name. `swarm.text.advice` makes the commands in `advice`.
 
-    `kind` never changes: it identifies the finding in alerts and notifications. `since` is a wall-clock time, or 0."""
+    `kind` never changes: it identifies the finding in alerts and notifications. `since` is a wall-clock time. If
+    the state does not hold it, leave it out: `dates` adds it."""
     name, problem = without_arrow(name), without_arrow(problem)  # nodes write parts of both
     made = Finding(
         type=type_, name=name, kind=kind, problem=problem, advice=advice, severity=severity, note=severity == NOTE

@@ -7,8 +7,10 @@ import itertools
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
+from pathlib import Path
 
 from swarm.basics.clock import Clock
+from swarm.concurrency.cancellation import run_shielded
 from swarm.concurrency.timers import sleep_about
 from swarm.rpc.silence import Examine, Silence
 from swarm.rules.traffic import WINDOW
@@ -26,6 +28,7 @@ from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.findings.cluster.managers import lost_managers
 from orchestrator.features.findings.cluster.nodes import losses
 from orchestrator.features.findings.cluster.silence import address_to_examine, is_unheard
+from orchestrator.features.findings.dates import Dates
 from orchestrator.features.findings.finding import Compared, Failing, Unscraped
 from orchestrator.features.findings.routes.traffic import (
     RECENT_WINDOW,
@@ -41,6 +44,9 @@ MANAGERS_INTERVAL = 2.0  # seconds between two looks at the other managers
 SILENCE_INTERVAL = 5.0  # seconds between two rounds
 START_INTERVAL = 0.25  # seconds between two looks at the nodes after this manager has started
 FIRST_REPORTS = TRAFFIC_INTERVAL + 1.0  # seconds in which nodes that have connected report their tasks and requests
+DATES_INTERVAL = 5.0  # least seconds between two searches for new findings
+DATES_IDLE = 60.0  # seconds after which one follows although the store has not changed
+DATES_LOAD_FACTOR = 50  # a large swarm waits this many times the duration of a search
 MAX_EXAMINED = 10  # silent nodes in one round
 
 
@@ -57,7 +63,9 @@ class Observer:
         certificate_expiry: Callable[[], float] = lambda: math.inf,
         *,
         faults: Faults = STRICT,
+        dates_file: Path | None = None,
     ) -> None:
+        self.dates = Dates(dates_file)
         self._faults = faults
         self._certificate_expiry = certificate_expiry
         self._problems = problems
@@ -118,6 +126,25 @@ class Observer:
             await asyncio.sleep(FIRST_REPORTS)
         self._has_just_started = False
 
+    async def watch_findings(self) -> None:
+        """Keeps the dates of the findings current, also if no user asks."""
+        _, watch = self._store.watch()
+        with watch:
+            await asyncio.sleep(DATES_INTERVAL)
+            while True:
+                began = self._clock.monotonic()
+                await self.update_dates()
+                await asyncio.sleep(max(DATES_INTERVAL, DATES_LOAD_FACTOR * (self._clock.monotonic() - began)))
+                await run_shielded(asyncio.to_thread(self.dates.save))
+                await watch.next_within(DATES_IDLE)
+
+    async def update_dates(self) -> None:
+        """Without a leader, or just after its start, a manager cannot tell that a problem is over."""
+        is_informed = bool(self._consensus.leadership().leader_id) and not self._has_just_started
+        found = await self.findings()
+        if is_informed:
+            self.dates.keep_only(found)
+
     async def watch_managers(self) -> None:
         """Notes when each manager was last reachable. Without a quorum, the store cannot record that."""
         while True:
@@ -155,6 +182,7 @@ class Observer:
 
     async def findings(self) -> list[Finding]:
         """The most urgent first."""
-        return await in_thread(
-            self._store.snapshot(), partial(all_findings, observed=self.observed(), now=self._clock.wall())
-        )
+        now = self._clock.wall()
+        found = await in_thread(self._store.snapshot(), partial(all_findings, observed=self.observed(), now=now))
+        self.dates.stamp(found, now)
+        return found

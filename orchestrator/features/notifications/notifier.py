@@ -28,10 +28,11 @@ from orchestrator.core.queries.lookup import find
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Snapshot, Store, Transactions, Update, copy_of, kinds
 from orchestrator.core.store.threads import in_thread
+from orchestrator.features.findings.finding import Key, key_of
 from orchestrator.features.findings.observer import Observer
 from orchestrator.features.findings.teams import member_of, seen_findings
 from orchestrator.features.notifications import messages, webhook
-from orchestrator.features.notifications.settling import Changes, Debouncer, Key, key_of, notable
+from orchestrator.features.notifications.settling import Changes, Debouncer, notable
 
 log = logging.getLogger(__name__)
 

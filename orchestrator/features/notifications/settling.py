@@ -9,18 +9,10 @@ from typing import NamedTuple
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Notice
 
+from orchestrator.features.findings.finding import Key, key_of
+
 DEBOUNCE_DELAY = 30.0  # seconds that a problem must last, or be resolved, before a notification
 MAX_NOTICES = 200
-Key = tuple[str, str, str]
-# One outage of a service may pass through several of these kinds.
-_OUTAGE = frozenset(
-    ("down", "lacks-tasks", "stalled", "crashing", "waits-for-data", "update-paused", "not-listening", "server-errors")
-)
-
-
-def key_of(found: Finding | Notice) -> Key:
-    """What identifies a problem."""
-    return found.type, found.name, "" if found.type == "service" and found.kind in _OUTAGE else found.kind
 
 
 def notable(findings: Iterable[Finding]) -> dict[Key, Finding]:

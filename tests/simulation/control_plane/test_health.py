@@ -21,8 +21,9 @@ from orchestrator.console.reading import Cluster, ServiceDetails, StackDetails
 from orchestrator.console.rights import ADMIN
 from orchestrator.core.controllers.progress import TaskCounts
 from orchestrator.core.queries.restarts import exited_by_itself
+from orchestrator.features.findings.finding import Key, key_of
 from orchestrator.features.notifications.notifier import CHECK_INTERVAL
-from orchestrator.features.notifications.settling import DEBOUNCE_DELAY, Debouncer, Key, key_of, notable
+from orchestrator.features.notifications.settling import DEBOUNCE_DELAY, Debouncer, notable
 from tests.simulation.control_plane.health import LOOPS, TEAM, Crashing, findings_of, metrics_of
 from tests.simulation.control_plane.test_seeds import SEEDS
 from tests.simulation.control_plane.test_status import Site

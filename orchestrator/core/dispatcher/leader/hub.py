@@ -307,7 +307,9 @@ class LeaderSide:
             gone = self._slow_nodes.gone if is_sparse(self._hub.snapshot) else set()
             for node_id in self._liveness.expire(now, slow, gone):
                 why = (
-                    "its host does not answer" if node_id in gone else f"no heartbeat for {self._liveness.timeout:g} s"
+                    "its host does not answer"
+                    if node_id in gone
+                    else f"no heartbeat within {self._liveness.timeout:g} s"
                 )
                 log.warning("node %s: %s; it is down", node_id, why)
                 self._down.add(node_id)

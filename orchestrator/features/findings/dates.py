@@ -1,0 +1,61 @@
+"""Says since when each finding holds.
+
+Some findings know that from the state. All others get the time at which this manager first saw them. Every manager keeps these
+dates, and a file keeps them across its restarts. So a new leader reports nearly the same times as the old one.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Iterable
+from pathlib import Path
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.host.durable import write_atomically
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.features.findings.finding import Key, key_of
+
+log = logging.getLogger(__name__)
+
+
+class Dates:
+    """All times are wall-clock times. `file` has the dates of the previous process."""
+
+    def __init__(self, file: Path | None = None) -> None:
+        self._file = file
+        self._dates = {} if file is None else _read(file)
+        self._written = dict(self._dates)
+
+    def stamp(self, findings: Iterable[Finding], now: float) -> None:
+        """Sets `since` of those that lack it."""
+        for each in findings:
+            key, own = key_of(each), seconds_of(each.since)
+            self._dates[key] = min(self._dates.get(key, now), own or now)
+            if not own:
+                each.since.CopyFrom(timestamp(self._dates[key]))
+
+    def keep_only(self, findings: Iterable[Finding]) -> None:
+        """A problem that returns then gets a new date."""
+        self._dates = {key: self._dates[key] for key in map(key_of, findings) if key in self._dates}
+
+    def save(self) -> None:
+        """Blocks. It may run in another thread."""
+        dates = dict(self._dates)
+        if self._file is not None and dates != self._written:
+            try:
+                write_atomically(self._file, json.dumps([[*key, at] for key, at in dates.items()]).encode())
+                self._written = dates
+            except OSError as error:
+                log.warning("the dates of the findings cannot be kept for the next start: %s", error)
+
+
+def _read(file: Path) -> dict[Key, float]:
+    try:
+        return {(type_, name, kind): float(at) for type_, name, kind, at in json.loads(file.read_bytes())}
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError, TypeError) as error:
+        log.warning("the dates of the findings in %s cannot be read, so they begin now: %s", file, error)
+        return {}

@@ -1,0 +1,55 @@
+"""Each finding says since when it holds."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.v1.overview_pb2 import GetStatusRequest
+
+from orchestrator.features.findings import observer
+from orchestrator.features.findings.dates import Dates
+from orchestrator.features.findings.finding import Kind, finding
+from tests.support.waiting import until
+from tests.unit.orchestrator.api.support import CONTEXT, Api
+from tests.unit.orchestrator.api.test_findings import service
+
+
+def since(dates: Dates, kind: Kind, now: float, own: float = 0.0) -> int:
+    found = finding("service", "web", kind, "", "", since=own)
+    dates.stamp([found], now)
+    return found.since.seconds
+
+
+def test_an_outage_keeps_its_date_until_it_is_over() -> None:
+    dates = Dates()
+    assert since(dates, "lacks-tasks", 100, own=90) == since(dates, "crashing", 200) == 90
+    assert since(dates, "stopped", 200) == since(dates, "stopped", 300) == 200
+    dates.keep_only([finding("service", "web", "stopped", "", "")])
+    assert (since(dates, "crashing", 400), since(dates, "stopped", 400)) == (400, 200)
+
+
+def test_dates_outlast_a_restart_and_a_damaged_file_does_no_harm(tmp_path: Path) -> None:
+    dates = Dates(tmp_path / "findings.json")
+    since(dates, "crashing", 100)
+    dates.save()
+    assert since(Dates(tmp_path / "findings.json"), "crashing", 200) == 100
+    (tmp_path / "findings.json").write_text("[[1]")
+    assert since(Dates(tmp_path / "findings.json"), "crashing", 200) == 200
+
+
+async def test_a_manager_that_is_not_asked_dates_findings_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """So a follower has the dates when it becomes the leader."""
+    monkeypatch.setattr(observer, "DATES_INTERVAL", 0.001)
+    api, file = await Api().start(), tmp_path / "findings.json"
+    api.observer.dates, began = Dates(file), api.clock.wall()
+    watching = asyncio.create_task(api.observer.watch_findings())
+    await until(file.exists)
+    await api.transactions.commit(service(api)[1])
+    await until(lambda: "web" in file.read_text())
+    await cancel_and_wait(watching)
+    api.clock.advance(30)
+    found = (await api.overview.GetStatus(GetStatusRequest(), CONTEXT)).findings
+    assert {each.since.seconds for each in found} == {began} and "web" in {each.name for each in found}
