@@ -6,6 +6,7 @@
     caller, session                runs that policy on blocking gRPC, for the CLI
     calls, objects                 lists with pages; reading and changing nodes and services
     files, users, teams, stacks/   the steps that commands and the console share
+    image_users                    which tasks of the swarm run an image
     aio                            runs it on grpc.aio, for Docker's API
     exec_session, detach_keys      the client's state of an exec or attach session, which survives reconnects (pure)
     aio_exec                       runs an exec session on asyncio; `cli.interactive` runs it on a terminal

@@ -13,7 +13,7 @@ The pages call the managers like every other client, with their user's certifica
 * `health`, `curve`, `chart`: badges, the health history of a service, and line charts
 * `log_search`: which lines the page of logs asks for, and their download
 * `changes/`: what users can change, after a confirmation; `answers` serves the confirmations
-* `live`: sends the changed parts of a page to the browser
+* `live`: sends the changed parts of a page, or new lines, to the browser
 * `shell`: connects the browser's terminal to a task
 * `compression`: compresses responses
 """

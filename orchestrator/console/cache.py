@@ -6,6 +6,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from swarm.basics.errors import SwarmError
@@ -17,6 +18,12 @@ T = TypeVar("T")
 # The next read waits at least this many times the last one's duration. Querying thousands of nodes keeps a manager busy.
 BACKOFF_FACTOR = 10
 LONGEST_READ = 30.0  # seconds; a longer one has only waited
+
+
+@dataclass(frozen=True)
+class Aged(Generic[T]):
+    value: T
+    age: float  # seconds
 
 
 class BackgroundCache(Generic[T]):
@@ -37,6 +44,7 @@ class BackgroundCache(Generic[T]):
         self._lock = threading.Lock()
         self._due = float("-inf")
         self._value: T | None = None
+        self._read_at = 0.0
         self._on_change = on_change
 
     def latest(self) -> T | None:
@@ -49,10 +57,16 @@ class BackgroundCache(Generic[T]):
             self._start(self._refresh)
         return self._value
 
+    def aged(self) -> Aged[T] | None:
+        """As `latest`, with the value's age."""
+        value = self.latest()
+        return None if value is None else Aged(value, self._clock() - self._read_at)
+
     def _refresh(self) -> None:
         began = self._clock()
         try:
-            before, self._value = self._value, self._read()
+            before, value = self._value, self._read()
+            self._read_at, self._value = began, value
             if self._value != before:
                 self._on_change()
         except SwarmError as error:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, TypeVar
 from swarm.basics.errors import NotFound, PermissionDenied
 from swarm.v1.monitoring_pb2 import UsageHistory
 
+from orchestrator.client.image_users import read_image_users
 from orchestrator.client.objects import network_names
 from orchestrator.client.teams import list_teams
 from orchestrator.console.cache import BackgroundCache
@@ -21,7 +22,7 @@ from orchestrator.console.log_search import subject_of
 from orchestrator.console.markup import Page
 from orchestrator.console.pages.audit import audit_page
 from orchestrator.console.pages.domains import domains_page
-from orchestrator.console.pages.events import events_page
+from orchestrator.console.pages.events import events_page, was_removed
 from orchestrator.console.pages.inventory import files_page, images_page, stacks_page, volumes_page
 from orchestrator.console.pages.logs import logs_page
 from orchestrator.console.pages.node import node_page
@@ -142,16 +143,16 @@ def page_at(path: str, query: Mapping[str, str], managers: Managers, shared: Sha
         "release": lambda: release_page(read_release(control, name, number_in(query, "number"))),
         "stack": lambda: stack_page(read_stack(managers, name, shared.curves, now), shared.traffic.latest()),
         "domains": lambda: domains_page(read_routes(control), shared.traffic.latest(), rights, now),
-        "volumes": lambda: volumes_page(shared.volumes.latest(), shared.volume_sizes.latest()),
+        "volumes": lambda: volumes_page(shared.volumes.aged(), shared.volume_sizes.aged()),
         "secrets": lambda: files_page("secret", read_files(control, "secret"), rights, now),
         "configs": lambda: files_page("config", read_files(control, "config"), rights, now),
-        "images": lambda: images_page(shared.disk.latest()),
+        "images": lambda: images_page(shared.disk.aged(), read_image_users(control)),
         "teams": lambda: teams_page(read_teams(managers)),
         "team": lambda: team_page(read_team(managers, name, shared.curves, now), shared.traffic.latest()),
         "users": lambda: users_page(read_users(managers, now)),
         "user": lambda: user_page(*read_user(managers, name), read_users(managers, now)),
         "logs": logs,
-        "events": lambda: events_page(of),
+        "events": lambda: events_page(of, is_removed=bool(of) and was_removed(managers, of, now)),
         "audit": audit,
         "terminal": lambda: terminal_page(read_task(control, of)),
     }

@@ -85,6 +85,11 @@ def draw(points: Sequence[HealthPoint], now: float, span: int) -> Markup:
     )
 
 
+def axis(span: int) -> Markup:
+    """The time scale below a curve."""
+    return tag("p", tag("span", words.ago(span)), tag("span", "now"), class_="axis", aria_hidden="true")
+
+
 def updates(shown: Sequence[Segment]) -> list[float]:
     """When the service got another revision, from 0 to 1."""
     return [after.begin for before, after in pairwise(shown) if before.point.revision != after.point.revision]

@@ -58,7 +58,9 @@ class Guard:
         if not is_known:
             return plain(
                 "401 Unauthorized",
-                "the link that `swarmctl dashboard` prints opens this page in one browser; run the command again",
+                "this address works only in the browser that opened the link of `swarmctl dashboard`; run that command, "
+                "open its link, and append what follows the last / here. Addresses of the console can be shared; "
+                "`swarmctl console enable` turns it on",
             )
         acts = request.method not in ("GET", "HEAD") or "sec-websocket-key" in request.headers
         if acts and request.headers.get("origin") != f"http://{host}":

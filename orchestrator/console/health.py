@@ -77,11 +77,10 @@ class Health:
 
     def worst(self, summaries: Iterable[control.ServiceSummary]) -> Badge:
         """The badge of a stack or a team."""
+        return min(map(self.badge, summaries), key=_rank, default=Badge(DONE, "■", "no services"))
 
-        def rank(badge: Badge) -> tuple[int, bool]:
-            return (BAD, WAIT, GOOD, DONE).index(badge.kind), badge.word != "failing"
-
-        return min(map(self.badge, summaries), key=rank, default=Badge(DONE, "■", "no services"))
+    def unhealthy_first(self, summaries: Iterable[control.ServiceSummary]) -> list[control.ServiceSummary]:
+        return sorted(summaries, key=lambda each: urgency(self.badge(each)))
 
     def badge(self, summary: control.ServiceSummary) -> Badge:
         service = summary.service
@@ -94,6 +93,15 @@ class Health:
         if not self._is_known:
             return Badge(WAIT, "?", "health unknown")
         return _by_tasks(summary)
+
+
+def _rank(badge: Badge) -> tuple[int, bool]:
+    return (BAD, WAIT, GOOD, DONE).index(badge.kind), badge.word != "failing"
+
+
+def urgency(badge: Badge) -> tuple[bool, bool]:
+    """Sorts a list. Only problems move a row, so that a deployment does not shuffle the list."""
+    return badge.kind != BAD, badge.word != "failing"
 
 
 def _by_tasks(summary: control.ServiceSummary) -> Badge:

@@ -12,7 +12,7 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from typing import Any, NamedTuple
 
-from swarm.basics.errors import NotFound, PermissionDenied, SwarmError, Unavailable
+from swarm.basics.errors import CertificateOutdated, NotFound, OutcomeUnknown, PermissionDenied, SwarmError, Unavailable
 
 from orchestrator.console.markup import Markup, Page, tag
 
@@ -27,7 +27,7 @@ _KEEPALIVE = b": \n\n"
 
 
 class Line(NamedTuple):
-    """A list item. A browser that lost its connection asks for the lines after `position`."""
+    """A list item. A browser that lost its connection asks again from `position`."""
 
     html: Markup
     position: int = 0  # 0: that of the line before
@@ -91,15 +91,15 @@ def notice(error: SwarmError) -> bytes:
 async def line_events(source: Iterator[Line], in_thread: Callable[..., Awaitable[Any]]) -> AsyncGenerator[bytes, None]:
     """Sends lines as they come, and together if there are many. `in_thread` runs a blocking function.
 
-    Raises Unavailable if the managers cannot be reached."""
-    lines: asyncio.Queue[Line | Unavailable | None] = asyncio.Queue(MAX_LINES)  # the last item marks the end
+    Raises the error if the connection to the managers is lost."""
+    lines: asyncio.Queue[Line | SwarmError | None] = asyncio.Queue(MAX_LINES)  # the last item marks the end
 
     async def read() -> None:
-        end = None
+        end: SwarmError | None = None
         try:
             while (line := await in_thread(next, source, None)) is not None:
                 await lines.put(line)
-        except Unavailable as error:
+        except (Unavailable, OutcomeUnknown, CertificateOutdated) as error:
             end = error
         except SwarmError as error:
             await lines.put(Line(tag("li", str(error), class_="problem")))
@@ -107,6 +107,7 @@ async def line_events(source: Iterator[Line], in_thread: Callable[..., Awaitable
 
     reading = asyncio.create_task(read())
     try:
+        yield _event({"repeats": True})
         while True:
             try:
                 async with asyncio.timeout(KEEPALIVE_INTERVAL):
@@ -120,7 +121,7 @@ async def line_events(source: Iterator[Line], in_thread: Callable[..., Awaitable
             new = [line for line in found if isinstance(line, Line)]
             position = max((line.position for line in new), default=0)
             yield _event({"lines": [line.html for line in new], "ended": found[-1] is None}, position)
-            if isinstance(found[-1], Unavailable):
+            if isinstance(found[-1], SwarmError):
                 raise found[-1]
             if found[-1] is None:
                 return

@@ -6,12 +6,12 @@ import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
 from contextlib import closing, suppress
 from datetime import UTC, datetime
-from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from swarm.basics.clock import rfc3339_fixed, timestamp
 from swarm.basics.errors import InvalidArgument, NotFound, SwarmError
 from swarm.rules.log_lines import Line
+from swarm.rules.long_lines import stream_of, whole_lines
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.client.objects import resumed_logs
@@ -28,16 +28,17 @@ FIELDS = ("of", "stack", "q", "regex", "last", "from", "to")
 # The values of `last`, each with its label and its seconds. All but the first include removed tasks.
 RANGES = {
     "": ("Latest", 0), "15m": ("Last 15 minutes", 900), "1h": ("Last hour", 3600), "24h": ("Last 24 hours", 86400),
-    "7d": ("Last 7 days", 7 * 86400), "all": ("All, with removed tasks", 0),
+    "7d": ("Last 7 days", 7 * 86400), "all": ("All, with removed tasks", 0), "times": ("From and To", 0),
 }  # fmt: skip
 TAIL = 200  # lines of each task that the page shows at first
-MAX_TAIL = 1000  # the same for a search or a time range, and after a lost connection
-FILE_BATCH = 1000  # lines
+MAX_TAIL = 1000  # the same for a search or a time range
+FILE_BATCH = 256 << 10  # bytes
+_INSIDE_CHARACTER = re.compile(rb"\A[\x80-\xbf]{1,3}")
 
 
 def log_request(query: Mapping[str, str], now: float) -> control.ServiceLogsRequest:
     """Asks for all lines that the form describes. Raises InvalidArgument."""
-    last, text = query.get("last", ""), query.get("q", "")
+    last, text = range_of(query), query.get("q", "")
     if last not in RANGES:
         raise InvalidArgument(f"{last[:40]!r} is not a time range; choose one from the list")
     request = control.ServiceLogsRequest(tail=-1, ended=True)
@@ -47,19 +48,24 @@ def log_request(query: Mapping[str, str], now: float) -> control.ServiceLogsRequ
         request.reference = query.get("of", "")
     request.grep = text if query.get("regex") or not text else f"(?i){re.escape(text)}"
     _, seconds = RANGES[last]
-    since, until = max(now - seconds if seconds else 0.0, _time(query, "from")), _time(query, "to")
+    since, until = now - seconds if seconds else time_in(query, "from"), time_in(query, "to")
     if since:
         request.since.CopyFrom(timestamp(since))
     if until:
         request.until.CopyFrom(timestamp(until))
     if until and until < since:
-        raise InvalidArgument("the time range ends before it begins; choose a later end")
-    request.archived = bool(last or since or until)
+        raise InvalidArgument("the time range ends before it begins; choose a To that is later than From")
+    request.archived = bool(last)
     return request
 
 
-def _time(query: Mapping[str, str], name: str) -> float:
-    """0 if it is missing. Addresses have UTC; `page.js` converts."""
+def range_of(query: Mapping[str, str]) -> str:
+    """From and To replace the range that was chosen from the list."""
+    return "times" if query.get("from") or query.get("to") else query.get("last", "")
+
+
+def time_in(query: Mapping[str, str], name: str) -> float:
+    """0 if it is missing. Addresses have UTC; `log.js` converts."""
     text = query.get(name)
     if not text:
         return 0.0
@@ -104,15 +110,27 @@ async def log_file(
     """Like `service logs --timestamps`. If it cannot be finished, its last line says so."""
     try:
         with closing(connect()) as session:
-            lines = resumed_logs(session.control(), request)
+            lines = _from_first_character(whole_lines(resumed_logs(session.control(), request)))
             while part := await in_thread(_next_part, lines):
                 yield part
     except SwarmError as error:
         yield f"Error: this file is incomplete: {error}\n".encode()
 
 
+def _from_first_character(lines: Iterator[Line]) -> Iterator[Line]:
+    """Rotation or the time range may have taken the start of a stream's first line, and with it a part of a character."""
+    begun = set()
+    for line in lines:
+        is_first = stream_of(line) not in begun
+        begun.add(stream_of(line))
+        yield line._replace(text=_INSIDE_CHARACTER.sub("…".encode(), line.text)) if is_first else line
+
+
 def _next_part(lines: Iterator[Line]) -> bytes:
-    return b"".join(map(_file_line, islice(lines, FILE_BATCH)))
+    part = bytearray()
+    while len(part) < FILE_BATCH and (line := next(lines, None)) is not None:
+        part += _file_line(line)
+    return bytes(part)
 
 
 def _file_line(line: Line) -> bytes:

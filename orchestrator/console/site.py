@@ -161,6 +161,7 @@ class Site:
                 if query.get("rights") not in (None, managers.rights.digest()):  # the page shows too much or too little
                     yield reload()
                     return
+                await self._in_thread(state_index, managers)  # the first event says that the page is live
                 if path == "logs":
                     events = line_events(log_lines(session, query, after, self._now()), self._in_thread)
                 elif path == "events":

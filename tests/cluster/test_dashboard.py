@@ -119,7 +119,7 @@ def test_logs_are_searched_and_downloaded_and_the_stack_is_removed(lab: TestLab,
         page.keyboard.press("Enter")
         expect(page.locator("#log li")).to_have_count(2)
         with page.expect_download() as download:
-            page.get_by_role("link", name="Download").click()
+            page.get_by_role("button", name="Download").click()
         lines = download.value.path().read_text().splitlines()
         assert {line.partition(" | ")[2] for line in lines} == {"Error one", "error two"}
 

@@ -99,7 +99,7 @@ SHARDS = (
         "operations",
         "cluster/test_dashboard.py cluster/test_monitoring.py cluster/test_doctor.py cluster/test_status.py "
         "cluster/test_system.py cluster/test_overview.py cluster/test_log* cluster/test_labs.py cluster/test_readme.py "
-        "cluster/test_guide.py cluster/test_bad_links.py cluster/test_charts.py",
+        "cluster/test_guide.py cluster/test_bad_links.py cluster/test_charts.py cluster/test_live_pages.py",
     ),
     Shard("pods", "cluster/test_pod* cluster/test_sidecars.py cluster/test_readiness.py cluster/test_stopping.py"),
     Shard("services", "cluster/*test_*"),

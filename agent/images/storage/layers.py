@@ -65,6 +65,12 @@ class Record:
         """The REGISTRY/PATH of its names."""
         return {name.partition("@")[0] if "@" in name else name.rpartition(":")[0] for name in self.visible_names}
 
+    @property
+    def all_digests(self) -> list[str]:
+        """Its id, and then the digests of its indexes and manifests."""
+        named = {name.partition("@")[2] for name in self.names if "@" in name}
+        return [f"sha256:{self.id}", *sorted(self.digests | named)]
+
     def is_of(self, repository: str) -> bool:
         """Whether it has a name in REGISTRY/PATH."""
         return any(name.startswith((f"{repository}:", f"{repository}@")) for name in self.visible_names)

@@ -40,6 +40,7 @@ def disk_usage(
                 size_bytes=_size(_layers([record], sizes) - counted, sizes),
                 tasks=sorted(users.get(record.id, ())),
                 created_at=timestamp(record.created_at),
+                digests=record.all_digests,
             )
             for record in chosen
         ]

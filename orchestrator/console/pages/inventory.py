@@ -4,17 +4,20 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 from swarm.basics.names import some_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import system_pb2 as system
 from swarm.v1.teams_pb2 import TeamSpec
 
+from orchestrator.client.image_users import ImageUsers
 from orchestrator.client.teams import owner_of
-from orchestrator.console.health import Health
+from orchestrator.console.cache import Aged
+from orchestrator.console.health import Health, urgency
 from orchestrator.console.inventory import File
 from orchestrator.console.markup import Page, Region, breakable, tag, titled
-from orchestrator.console.pages.parts import Row, age, form, health_pill, service_links, table, team_link
+from orchestrator.console.pages.parts import Row, age, ago, block, form, health_pill, service_links, table, team_link
 from orchestrator.console.paths import stack_path
 from orchestrator.console.rights import Rights
 from orchestrator.docker.images import short_name
@@ -41,7 +44,10 @@ def stacks_page(
 
     columns = ("Stack", "Health", "Team", "Ready", "Services")
     nothing = "There is no stack. `swarmctl stack deploy` creates one from a Compose file."
-    return titled("Stacks", table("stacks", columns, {name: row(name, each) for name, each in stacks.items()}, nothing))
+    rows = {
+        name: row(name, stacks[name]) for name in sorted(stacks, key=lambda name: urgency(health.worst(stacks[name])))
+    }
+    return titled("Stacks", table("stacks", columns, rows, nothing))
 
 
 def files_page(kind: str, files: Sequence[File], rights: Rights, now: float) -> Page:
@@ -63,9 +69,11 @@ def files_page(kind: str, files: Sequence[File], rights: Rights, now: float) -> 
     return titled(f"{kind.capitalize()}s", table(f"{kind}s", columns, rows, nothing))
 
 
-def volumes_page(found: control.ListVolumesResponse | None, measured: control.ListVolumesResponse | None) -> Page:
+def volumes_page(
+    found: Aged[control.ListVolumesResponse] | None, measured: Aged[control.ListVolumesResponse] | None
+) -> Page:
     """`measured` has the sizes, and may be older. Each is None while the nodes are being asked."""
-    with_sizes, listed = measured or control.ListVolumesResponse(), found or control.ListVolumesResponse()
+    with_sizes, listed = (each.value if each else control.ListVolumesResponse() for each in (measured, found))
     sizes = {
         volume.spec.name: words.size(sum(known))
         for volume in with_sizes.volumes
@@ -83,34 +91,42 @@ def volumes_page(found: control.ListVolumesResponse | None, measured: control.Li
     rows = {volume.spec.name: row(volume) for volume in listed.volumes}
     nothing = _ASKING if found is None else "There is no volume. Services create theirs when they start."
     columns = ("Volume", "Size", "Nodes", "Driver", "Services")
-    return titled("Volumes", _missing(listed.missing), table("volumes", columns, rows, nothing))
+    ages = _ages({"Listed": found, "Sizes measured": measured})
+    return titled("Volumes", ages, _missing(listed.missing), table("volumes", columns, rows, nothing))
 
 
-def images_page(found: system.DiskUsageResponse | None) -> Page:
+def images_page(found: Aged[system.DiskUsageResponse] | None, users: ImageUsers) -> Page:
     """The images on the nodes, and what else takes space there. `found` is None while the nodes are being asked."""
     nodes: dict[str, dict[str, system.DiskUsage]] = defaultdict(dict)
-    images: dict[tuple[str, int], dict[str, system.DiskItem]] = defaultdict(dict)
-    if found:
-        for usage in found.usage:
-            nodes[usage.node_name][usage.type] = usage
-            if usage.type != "Images":
-                continue
-            for item in usage.items:
-                images[item.name, item.created_at.ToNanoseconds()][usage.node_name] = item
+    images: dict[str, dict[str, system.DiskItem]] = defaultdict(dict)  # by id and node
+    for usage in found.value.usage if found else ():
+        nodes[usage.node_name][usage.type] = usage
+        for item in usage.items if usage.type == "Images" else ():
+            id_ = item.digests[0] if item.digests else f"{item.name}-{item.created_at.ToNanoseconds()}"
+            images[id_][usage.node_name] = item
     types = list(dict.fromkeys(type_ for usages in nodes.values() for type_ in usages))
-    rows = {f"{name}-{created}": _image(name, images[name, created]) for name, created in sorted(images)}
+    rows = {id_: _image(images[id_], users) for id_ in sorted(images, key=lambda id_: (_name(images[id_]), id_))}
     space = {name: _space(name, nodes[name], types) for name in sorted(nodes)}
     return titled(
         "Images",
-        _missing(found.missing if found else ()),
+        _ages({"Listed": found}),
+        _missing(found.value.missing if found else ()),
         table("images", ("Image", "Size", "Nodes", "Used by"), rows, "No node has an image." if found else _ASKING),
         tag("h2", "Disk space of the nodes"),
         table("space", ("Node", *types, "Unused"), space, "No node responded." if found else "Not known yet."),
     )
 
 
-def _image(name: str, by_node: Mapping[str, system.DiskItem]) -> Row:
-    tasks = sorted({task for item in by_node.values() for task in item.tasks})
+def _name(by_node: Mapping[str, system.DiskItem]) -> str:
+    """A name with a tag, if a node has one."""
+    return min(
+        (item.name for item in by_node.values()), key=lambda name: (":" not in name, name.endswith(UNTAGGED), name)
+    )
+
+
+def _image(by_node: Mapping[str, system.DiskItem], users: ImageUsers) -> Row:
+    name = _name(by_node)
+    tasks = sorted({task for item in by_node.values() for task in (*item.tasks, *users.of(item))})
     shown = tag("strong", breakable(short_name(name.removesuffix(UNTAGGED), "")))
     cells = (
         (shown, tag("span", " by digest", class_="note") if name.endswith(UNTAGGED) else None),
@@ -125,6 +141,11 @@ def _space(node: str, usages: Mapping[str, system.DiskUsage], types: Sequence[st
     sizes = (words.size(usages[type_].size_bytes) if type_ in usages else "" for type_ in types)
     unused = words.size(sum(usage.reclaimable_bytes for usage in usages.values()))
     return Row((tag("strong", node), *sizes, unused))
+
+
+def _ages(values: Mapping[str, Aged[Any] | None]) -> Region:
+    sentences = (f"{what} {ago(value.age)}." for what, value in values.items() if value)
+    return block("ages", tag("p", " ".join(sentences), class_="note"))
 
 
 def _missing(messages: Sequence[str]) -> Region:

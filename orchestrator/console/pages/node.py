@@ -5,10 +5,10 @@ from __future__ import annotations
 from swarm.v1 import types_pb2 as types
 from swarm.v1.monitoring_pb2 import UsageHistory
 
-from orchestrator.console.markup import Markup, Page, Region, tag, titled
+from orchestrator.console.markup import Markup, Page, Region, moment, tag, titled
 from orchestrator.console.pages.charts import charts
 from orchestrator.console.pages.overview import cells, node_words
-from orchestrator.console.pages.parts import READ_ONLY, form
+from orchestrator.console.pages.parts import READ_ONLY, age, form
 from orchestrator.console.paths import dashboard_path, node_path
 from orchestrator.console.reading import NodeDetails
 from orchestrator.console.usage import meters
@@ -19,7 +19,7 @@ from orchestrator.wording.objects import name_of
 def node_page(details: NodeDetails, history: UsageHistory | None = None, span: str = "", now: float = 0.0) -> Page:
     return titled(
         name_of(details.node),
-        Region("state", {"now": facts(details)}),
+        Region("state", {"now": facts(details, now)}),
         Region("actions", {"availability": availability(details)}, attributes={"class": "actions"}),
         *charts(node_path(details.node.id), dashboard_path("node", name_of(details.node)), history, span, now),
         tag("h2", "Tasks"),
@@ -27,20 +27,27 @@ def node_page(details: NodeDetails, history: UsageHistory | None = None, span: s
     )
 
 
-def facts(details: NodeDetails) -> Markup:
+def facts(details: NodeDetails, now: float) -> Markup:
     node = details.node
     description, resources = node.description, node.description.resources
     size = f"{words.cpus(resources.nano_cpus)} CPUs, {words.size(resources.memory_bytes)} memory"
     return tag(
         "div",
         tag("p", *node_words(node, details.manager_status)),
-        tag("p", node.status.message, class_="problem") if node.status.message else None,
+        _problem(node.status, now),
         tag("p", f"{description.address} · {size} · version {description.engine_version}", class_="note"),
         tag("p", f"Only this node has {details.only_here}.") if details.only_here else None,
         meters(details.usage.hosts.get(node.id), exact=True),
         id="now",
         class_="card",
     )
+
+
+def _problem(status: types.NodeStatus, now: float) -> Markup | None:
+    if status.state == types.NODE_STATE_DOWN and status.HasField("since"):
+        since = ("Went down ", age(status.since, now), ", at ", moment(status.since.seconds, "date"))
+        return tag("p", since, status.message and f": {status.message}", class_="problem")
+    return tag("p", status.message, class_="problem") if status.message else None
 
 
 def availability(details: NodeDetails) -> Markup:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from swarm.basics.names import STACK_LABEL
 from swarm.rules.traffic import count, errors, percentile, total
@@ -15,11 +15,11 @@ from swarm.v1.traffic_pb2 import Traffic
 
 from orchestrator.client.teams import owner_of
 from orchestrator.console.chart import PERCENT, RATE, SECONDS
-from orchestrator.console.curve import Curves
+from orchestrator.console.curve import Curves, axis
 from orchestrator.console.health import BAD, DONE, GOOD, UPDATES, WAIT, Badge, Health, badge_of
-from orchestrator.console.markup import Content, Markup, Page, Region, breakable, moment, prose, tag, titled
+from orchestrator.console.markup import Content, Markup, Page, Region, breakable, join, moment, prose, tag, titled
 from orchestrator.console.pages.parts import block, heading, pill
-from orchestrator.console.paths import node_path, service_path, stack_path, team_path
+from orchestrator.console.paths import FRONT, log_path, node_path, service_path, stack_log_path, stack_path, team_path
 from orchestrator.console.reading import Cluster, NamedTask
 from orchestrator.console.rights import ADMIN, Rights
 from orchestrator.console.traffic import routes_line
@@ -31,12 +31,18 @@ from orchestrator.wording.objects import name_of, problem_of
 
 MAX_LABELLED = 16  # nodes with at most this many tasks show their names; the others only their signs
 MAX_FINDINGS = 6
+Links = dict[str, Callable[[str], str]]  # by the type of a finding: the path for its name
+_PAGES: Links = {"service": service_path, "stack": stack_path, "source": stack_path, "team": team_path}
+_NODE_PAGES: Links = {"node": node_path, "manager": node_path}
+_LOGS: Links = {"service": log_path, "stack": stack_log_path}
 
 
 def overview(cluster: Cluster, wanted: str = "", traffic: Traffic | None = None) -> Page:
     """The page shows only services whose names contain `wanted`."""
-    shown = [each for each in cluster.services if wanted.lower() in each.service.spec.name.lower()]
     used, health = usage_of_services(cluster), Health(cluster.findings)
+    shown = health.unhealthy_first(
+        each for each in cluster.services if wanted.lower() in each.service.spec.name.lower()
+    )
     rows = {
         f"s-{each.service.id}": service_row(
             each,
@@ -55,12 +61,15 @@ def overview(cluster: Cluster, wanted: str = "", traffic: Traffic | None = None)
             else "No services yet. `swarmctl stack deploy` creates them."
         )
         rows["s-none"] = tag("li", prose(text), id="s-none", class_="empty")
-    kind, sign, message = verdict(cluster)
-    title = tag("h1", tag("span", sign, class_=f"sign {kind}", aria_hidden="true"), message, id="verdict-text")
     return Page(
         "Overview",
         (
-            Region("verdict", {"verdict-text": title}, attributes={"aria-live": "polite"}),
+            Region(
+                "verdict",
+                {"verdict-text": _title(verdict(cluster), id="verdict-text")},
+                attributes={"aria-live": "polite", "class": "if-live"},
+            ),
+            _title(Badge(WAIT, "?", "The current health is unknown"), class_="if-stale"),
             Region("headline", {"summary": headline(cluster)}),
             block("figures", tag("ul", tiles(cluster, traffic), class_="tiles")),
             *(node_section(cluster) if cluster.rights.sees_all else ()),
@@ -69,6 +78,10 @@ def overview(cluster: Cluster, wanted: str = "", traffic: Traffic | None = None)
             Region("services", rows, "ul", {"class": "services"}),
         ),
     )
+
+
+def _title(badge: Badge, **attributes: str) -> Markup:
+    return tag("h1", tag("span", badge.sign, class_=f"sign {badge.kind}", aria_hidden="true"), badge.word, **attributes)
 
 
 def verdict(cluster: Cluster) -> Badge:
@@ -98,9 +111,9 @@ def headline(cluster: Cluster) -> Markup:
 def tiles(cluster: Cluster, traffic: Traffic | None) -> Iterator[Markup]:
     if cluster.rights.sees_all:
         ready = sum(node.status.state == types.NODE_STATE_READY for node in cluster.nodes)
-        yield _tile(
-            "Nodes ready", f"{ready} of {len(cluster.nodes)}", coverage(cluster.info.encryption) or "not encrypted"
-        )
+        known = tag("span", str(ready), class_="if-live"), tag("span", "?", class_="if-stale")
+        value = (known if cluster.info.leader_id else "?", f" of {len(cluster.nodes)}")  # only a leader notices losses
+        yield _tile("Nodes ready", value, coverage(cluster.info.encryption) or "not encrypted")
     yield _tile(
         tag("a", "Services", href="#services-title"),
         str(len(cluster.services)),
@@ -115,7 +128,7 @@ def tiles(cluster: Cluster, traffic: Traffic | None) -> Iterator[Markup]:
     yield _tile("Latency", "–" if latency is None else SECONDS.text(latency), "95th percentile")
 
 
-def _tile(name: Content, value: str, detail: str) -> Markup:
+def _tile(name: Content, value: Content, detail: str) -> Markup:
     return tag("li", tag("span", name, class_="note"), tag("b", value), tag("span", detail, class_="note"))
 
 
@@ -127,7 +140,7 @@ def findings_page(findings: Sequence[Finding] | None, rights: Rights = ADMIN) ->
 
 
 def finding_row(finding: Finding, rights: Rights) -> Markup:
-    paths = {"service": service_path} | ({"node": node_path, "manager": node_path} if rights.may_open("node") else {})
+    paths = _PAGES | (_NODE_PAGES if rights.may_open("node") else {})
     name: Markup | str = finding.name
     if finding.name and finding.type in paths:
         name = tag("a", finding.name, href=paths[finding.type](finding.name))
@@ -135,10 +148,17 @@ def finding_row(finding: Finding, rights: Rights) -> Markup:
     return tag(
         "li",
         tag("p", *subject, finding.problem),
-        tag("p", "since ", moment(finding.since.seconds, "date"), class_="note") if finding.HasField("since") else None,
+        tag("p", since_and_logs(finding), class_="note"),
         tag("p", prose(finding.advice), class_="note"),
         class_="wait" if finding.note else "bad",
     )
+
+
+def since_and_logs(finding: Finding) -> Markup:
+    since = ("since ", moment(finding.since.seconds, "date")) if finding.HasField("since") else None
+    path = _LOGS.get(finding.type) if finding.name else None
+    logs = tag("a", "logs", href=path(finding.name), aria_label=f"logs of {finding.name}") if path else None
+    return join(since, " · " if since and logs else None, logs)
 
 
 def legend() -> Markup:
@@ -164,6 +184,7 @@ def search(wanted: str) -> Markup:
         tag("input", type="search", name="q", value=wanted, placeholder="Name", aria_label="Show only names with"),
         tag("button", "Filter"),
         role="search",
+        action=f"{FRONT}#services-title",
     )
 
 
@@ -290,7 +311,7 @@ def service_row(
             id=f"l-{service.id}",
         ),
         tag("span", counted(summary), tag("span", f" {seen.word}", class_="hidden"), class_="count"),
-        curves.of(service.id),
+        tag("div", curves.of(service.id), axis(curves.span) if found else None, class_="history"),
         tag("span", breakable(words.short_image(service.spec.task.container.image)), class_="image"),
         tag("span", str(use or ""), class_="use"),
         tag(
@@ -301,7 +322,7 @@ def service_row(
             class_="note",
         ),
         routes_line(service, traffic),
-        tag("p", words.shorten(found.problem, 200), class_="problem") if found else None,
+        tag("p", words.shorten(found.problem, 200), " · ", since_and_logs(found), class_="problem") if found else None,
         id=f"s-{service.id}",
     )
 

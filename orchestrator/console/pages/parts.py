@@ -97,6 +97,9 @@ def health_pill(badge: Badge) -> Markup:
 
 
 def age(at: Timestamp, now: float) -> str:
+    return ago(now - seconds_of(at))
+
+
+def ago(seconds: float) -> str:
     """In steps, so that a page does not change each second."""
-    seconds = now - seconds_of(at)
     return words.ago(seconds // 10 * 10) if seconds >= 10 else "just now"

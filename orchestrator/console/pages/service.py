@@ -17,7 +17,7 @@ from orchestrator.console.health import BAD, Health, badge_of
 from orchestrator.console.markup import Markup, Page, Region, breakable, join, prose, tag
 from orchestrator.console.pages.charts import service_charts
 from orchestrator.console.pages.differences import difference_list
-from orchestrator.console.pages.overview import counted, short_name, sign_of
+from orchestrator.console.pages.overview import counted, short_name, sign_of, since_and_logs
 from orchestrator.console.pages.parts import (
     READ_ONLY,
     Row,
@@ -90,10 +90,11 @@ def state(details: ServiceDetails, traffic: Traffic | None) -> Markup:
         routes_line(summary.service, traffic),
         tag("p", f"Uses {used} of memory", class_="note") if used else None,
         tag("p", f"It {problem}", class_="problem") if problem else None,
+        tag("p", since_and_logs(found), class_="note") if found else None,
         tag("p", prose(found.advice), class_="note") if found and found.advice else None,
         tag("p", f"Last change: {update.message}", class_="note") if update.message not in problem else None,
         curve.draw(details.health, details.now, span),
-        tag("p", tag("span", words.ago(span)), tag("span", "now"), class_="axis", aria_hidden="true"),
+        curve.axis(span),
         id="now",
         class_="card",
     )

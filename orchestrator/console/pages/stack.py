@@ -26,7 +26,8 @@ _NO_RELEASES = "No releases yet. `swarmctl stack deploy` records them."
 def stack_page(details: StackDetails, traffic: Traffic | None) -> Page:
     health = Health(details.findings)
     services = {
-        f"s-{each.service.id}": service_row(each, health, details.curves, None, traffic) for each in details.services
+        f"s-{each.service.id}": service_row(each, health, details.curves, None, traffic)
+        for each in health.unhealthy_first(details.services)
     }
     releases = {str(release.number): _row(release, details) for release in details.history.releases}
     warnings: list[str] = []

@@ -37,7 +37,7 @@ def team_page(details: TeamDetails, traffic: Traffic | None) -> Page:
     team = details.spec
     services = {
         f"s-{each.service.id}": service_row(each, details.health, details.curves, None, traffic)
-        for each in details.services
+        for each in details.health.unhealthy_first(details.services)
     }
     quotas = {row[0]: Row(row) for row in usage_rows(details.usage)} if details.usage else {}
     nothing = {"s-none": tag("li", "The team has no services.", id="s-none", class_="empty")}

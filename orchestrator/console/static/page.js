@@ -2,12 +2,12 @@
 // last load.
 "use strict";
 
-const MAX_LINES = 5000;
 const PAUSE = 3000; // milliseconds until the next attempt to connect
+const FIRST_NEWS = 5000; // milliseconds in which a new connection brings its first message
+const NEXT_NEWS = 30000; // the same for the next ones; the server sends one at least every 15 s
 const SLICE = 10; // milliseconds of work after which the browser may draw and react
 const connection = document.getElementById("connection");
 const notice = document.getElementById("notice");
-const log = document.getElementById("log");
 
 const MINUTE = { hour: "2-digit", minute: "2-digit", hourCycle: "h23" };
 const SECOND = { ...MINUTE, second: "2-digit" };
@@ -23,17 +23,6 @@ function showLocalTimes(root) {
   for (const time of root.querySelectorAll("time")) time.textContent = TIME_STYLES[time.dataset.style].format(new Date(time.dateTime));
 }
 showLocalTimes(document);
-
-// Addresses have times in UTC, so that they mean the same to everybody. The fields show local time.
-const toMinute = (milliseconds) => new Date(milliseconds).toISOString().slice(0, 16);
-for (const zone of document.querySelectorAll(".zone")) zone.remove();
-for (const field of document.querySelectorAll('[type="datetime-local"]')) {
-  if (field.defaultValue && field.value) {
-    const at = new Date(`${field.defaultValue}Z`);
-    field.value = toMinute(at - at.getTimezoneOffset() * 60000);
-  }
-  field.form.addEventListener("formdata", (event) => field.value && event.formData.set(field.name, toMinute(new Date(field.value))));
-}
 
 // All charts show their values for the time at which the user points in one of them. That time stays when they are redrawn.
 const charts = document.getElementById("charts");
@@ -61,8 +50,9 @@ function showPointed() {
 }
 for (const type of ["pointerdown", "pointermove", "pointerleave"]) charts?.addEventListener(type, point);
 
-// On a phone, the links of the header scroll.
-document.querySelector("header [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
+// On a phone, the links of the header scroll. The page itself stays at the place that its address names.
+const section = document.querySelector("header [aria-current]");
+section?.parentNode.scrollBy(section.getBoundingClientRect().left - (innerWidth - section.offsetWidth) / 2, 0);
 
 function element(html) {
   const template = document.createElement("template");
@@ -104,41 +94,52 @@ async function applyRegion(region, change) {
   });
 }
 
-function addLines(lines) {
-  const atEnd = log.scrollHeight - log.scrollTop - log.clientHeight < 40;
-  log.append(...lines.map(element));
-  while (log.children.length > MAX_LINES) log.firstElementChild.remove();
-  if (atEnd) log.scrollTop = log.scrollHeight;
+// Without news from the managers, the page shows old state. It then says so, and loses the colours of health.
+let currentAt = new Date();
+let silence; // the timer that notices if the server sends nothing
+
+function show(state, word, problem = "") {
+  const text = problem && `This page shows the state of ${TIME_STYLES.date.format(currentAt)}: ${problem}`;
+  if (notice.textContent !== text) notice.textContent = text; // otherwise screen readers would read it again
+  notice.hidden = !text;
+  document.body.classList.toggle("stale", Boolean(text));
+  connection.className = state;
+  connection.textContent = word;
 }
 
-function show(state, text) {
-  connection.className = state;
-  connection.textContent = text;
+function showLost(problem) {
+  clearTimeout(silence);
+  show("lost", "not connected", problem);
+}
+
+function expectNews(milliseconds) {
+  clearTimeout(silence);
+  silence = setTimeout(showLost, milliseconds, "the swarm does not answer");
 }
 
 let applied = Promise.resolve(); // changes must not overtake each other
-function receive(event) {
-  applied = applied.finally(() => apply(JSON.parse(event.data)));
+function receive(message) {
+  applied = applied.finally(() => apply(message));
+  if (message.notice) return showLost(message.notice);
+  if (message.repeats && !notice.hidden) return; // only the next message shows that lines come again
+  currentAt = new Date();
+  ended = Boolean(message.ended);
+  show(ended ? "" : "live", ended ? "ended" : "live");
+  if (ended) disconnect();
+  else expectNews(NEXT_NEWS);
 }
 
 async function apply(message) {
   if (message.reload) return location.reload();
-  const text = message.notice ?? "";
-  if (notice.textContent !== text) notice.textContent = text; // otherwise screen readers would read it again
-  notice.hidden = !text;
   for (const [id, change] of Object.entries(message.regions ?? {})) {
     const region = document.getElementById(id);
     if (!region) return location.reload(); // the server was upgraded, or the user got more rights
     await applyRegion(region, change);
   }
   showPointed();
-  if (message.lines) addLines(message.lines);
-  if (message.ended) {
-    ended = true;
-    events.close();
-    log.classList.add("ended");
-    show("", "ended");
-  }
+  if (message.repeats) expectRepeats();
+  if (message.lines) addLines(message.lines.map(element));
+  if (message.ended) log.classList.add("ended");
 }
 
 let events;
@@ -151,18 +152,24 @@ async function reloadIfLoggedOut() {
   if (response?.status === 401 || response?.type === "opaqueredirect") location.reload();
 }
 
+function disconnect() {
+  events.close();
+  clearTimeout(again);
+  clearTimeout(silence);
+}
+
 function connect() {
   events = new EventSource(`${document.body.dataset.live}&after=${position}`);
-  events.onopen = () => show("live", "live");
+  if (notice.hidden) expectNews(FIRST_NEWS);
   events.onerror = () => {
-    events.close(); // browsers give up after some errors, so this page tries again itself
-    show("lost", "not connected");
+    disconnect(); // browsers give up after some errors, so this page tries again itself
+    if (notice.hidden) showLost("its server cannot be reached");
     reloadIfLoggedOut();
     again = setTimeout(connect, PAUSE);
   };
   events.onmessage = (event) => {
     position = event.lastEventId || position;
-    receive(event);
+    receive(JSON.parse(event.data));
   };
 }
 connect();
@@ -170,7 +177,6 @@ connect();
 // Browsers open only six connections to a host, so hidden pages close theirs.
 document.addEventListener("visibilitychange", () => {
   if (ended) return;
-  events.close();
-  clearTimeout(again);
+  disconnect();
   if (!document.hidden) connect();
 });

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from functools import cache
 from typing import Annotated
 
 import typer
 from swarm.basics.errors import InvalidArgument
+from swarm.basics.names import some_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import system_pb2 as system
 
@@ -23,6 +25,7 @@ from orchestrator.cli.objects.like_docker import docker_rows
 from orchestrator.cli.objects.volumes import remove_copy, remove_everywhere, unused, unused_copies
 from orchestrator.cli.progress.all_nodes import answers
 from orchestrator.cli.startup.lazy import takes
+from orchestrator.client.image_users import ImageUsers, read_image_users
 from orchestrator.client.session import Session
 from orchestrator.wording import words
 
@@ -53,9 +56,11 @@ def df(
             yield part.usage
 
     if verbose:
+        users = cache(lambda: read_image_users(session(context).control(stale=True)))
         output.print_list_in_parts(
             how, ITEM_COLUMNS, map(_items, parts()),
-            row=lambda one: _item_row(*one), identity=lambda one: one[1].name, document=lambda one: as_json(one[1]),
+            row=lambda one: _item_row(one[0], one[1], users),
+            identity=lambda one: one[1].name, document=lambda one: as_json(one[1]),
         )  # fmt: skip
     else:
         output.print_list_in_parts(
@@ -81,10 +86,13 @@ def _items(usage: Iterable[system.DiskUsage]) -> Iterator[tuple[system.DiskUsage
             yield one, item
 
 
-def _item_row(usage: system.DiskUsage, item: system.DiskItem) -> list[str | Cell]:
+def _item_row(usage: system.DiskUsage, item: system.DiskItem, users: Callable[[], ImageUsers]) -> list[str | Cell]:
     created = words.ago(output.since(item.created_at)) if item.created_at.seconds else ""
     name = Cell(item.name, short=words.short_image(item.name))
-    return [usage.node_name, usage.type, name, words.size(item.size_bytes), created, ", ".join(item.tasks)]
+    used_by = ", ".join(item.tasks)
+    if usage.type == "Images" and not used_by and (others := users().of(item)):
+        used_by = f"in the swarm: {some_of(sorted(others))}"
+    return [usage.node_name, usage.type, name, words.size(item.size_bytes), created, used_by]
 
 
 @dataclass

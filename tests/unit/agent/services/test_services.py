@@ -18,9 +18,11 @@ from unittest.mock import Mock
 import pytest
 from swarm.basics.errors import InvalidArgument, ResourceExhausted
 from swarm.rules.log_lines import Line, grep_filter
+from swarm.rules.long_lines import PIECE_BYTES
 from swarm.v1 import node_pb2 as node
 from swarm.v1.builds_pb2 import BuildInput, BuildOptions, BuildOutput, BuildResult
 from swarm.v1.containers_pb2 import LocalContainer
+from swarm.v1.node_pb2_grpc import NodeAgentStub
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.containers.events import EXITED, RUNNING
@@ -34,6 +36,7 @@ from agent.services.builds import ARCHIVE
 from agent.services.images import ImagesService
 from agent.services.logs import NodeAgentService, Searched, TaskLog, following, merged
 from tests.support.nesting import nest
+from tests.support.small_console import Container, Host
 from tests.support.waiting import idle
 from tests.unit.agent.fakes import ONE_PERCENT_FREE, FakeHost, FakeImages
 
@@ -334,6 +337,26 @@ async def test_tail_counts_the_lines_that_a_search_finds(
     write(log.path, (1, "one"), (2, "two"), (3, "three"), (4, "four"))
     lines = merged([Searched(log, grep_filter(grep))], tail=tail, since=None, until=NOW * 10**9)
     assert [line.text for line in await collected(one_by_one(lines))] == found
+
+
+async def test_a_search_finds_a_long_line_with_all_its_pieces(tmp_path: Path) -> None:
+    log = log_of(tmp_path, "a")
+    start = "2026-01-01T00:00:01Z stdout"
+    log.path.parent.mkdir()
+    log.path.write_text(f"{start} P {'x' * PIECE_BYTES}dis\n{start} F k full\n{start} F other\n")
+    lines = merged([Searched(log, grep_filter("disk"))], tail=1, since=None, until=NOW * 10**9)
+    assert [line.text[-6:] for line in await collected(one_by_one(lines))] == [b"xxxdis", b"k full"]
+
+
+async def test_a_caller_hears_from_the_agent_although_the_log_is_quiet(tmp_path: Path) -> None:
+    host = Host(tmp_path / "agent.sock")
+    host.containers["t1"] = Container("web.1", tmp_path / "log")
+    await host.start()
+    call = NodeAgentStub(host.channel).TaskLogs(node.TaskLogsRequest(task_ids=["t1"], follow=True))
+    await asyncio.wait_for(call.wait_for_connection(), 10)
+    assert not call.done()
+    await host.channel.close()
+    await host.stop()
 
 
 async def test_following_ends_with_the_tasks(tmp_path: Path) -> None:

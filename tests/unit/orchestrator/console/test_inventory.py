@@ -10,6 +10,8 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 from swarm.v1.teams_pb2 import TeamSpec
 
+from orchestrator.client.image_users import ImageUsers
+from orchestrator.console.cache import Aged
 from orchestrator.console.health import Health
 from orchestrator.console.inventory import read_files, read_stacks
 from orchestrator.console.pages.inventory import files_page, images_page, stacks_page, volumes_page
@@ -45,10 +47,11 @@ def test_stacks_secrets_and_configs_name_their_services(tmp_path: Path) -> None:
 
 def test_volumes_get_their_sizes_later() -> None:
     found = control.ListVolumesResponse(missing=["w3 is down"])
-    assert all(each in volumes_page(found, None).html() for each in ("There is no volume", "w3 is down"))
+    assert all(each in volumes_page(Aged(found, 0), None).html() for each in ("There is no volume", "w3 is down"))
     found.volumes.add(spec=types.VolumeSpec(name="data")).nodes.add(node_name="w1", size_bytes=2000)
-    assert "data not measured w1" in words_in(volumes_page(found, None).html())
-    assert "data 2kB w1" in words_in(volumes_page(found, found).html())
+    assert "data not measured w1" in words_in(volumes_page(Aged(found, 0), None).html())
+    shown = words_in(volumes_page(Aged(found, 25), Aged(found, 500)).html())
+    assert "data 2kB w1" in shown and "Listed 20 seconds ago. Sizes measured 8 minutes ago." in shown
 
 
 def test_images_say_where_they_are_and_who_uses_them() -> None:
@@ -57,11 +60,28 @@ def test_images_say_where_they_are_and_who_uses_them() -> None:
         system.DiskUsage(node_name=node, type="Images", size_bytes=2 * 10**9, reclaimable_bytes=10**9, items=[item])
         for node in ("w1", "w2")
     ]
-    page = images_page(system.DiskUsageResponse(usage=usage, missing=['node "w3" is down']))
+    page = images_page(Aged(system.DiskUsageResponse(usage=usage, missing=['node "w3" is down']), 540), ImageUsers())
     regions = {id_: words_in(region.html()) for id_, region in page.regions().items()}
     assert regions == {
+        "ages": "Listed 9 minutes ago.",
         "missing": "node &quot;w3&quot; is down",
         "images": "Image Size Nodes Used by web by digest 2GB w1, w2 shop.1",
         "space": "Node Images Unused w1 2GB 1GB w2 2GB 1GB",
     }
-    assert "Querying the nodes" in images_page(None).html()
+    assert "Querying the nodes" in images_page(None, ImageUsers()).html()
+
+
+def test_an_image_in_use_is_not_unused() -> None:
+    """Its builder has it by its tag, and other nodes by its digest. Tasks may also be newer than the list."""
+
+    def shown(*items: system.DiskItem, runs: str = "") -> str:
+        usage = [system.DiskUsage(node_name=f"w{at}", type="Images", items=[each]) for at, each in enumerate(items)]
+        users = ImageUsers([control.TaskNames(task="new.1", image=runs)] if runs else [])
+        return words_in(images_page(Aged(system.DiskUsageResponse(usage=usage), 0), users).regions()["images"].html())
+
+    built = system.DiskItem(name="docker.io/library/app:latest", digests=["sha256:id", "sha256:manifest"])
+    pulled = system.DiskItem(name="docker.io/library/app:<none>", digests=built.digests, tasks=["app.1"])
+    assert shown(built, pulled).endswith("Used by app:latest 0B w0, w1 app.1")
+    assert shown(built, runs="app:latest@sha256:manifest").endswith("new.1")
+    assert shown(built, runs="app").endswith("new.1")
+    assert shown(built, runs="app:latest@sha256:older").endswith("unused")

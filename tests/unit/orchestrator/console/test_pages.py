@@ -126,7 +126,7 @@ def test_a_crowded_swarm_shows_only_signs() -> None:
 def test_the_headline_counts_the_problems() -> None:
     finding = Finding(type="service", name="web", problem="keeps failing", advice="swarmctl service logs web")
     ill = words_in(overview(cluster(findings=[finding])).html())
-    assert "1 problem" in ill and "service web keeps failing swarmctl service logs web" in ill
+    assert "1 problem" in ill and "service web keeps failing logs swarmctl service logs web" in ill
     assert "The swarm is healthy" in words_in(overview(cluster()).html())
     assert "Forecast: without m1, web" in words_in(overview(cluster(forecast="without m1, web")).html())
     unknown = cluster(findings=None)
@@ -158,10 +158,10 @@ def test_a_service_says_what_is_wrong_with_it() -> None:
     page = overview(cluster(services=[paused, done, starting, summary("failing", 1, 1)], findings=findings))
     rows = {id_: words_in(html) for id_, html in page.regions()["services"].children.items()}
     assert rows == {
-        "s-paused": "! paused 2/2 needs attention update paused has stopped changing",
+        "s-paused": "! paused 2/2 needs attention 15 minutes ago now update paused has stopped changing · logs",
         "s-done": "■ done 1 completed completed",
         "s-starting": "… starting 1/2 starting",
-        "s-failing": "✕ failing 1/1 failing keeps failing: exit code 3",
+        "s-failing": "✕ failing 1/1 failing 15 minutes ago now keeps failing: exit code 3 · logs",
     }
     assert "Health unknown" in service_page(ServiceDetails(NOW, summary("web", 1, 1), findings=None)).html()
 
@@ -259,3 +259,26 @@ def test_the_page_of_a_node_names_what_only_it_has() -> None:
     assert "Only this node has" not in node_page(NodeDetails(types.Node(id="n1"))).html()
     details = NodeDetails(types.Node(id="n1"), only_here="the volume data")
     assert "Only this node has the volume data." in node_page(details).html()
+
+
+def test_a_failing_service_comes_first_with_its_time_and_its_logs() -> None:
+    crashing = Finding(type="service", name="web", problem="keeps failing", severity="critical", since=timestamp(NOW))
+    services = [summary("api", 1, 1), summary("db", 1, 0), summary("web", 1, 0)]
+    regions = overview(cluster(services=services, findings=[crashing])).regions()
+    rows = regions["services"].children
+    assert list(rows) == ["s-web", "s-api", "s-db"] and "15 minutes ago now" in words_in(rows["s-web"])
+    own_page = service_page(ServiceDetails(NOW, services[-1], findings=[crashing])).regions()["state"]
+    for html in (regions["headline"].html(), rows["s-web"], own_page.html()):
+        assert "since 14 Nov, 22:13:20" in words_in(html) and 'href="logs?of=web"' in html
+
+
+def test_a_nodes_page_says_how_long_it_has_been_down() -> None:
+    status = types.NodeStatus(state=types.NODE_STATE_DOWN, since=timestamp(NOW), message="no heartbeat within 3 s")
+    page = node_page(NodeDetails(types.Node(id="n1", status=status)), now=NOW + 35)
+    assert "Went down 30 seconds ago" in words_in(page.html())
+
+
+def test_without_a_leader_the_number_of_ready_nodes_is_unknown() -> None:
+    leaderless = cluster()
+    leaderless.info.leader_id = ""
+    assert "Nodes ready ? of 2" in words_in(overview(leaderless).html())

@@ -22,6 +22,7 @@ from orchestrator.client.target import Endpoints, Target
 from orchestrator.console.guard import Guard
 from orchestrator.console.layout import SECTIONS
 from orchestrator.console.site import Site
+from orchestrator.core.store import Remove, kinds
 from tests.support.confirmations import fields_of, text
 from tests.unit.orchestrator.api.support import ServedApi, web
 
@@ -217,6 +218,20 @@ async def test_a_malformed_address_gets_a_sentence(browser: Browser, guard: Guar
     for path in ("service", "node", "stack", "terminal", "shell", "xterm/../page.css"):
         assert (await browser.get(path)).status[:3] in ("400", "404"), path
     assert (await browser.get("service", name="web", span="1y")).status == "200 OK"
+
+
+async def test_events_of_an_unknown_service_say_so(browser: Browser, guard: Guard, served: ServedApi) -> None:
+    await browser.open(guard.link(8080))
+    unknown = await browser.get("events", of="wob")
+    assert unknown.status.startswith("404") and "wob" in text(unknown)
+    assert "no longer exists" not in text(await browser.get("events", of="web"))
+    served.commit([Remove(kinds.SERVICE, get_service(served.session.control(), "web").id)])
+    assert "no longer exists" in text(await browser.get("events", of="web"))
+
+
+async def test_an_address_in_another_browser_says_how_to_open_it(browser: Browser) -> None:
+    refused = await browser.get("logs", of="web")
+    assert refused.status.startswith("401") and "append what follows the last /" in text(refused)
 
 
 async def test_a_restart_keeps_the_image(browser: Browser, guard: Guard, served: ServedApi) -> None:

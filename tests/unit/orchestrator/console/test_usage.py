@@ -8,7 +8,7 @@ from swarm.basics.errors import Unavailable
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.console.cache import BackgroundCache
+from orchestrator.console.cache import Aged, BackgroundCache
 from orchestrator.console.pages.node import node_page
 from orchestrator.console.pages.overview import overview
 from orchestrator.console.pages.service import service_page
@@ -70,11 +70,11 @@ def test_slow_values_are_read_once_for_all_pages_and_not_too_often() -> None:
     )  # no caller waits, and no request is repeated
     waiting.pop()()
     assert (value.latest(), len(waiting)) == ("first", 0)
-    for moment, expected in ((40, "first"), (80, "second")):  # a failure keeps the last value
+    for moment, expected in ((40, Aged("first", 40)), (80, Aged("second", 0))):  # a failure keeps the last value
         now[0] = moment
         value.latest()
         waiting.pop()()
-        assert value.latest() == expected
+        assert value.aged() == expected
 
 
 def test_a_value_that_takes_long_to_read_is_read_rarely() -> None:

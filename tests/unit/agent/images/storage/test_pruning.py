@@ -81,6 +81,7 @@ def test_layers_that_images_share_take_their_space_once() -> None:
         ("r:5000/web:1", 110, ["t1"]),
         ("r:5000/shop:1", 105, []),
     ]
+    assert [item.digests[0] for item in images.items] == ["sha256:web", "sha256:shop"]
     assert (cache.total, cache.active, cache.size_bytes, cache.reclaimable_bytes) == (2, 0, 1, 1)
     images, _ = disk_usage([web, shop], sizes, {"web": {"t1"}}, held={"shop"})
     assert (images.active, images.reclaimable_bytes) == (1, 0), "a rollback needs it"

@@ -14,6 +14,7 @@ import pytest
 from swarm.basics.errors import Unavailable
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
+from swarm.v1 import control_pb2 as control
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import ArchivedLog
@@ -27,7 +28,9 @@ from agent.services import system as services
 from orchestrator.api.nodes import parts
 from orchestrator.api.nodes.diagnosis import GROUP, partners, tunnel_findings
 from orchestrator.cli import main
+from orchestrator.cli.commands.system import disk
 from orchestrator.cli.formatting import output
+from orchestrator.client.image_users import ImageUsers
 from orchestrator.core.store import Create
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.unit.orchestrator.api.support import ServedApi
@@ -135,6 +138,13 @@ def test_every_node_says_what_takes_its_space(run: Run) -> None:
     assert "5kB (50%)" in run("system", "df", "w1")[1]
     assert "web.1" in run("system", "df", "-v", "w1")[1]
     assert run("system", "df", "w9")[0] != 0
+
+
+def test_an_image_that_only_other_nodes_run_is_in_use(run: Run, node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    node.host.images.rootfs.clear()
+    tasks = [control.TaskNames(task="shop.1", image="web:latest")]
+    monkeypatch.setattr(disk, "read_image_users", lambda _: ImageUsers(tasks))
+    assert "in the swarm: shop.1" in run("system", "df", "-v", "w1")[1]
 
 
 def test_pruning_removes_only_what_no_task_needs(run: Run, node: Node) -> None:
