@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from typing import Any, NamedTuple
 
 from swarm.basics.errors import CertificateOutdated, NotFound, OutcomeUnknown, PermissionDenied, SwarmError, Unavailable
 
-from orchestrator.console.markup import Markup, Page, tag
+from orchestrator.console.markup import Markup, Page, prose, tag
 
 POLL_INTERVAL = 0.5  # seconds
 LOAD_FACTOR = 4  # waits this many times the duration of a read, which limits the load if the state keeps changing
@@ -84,8 +85,8 @@ def reload() -> bytes:
 
 
 def notice(error: SwarmError) -> bytes:
-    """Why a page shows no changes at the moment."""
-    return _event({"notice": str(error)})
+    """Why a page shows no changes at the moment. The banner is plain text, so commands get quotation marks."""
+    return _event({"notice": re.sub("`([^`]+)`", r"“\1”", str(error))})
 
 
 async def line_events(source: Iterator[Line], in_thread: Callable[..., Awaitable[Any]]) -> AsyncGenerator[bytes, None]:
@@ -102,7 +103,7 @@ async def line_events(source: Iterator[Line], in_thread: Callable[..., Awaitable
         except (Unavailable, OutcomeUnknown, CertificateOutdated) as error:
             end = error
         except SwarmError as error:
-            await lines.put(Line(tag("li", str(error), class_="problem")))
+            await lines.put(Line(tag("li", prose(str(error)), class_="problem")))
         await lines.put(end)
 
     reading = asyncio.create_task(read())

@@ -222,7 +222,7 @@ def test_what_happened_before_the_curve_begins_is_not_drawn() -> None:
 
 
 async def test_a_lost_manager_is_reported_until_it_answers() -> None:
-    answers: list[int | Exception] = [1, Unavailable("no manager is reachable"), 1]
+    answers: list[int | Exception] = [1, Unavailable("no manager is reachable; run `status`"), 1]
 
     async def state() -> object:
         answer = answers.pop(0)
@@ -235,7 +235,7 @@ async def test_a_lost_manager_is_reported_until_it_answers() -> None:
 
     async with aclosing(page_events(state, page, overview(cluster()), pause=0)) as events:
         found = [json.loads((await anext(events)).removeprefix(b"data: ")) for _ in range(3)]
-    assert [event["notice"] for event in found] == ["", "no manager is reachable", ""]
+    assert [event["notice"] for event in found] == ["", "no manager is reachable; run “status”", ""]
     assert found[0]["regions"] == {}  # the browser has this page already
 
 
