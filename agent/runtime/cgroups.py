@@ -16,16 +16,19 @@ import errno
 import functools
 import logging
 import os
+import random
 import signal
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarm.concurrency.retry import Backoff
 from swarm.host.cgroups import members
 from swarm.host.mount_table import Mount, read_mounts
 
 log = logging.getLogger(__name__)
 
+_BUSY = Backoff(first=0.02, maximum=0.2, attempts=70)  # about 10 s
 _FREEZING_ATTEMPTS = 2000
 _FREEZING_ROUND = 20
 _FREEZING_WAIT = 0.002  # seconds
@@ -294,6 +297,19 @@ def remove(host: Hierarchies, parent: str, name: str) -> bool:
                     raise
                 gone = False
     return gone
+
+
+async def kill_and_remove(host: Hierarchies, parent: str, name: str) -> bool:
+    """Removes the container's groups, and kills the processes in them. Returns False if one stays busy. Raises OSError.
+
+    A group stays busy for some milliseconds after its last process exited. Version 1 sends no event for this, so we retry.
+    """
+    for wait in _BUSY.delays(random.Random()):
+        if remove(host, parent, name):
+            return True
+        kill(host, parent, name)
+        await asyncio.sleep(wait)
+    return remove(host, parent, name)
 
 
 def monitor_groups(host: Hierarchies, parent: str, own: str) -> list[Path]:

@@ -19,6 +19,7 @@ from pathlib import Path
 
 from swarm.basics.clock import SystemClock
 from swarm.basics.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InternalError, NotFound, SwarmError
+from swarm.concurrency.retry import Backoff
 from swarm.concurrency.supervision import Supervisor
 from swarm.host import oom
 from swarm.host.process import run
@@ -61,8 +62,7 @@ log = logging.getLogger(__name__)
 START_TIMEOUT = 30.0
 KILL_TIMEOUT = 20.0  # seconds from SIGKILL to the exit; only a process that hangs in the kernel takes longer
 SHARED_MEMORY_BYTES = 64 << 20  # Docker's default
-_CGROUP_ATTEMPTS = 50
-_CGROUP_WAIT = 0.02
+_BUSY_PARENT = Backoff(first=0.02, maximum=0.1, attempts=18)  # about a second
 
 
 class OciRuntime(Observation):
@@ -425,33 +425,26 @@ class OciRuntime(Observation):
             ) from None
 
     async def _remove_groups(self, container_id: str) -> None:
-        """Removes the container's cgroups. Kills processes in them that no pid file names.
-
-        A group stays busy for some milliseconds after its last process exited. Version 1 sends no event for this, so we
-        retry.
-        """
-        for attempt in range(_CGROUP_ATTEMPTS):
-            try:
-                if cgroups.remove(cgroups.hierarchies(), self._parent(container_id), container_id):
-                    return
-            except OSError as error:
-                raise InternalError(f"the cgroup of container {container_id} cannot be removed: {error}") from error
-            cgroups.kill(cgroups.hierarchies(), self._parent(container_id), container_id)
-            await asyncio.sleep(_CGROUP_WAIT * min(attempt + 1, 10))
-        raise InternalError(f"the cgroup of container {container_id} stays busy; its processes do not end")
+        """Removes the container's cgroups. Kills processes in them that no pid file names."""
+        try:
+            is_gone = await cgroups.kill_and_remove(cgroups.hierarchies(), self._parent(container_id), container_id)
+        except OSError as error:
+            raise InternalError(f"the cgroup of container {container_id} cannot be removed: {error}") from error
+        if not is_gone:
+            raise InternalError(f"the cgroup of container {container_id} stays busy; its processes do not end")
 
     async def clear(self) -> None:
         """See `Runtime`. Retries, because a group stays busy for a moment after its last monitor exited."""
         roots = self._roots[Owner.TASK]
         # The node has removed its own limit by now. The operator's must stay, and so must its group.
         is_limited = ParentMemory(cgroups.hierarchies(), roots.cgroup).limit() is not None
-        for _ in range(_CGROUP_ATTEMPTS):
+        for wait in _BUSY_PARENT.delays(random.Random()):
             try:
                 if is_limited or cgroups.remove_parent(cgroups.hierarchies(), roots.cgroup):
                     break
             except OSError as error:
                 raise InternalError(f"the cgroup {roots.cgroup} cannot be removed: {error}") from error
-            await asyncio.sleep(_CGROUP_WAIT)
+            await asyncio.sleep(wait)
         else:
             log.warning("the cgroup %s stays: something that is not ours is in it", roots.cgroup)
         for directory in (roots.run, roots.runtime):

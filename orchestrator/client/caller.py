@@ -15,10 +15,8 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 import grpc
 from swarm.audit.accounts import own_account
 from swarm.basics.errors import (
-    CertificateOutdated,
     FailedPrecondition,
     InvalidArgument,
-    OutcomeUnknown,
     PermissionDenied,
     SwarmError,
     Unavailable,
@@ -43,6 +41,7 @@ from orchestrator.client.failover import (
     classify,
     has_field,
     is_from_server,
+    is_resumable,
 )
 from orchestrator.client.target import Endpoint
 
@@ -188,8 +187,7 @@ class Caller(Generic[StubT]):
                 return
             except grpc.RpcError as error:
                 failure = from_rpc(error, self._endpoints[0].name)
-                resumable = resume and isinstance(failure, Unavailable | OutcomeUnknown | CertificateOutdated)
-                if self._policy.at_most_once or self._closed or not resumable:
+                if self._policy.at_most_once or self._closed or not (resume and is_resumable(failure)):
                     raise failure from error
             finally:
                 call.cancel()

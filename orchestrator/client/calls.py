@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from swarm.basics.errors import Conflict, SwarmError
+from swarm.concurrency.retry import Backoff, retry_blocking
 from swarm.v1.control_pb2 import Filter, ListRequest, ListTasksRequest, ListTasksResponse
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 ALL_NODES_TIMEOUT = 60.0  # seconds for a call that makes the manager ask all nodes; 3,000 take about ten
 PAGE_SIZE = 1000
-MAX_CONFLICTS = 5  # attempts to change an object that others change at the same time
+CONFLICTS = Backoff(first=0.01, attempts=5)  # for an object that others change at the same time
 MAX_PAGES = 10_000  # protects against a server whose list never ends
 
 
@@ -92,7 +92,4 @@ def task_pages(managers: Caller[ControlStub], filters: Sequence[Filter]) -> Iter
 def retry_conflicts(attempt: Callable[[], T], *also: type[SwarmError]) -> T:
     """Calls `attempt`, which reads, changes and writes an object. Repeats it if another client wrote the object
     meanwhile. `also`: other errors that mean this."""
-    for _ in range(MAX_CONFLICTS - 1):
-        with suppress(Conflict, *also):
-            return attempt()
-    return attempt()
+    return retry_blocking(attempt, backoff=CONFLICTS, on=(Conflict, *also))

@@ -222,12 +222,14 @@ class Outage:
         """The seconds to wait before reconnecting. Raises `error` if it is final."""
         if self._since is None:
             self._since = self._now()
-        if (
-            not isinstance(error, Unavailable | OutcomeUnknown | CertificateOutdated)
-            or self._now() - self._since > self._timeout
-        ):
+        if not is_resumable(error) or self._now() - self._since > self._timeout:
             raise error
         return RECONNECT_DELAY
+
+
+def is_resumable(error: Exception) -> bool:
+    """Whether a stream that broke with this error may continue on a new connection."""
+    return isinstance(error, Unavailable | OutcomeUnknown | CertificateOutdated)
 
 
 def has_field(message: Any, name: str) -> bool:

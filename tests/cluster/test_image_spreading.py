@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from agent.images.storage.layers import Layers
-from orchestrator.cli.images.lookups import RETRY_FOR
+from orchestrator.cli.images.lookups import BACKOFF
 from orchestrator.lab import hosts
 from orchestrator.lab.quickstart import BUSYBOX
 from tests.support import commands
@@ -87,7 +87,7 @@ def test_an_update_to_a_running_tag_fails_if_its_registry_stays_down(small_lab: 
         lab.swarmctl("service", "create", "-d", "--name=moving", "--replicas=0", image)
     before, began = lab.services()["moving"]["service"]["spec"], time.monotonic()
     code, said = lab.refused("service", "update", "--image", image, "--env-add=A=b", "moving")
-    assert code == 10 and "--no-resolve-image" in said and time.monotonic() - began >= RETRY_FOR, said
+    assert code == 10 and "--no-resolve-image" in said and time.monotonic() - began >= BACKOFF.timeout, said
     assert lab.services()["moving"]["service"]["spec"] == before
     lab.remove_services()
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import random
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -18,6 +19,7 @@ from google.protobuf.message import DecodeError
 from swarm.basics.errors import SwarmError
 from swarm.basics.names import MONITORING_PORT, VXLAN_PORT
 from swarm.concurrency.cancellation import run_shielded
+from swarm.concurrency.retry import Backoff, retry
 from swarm.host.durable import write_atomically
 from swarm.host.firewalls import PREROUTING, BaseChain
 from swarm.v1.types_pb2 import FirewallSettings, HostProblem
@@ -35,7 +37,7 @@ from agent.network.kernel.ruleset import Table, difference
 log = logging.getLogger(__name__)
 
 MIN_INTERVAL = 0.2  # seconds between two updates, so that many joins share one
-RETRY_DELAY = 2.0  # seconds
+BACKOFF = Backoff(first=1.0, maximum=3.0)
 # A removed node stops its tasks only after a majority of the managers has refused it. So it reaches them this long.
 FORMER_MEMBER_PERIOD = 3600.0  # seconds
 
@@ -96,17 +98,16 @@ class Firewall:
         self._members = members
         try:
             while True:
-                self._changed.clear()
-                try:
-                    await self._update(verify=False)
-                except SwarmError:
-                    await asyncio.sleep(RETRY_DELAY)
-                    continue
+                await retry(self._follow, backoff=BACKOFF, rng=random.Random(), on=(SwarmError,))
                 await asyncio.sleep(MIN_INTERVAL)
                 await self._changed.wait()
         finally:
             self._members = None
             await run_shielded(self._track_tunnels())
+
+    async def _follow(self) -> None:
+        self._changed.clear()
+        await self._update(verify=False)
 
     async def _track_tunnels(self) -> None:
         """From now on, nobody would notice a new firewall."""

@@ -2,33 +2,24 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
+from functools import cache
 from typing import TypeVar
 
 from swarm.basics.errors import RegistrySilent
+from swarm.concurrency.retry import Backoff, retry_blocking
 
 from orchestrator.cli.formatting import output
 
 T = TypeVar("T")
 
-RETRY_FOR = 30.0  # seconds
-RETRY_DELAY = 5.0  # seconds; the registry may be limiting its rate
+BACKOFF = Backoff(first=5.0, maximum=10.0, timeout=30.0)  # slow, because the registry may be limiting its rate
 
 
 def retry_lookups(change: Callable[[], T], otherwise: str) -> T:
     """Raises RegistrySilent when the time is up. `otherwise` tells the user how to do without the registry."""
-    deadline, is_noted = time.monotonic() + RETRY_FOR, False
-    while True:
-        try:
-            return change()
-        except RegistrySilent as error:
-            left = deadline - time.monotonic()
-            if left <= 0:
-                raise RegistrySilent(
-                    f"{error}\nRepeat the command when the registry answers, or {otherwise}."
-                ) from error
-        if not is_noted:
-            output.note(f"A registry does not answer; retrying for up to {RETRY_FOR:g} s")
-            is_noted = True
-        time.sleep(min(RETRY_DELAY, left))
+    note_once = cache(lambda: output.note(f"A registry does not answer; retrying for up to {BACKOFF.timeout:g} s"))
+    try:
+        return retry_blocking(change, backoff=BACKOFF, on=(RegistrySilent,), report=lambda _: note_once())
+    except RegistrySilent as error:
+        raise RegistrySilent(f"{error}\nRepeat the command when the registry answers, or {otherwise}.") from error

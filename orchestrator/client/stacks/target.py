@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from swarm.basics.errors import InUse, NotFound
 from swarm.basics.packing import packed, unpacked
+from swarm.concurrency.retry import Backoff, retry_blocking
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -20,8 +21,6 @@ if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
     from orchestrator.client.caller import Caller
-
-RETRY_DELAY = 0.25  # seconds between attempts to remove a network
 
 
 @dataclass
@@ -74,19 +73,13 @@ class RemoteTarget:
                 self.managers.call(lambda stub: stub.RemoveObject, request)
 
     def _remove_network(self, request: control.RemoveRequest) -> None:
-        deadline = time.monotonic() + self.leave_timeout
-        while True:
-            try:
-                self.managers.call(lambda stub: stub.RemoveNetwork, request)
-                return
-            except InUse as error:
-                if not self.leave_timeout:
-                    raise
-                if time.monotonic() >= deadline:
-                    raise InUse(
-                        f"{error}\nThe services of this network have no tasks until you deploy again."
-                    ) from error
-                time.sleep(RETRY_DELAY)
+        remove = partial(self.managers.call, lambda stub: stub.RemoveNetwork, request)
+        try:
+            retry_blocking(remove, backoff=Backoff(maximum=0.3, timeout=self.leave_timeout), on=(InUse,))
+        except InUse as error:
+            if not self.leave_timeout:
+                raise
+            raise InUse(f"{error}\nThe services of this network have no tasks until you deploy again.") from error
 
     def _update_service(self, step: Update) -> bool:
         def change(stored: types.ServiceSpec) -> types.ServiceSpec:

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import re
-import time
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from swarm.basics.errors import AlreadyExists, Conflict, InUse, InvalidArgument
+from swarm.concurrency.retry import Backoff
 
 from orchestrator.docker_api.call import Call
 
 T = TypeVar("T")
 
 RESOLVE_TIMEOUT = 30.0  # seconds for a call in which a manager may ask a registry
-STOP_TIMEOUT = 60.0  # seconds that the tasks of a removed service may take to leave its networks
-RETRY_DELAY = 0.2
+REMOVAL = Backoff(maximum=0.25, timeout=60.0)  # until the tasks of a removed service have left its networks
 
 
 def index(call: Call) -> int:
@@ -39,11 +39,11 @@ async def retry_while_removing(
     change: Callable[[], Awaitable[T]], is_being_removed: Callable[[], Awaitable[bool]]
 ) -> T:
     """In Docker, a removed service releases its name and networks at once. Here its tasks must stop first, so this retries."""
-    deadline = time.monotonic() + STOP_TIMEOUT
-    while True:
+    for wait in REMOVAL.delays(random.Random()):
         try:
             return await change()
         except (InUse, AlreadyExists):
-            if time.monotonic() > deadline or not await is_being_removed():
+            if not await is_being_removed():
                 raise
-        await asyncio.sleep(RETRY_DELAY)
+        await asyncio.sleep(wait)
+    return await change()

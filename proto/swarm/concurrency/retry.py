@@ -1,13 +1,15 @@
 """The one retry policy: exponential backoff with jitter, limited by a number of attempts or a deadline.
 
-`Backoff.delays` yields the waits, and `retry` repeats an operation. `keep_trying` never gives up. The random generator
-is passed in.
+`Backoff.delays` yields the waits, and `retry` repeats an operation. `keep_trying` never gives up, and `retry_blocking` is for
+commands. Daemons pass their random generator in.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import random
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from typing import TypeVar
@@ -25,12 +27,16 @@ class Backoff:
     first: float = 0.1
     maximum: float = 5.0
     attempts: int | None = None
+    timeout: float = math.inf  # seconds from the first attempt until the last one begins
 
     def delays(self, rng: random.Random) -> Iterator[float]:
-        """The waits between attempts. They never end if `attempts` is None."""
+        """The waits between attempts. Call it before the first attempt. Without a limit, they never end."""
+        return self._delays_until(time.monotonic() + self.timeout, rng)
+
+    def _delays_until(self, deadline: float, rng: random.Random) -> Iterator[float]:
         wait, count = self.first, 1
-        while self.attempts is None or count < self.attempts:
-            yield wait * rng.uniform(0.5, 1.0)
+        while (self.attempts is None or count < self.attempts) and (left := deadline - time.monotonic()) > 0:
+            yield min(left, wait * rng.uniform(0.5, 1.0))
             wait, count = min(self.maximum, wait * 2), count + 1
 
 
@@ -43,7 +49,7 @@ async def retry(
     report: Callable[[Exception], None] = lambda _: None,
     sleep: Callable[[float], Awaitable[None]] | None = None,  # None: asyncio.sleep
 ) -> T:
-    """Repeats `operation` while it fails with an error in `on`, and raises the last failure. It has no deadline, so
+    """Repeats `operation` while it fails with an error in `on`, and raises the last failure. It interrupts no attempt, so
     use it inside a timeout. `report` gets each failure that another attempt follows."""
     delays = backoff.delays(rng)
     while True:
@@ -56,6 +62,25 @@ async def retry(
                 raise
             report(error)
             await (sleep or asyncio.sleep)(wait)
+
+
+def retry_blocking(
+    operation: Callable[[], T],
+    *,
+    backoff: Backoff,
+    on: tuple[type[Exception], ...],
+    report: Callable[[Exception], None] = lambda _: None,
+) -> T:
+    """Like `retry`, without an event loop."""
+    delays = backoff.delays(random.Random())
+    while True:
+        try:
+            return operation()
+        except on as error:
+            if (wait := next(delays, None)) is None:
+                raise
+            report(error)
+            time.sleep(wait)
 
 
 async def keep_trying(

@@ -31,8 +31,6 @@ from agent.runtime.spec.document import HostFacts, Specification, specification
 from agent.runtime.spec.users import Identity, identity
 
 STEP_TIMEOUT = 12 * 3600.0  # seconds
-_CGROUP_ATTEMPTS = 500
-_CGROUP_RETRY_DELAY = 0.02  # seconds
 _PIECE = 1 << 16  # bytes of output in one message
 
 
@@ -95,13 +93,8 @@ class StepContainers:
 
     async def kill(self, container_id: str) -> None:
         """Kills all processes of a step and removes its cgroup."""
-        hierarchies = cgroups.hierarchies()
-        for _ in range(_CGROUP_ATTEMPTS):
-            if cgroups.remove(hierarchies, self.cgroup_parent, container_id):
-                return
-            cgroups.kill(hierarchies, self.cgroup_parent, container_id)
-            await asyncio.sleep(_CGROUP_RETRY_DELAY)
-        raise InternalError(f"the cgroup {container_id} is still busy; processes of a build do not exit")
+        if not await cgroups.kill_and_remove(cgroups.hierarchies(), self.cgroup_parent, container_id):
+            raise InternalError(f"the cgroup {container_id} is still busy; processes of a build do not exit")
 
     async def kill_all(self, prefix: str) -> None:
         """Kills the steps whose ids begin with `prefix`."""

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from swarm.basics.errors import FailedPrecondition
 from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.concurrency.retry import Backoff
 from swarm.host.firewalls import BaseChain, base_chains, has_rules
 from swarm.v1.types_pb2 import FirewallSettings
 
@@ -68,7 +69,7 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> Kernel:
         monkeypatch.setattr(host, name, getattr(fake, name))
     monkeypatch.setattr("agent.network.kernel.conntrack.flush_masqueraded", lambda _: None)
     monkeypatch.setattr(keeper, "MIN_INTERVAL", 0.0)
-    monkeypatch.setattr(keeper, "RETRY_DELAY", 0.0)
+    monkeypatch.setattr(keeper, "BACKOFF", Backoff(first=0.0))
     return fake
 
 

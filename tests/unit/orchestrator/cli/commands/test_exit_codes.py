@@ -8,6 +8,7 @@ from copy import deepcopy
 
 import pytest
 from swarm.basics.errors import Unavailable
+from swarm.concurrency.retry import Backoff
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands import networks
@@ -31,7 +32,7 @@ CREATE = "service create -q --name web --update-monitor 1ms"
 
 @pytest.fixture(autouse=True)
 def _short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lookups, "RETRY_DELAY", 0.01)
+    monkeypatch.setattr(lookups, "BACKOFF", Backoff(first=0.01, maximum=0.01, timeout=30))
     monkeypatch.setattr(networks, "LEAVE_POLL", 0.01)
 
 
@@ -41,7 +42,7 @@ def specs(swarm: Swarm) -> dict[str, types.ServiceSpec]:
 
 @pytest.mark.parametrize("first", [COMPOSE, TOO_LARGE_FOR_RELEASES], ids=["release", "large"])
 def test_nothing_changes_while_a_registry_is_silent(swarm: Swarm, monkeypatch: pytest.MonkeyPatch, first: str) -> None:
-    monkeypatch.setattr(lookups, "RETRY_FOR", 0.05)
+    monkeypatch.setattr(lookups, "BACKOFF", Backoff(first=0.01, attempts=3))
     swarm.deploy(first, "-d")
     before, second = deepcopy(specs(swarm)), SECOND if first == COMPOSE else first.replace("V0", "W0")
     swarm.api.images["web:1"] = Unavailable("no route")

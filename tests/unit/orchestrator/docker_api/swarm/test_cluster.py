@@ -399,7 +399,7 @@ async def test_a_network_with_a_container_is_refused_without_a_long_wait(
     client: SwarmClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(networks, "DETACH_TIMEOUT", 0.0)
-    monkeypatch.setattr(changes, "RETRY_DELAY", None)  # so a retry would fail
+    monkeypatch.setattr(changes, "asyncio", None)  # so the wait before a retry would fail
     _, made = await client.ask("POST", "/networks/create", {"Name": "back", "Driver": "overlay", "Attachable": True})
     (host,) = map(copy_of, client.served.api.store.snapshot().nodes)
     host.attachments.add(request={"names": ["box"]}, attachment={"network_id": made["Id"]})
