@@ -27,6 +27,7 @@ from swarm.basics.errors import (
 from swarm.host import durable
 from swarm.host.process import kill_group, missing_program, start_helper
 from swarm.identity.peers import TlsFiles
+from swarm.text.decoding import decoded
 
 from agent.host import mounting
 from agent.host.disk import check_room, disk_error
@@ -124,7 +125,7 @@ class Buildah:
     @staticmethod
     def host_registries() -> list[str]:
         """Returns the texts of the host's configuration files for registries."""
-        return [path.read_text(errors="replace") for path in configuration_files()]
+        return [decoded(path.read_bytes(), str(path), "surrogateescape") for path in configuration_files()]
 
     @contextlib.contextmanager
     def auth_file(self, logins: Mapping[str, Any]) -> Iterator[list[str]]:
