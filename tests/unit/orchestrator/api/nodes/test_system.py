@@ -209,7 +209,7 @@ def test_the_doctor_reports_problems_and_repairs_networks(
     async def check_host(*_: object) -> list[Finding]:
         return [checks.finding("programs", "conmon is missing", "install it")]
 
-    monkeypatch.setattr("agent.node.checks.check_host", check_host)
+    monkeypatch.setattr(services, "check_host", check_host)
     node.host.data_plane.differences = ["the devices of network back are missing"]
     node.host.data_plane.programs = {("tcp", 22): "sshd (pid 812)"}
     node.host.clock.now = 1_700_000_000.0 + 30
@@ -249,7 +249,7 @@ def test_a_terminal_gets_all_answers(
 ) -> None:
     monkeypatch.setattr(output, "is_terminal", lambda stream=None: True)
     monkeypatch.setattr(parts, "PART_INTERVAL", 0.001)
-    monkeypatch.setattr(checks, "check_host", lambda *_: asyncio.sleep(0, []))
+    monkeypatch.setattr(services, "check_host", lambda *_: asyncio.sleep(0, []))
     _, out, err = run(*words)
     assert shown in out and (out + err).count('node "host1" does not answer') == 1
 
