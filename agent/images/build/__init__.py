@@ -10,7 +10,7 @@
     snapshots             mounts the file tree of a step
     files/                COPY, ADD and WORKDIR
     run/                  RUN: its container, mounts and network
-    exporting             the image (`layers`, `tar_headers`, `configuration`), or the files for the client
+    exporting             the image (`layers`, `configuration`), or the files for the client
 
 May import `storage` and `registry`, and `agent.runtime` and `agent.network` for `RUN` steps.
 """

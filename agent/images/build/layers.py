@@ -16,7 +16,6 @@ from pathlib import Path
 
 from agent.images.build.files.threads import Checkpoint, in_thread
 from agent.images.build.files.writing import CAPABILITIES
-from agent.images.build.tar_headers import encoded
 from agent.images.changes import ChangeKind
 from agent.images.differences import compare
 from agent.images.storage import tar_split
@@ -128,7 +127,7 @@ class _Archive:
         return header
 
     def _add_member(self, header: tarfile.TarInfo) -> None:
-        self._add_blocks(encoded(header))
+        self._add_blocks(header.tobuf(tarfile.PAX_FORMAT, "utf-8"))
         crc = self._add_content(f"{self._root}/{header.name}", header.size) if header.size else 0
         self._split.member(os.fsencode(header.name), header.size, crc)
 
