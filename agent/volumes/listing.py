@@ -74,6 +74,23 @@ class Tree:
         handle = self.directory(path)
         return [] if handle is None else os.listdir(b"/proc/self/fd/%d" % handle)  # noqa: PTH208
 
+    def walk(self) -> Iterator[tuple[bytes, os.stat_result]]:
+        """Yields the path and status of everything below the root, parents first. Skips what vanishes. Raises OSError."""
+        waiting = [b""]
+        while waiting:
+            parent = waiting.pop()
+            handle = self.directory(parent)
+            if handle is None:
+                continue
+            for name in self.names(parent):
+                try:
+                    status = os.lstat(name, dir_fd=handle)
+                except FileNotFoundError:
+                    continue
+                yield (path := join(parent, name)), status
+                if stat.S_ISDIR(status.st_mode):
+                    waiting.append(path)
+
 
 def split(path: bytes) -> tuple[bytes, bytes]:
     """The parent and the last name."""
@@ -120,20 +137,8 @@ def _list(root: str, settled: Settled) -> Iterator[bytes]:
     """What vanishes meanwhile is left out. Its directory then has a new version."""
     with Tree(root) as tree:
         yield record(b"", os.stat(root), settled)  # noqa: PTH116
-        waiting = [b""]
-        while waiting:
-            parent = waiting.pop()
-            handle = tree.directory(parent)
-            if handle is None:
-                continue
-            for name in tree.names(parent):
-                try:
-                    status = os.lstat(name, dir_fd=handle)
-                except FileNotFoundError:
-                    continue
-                yield record(path := join(parent, name), status, settled)
-                if stat.S_ISDIR(status.st_mode):
-                    waiting.append(path)
+        for path, status in tree.walk():
+            yield record(path, status, settled)
 
 
 _Known = dict[bytes, list[tuple[bytes, int, int]]]  # directory → name, inode and ctime of its entries

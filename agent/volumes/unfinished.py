@@ -20,6 +20,7 @@ from swarm.basics.errors import ResourceExhausted
 from swarm.concurrency.cancellation import run_shielded
 
 from agent.host.disk import check_room
+from agent.volumes.listing import Tree
 
 # A second of the 1970s. It is random, so that no volume has it, even if it contains the state of another node.
 UNVERIFIED = 2 * (10**7 + secrets.randbelow(10**8))
@@ -87,13 +88,10 @@ def _parts(incoming: Path) -> Iterator[tuple[Path, Path]]:
 
 def _files(root: Path) -> Iterator[tuple[Path, os.stat_result]]:
     """Everything but directories. It follows no symbolic link."""
-    waiting = [root]
-    while waiting:
-        for path in list(waiting.pop().iterdir()):
-            if stat.S_ISDIR((status := path.lstat()).st_mode):
-                waiting.append(path)
-            else:
-                yield path, status
+    with Tree(str(root)) as tree:
+        for path, status in tree.walk():
+            if not stat.S_ISDIR(status.st_mode):
+                yield root / os.fsdecode(path), status
 
 
 def _status(path: Path) -> os.stat_result | None:
