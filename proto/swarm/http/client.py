@@ -5,7 +5,8 @@ decides where credentials go. Its errors never quote the URL's path, a header or
 
 Import it late: httpcore takes about 5 MiB.
 
-urllib3 blocks and has no Unix sockets. httpx adds only what we would turn off, and needs more memory.
+urllib3 blocks and has no Unix sockets. httpx adds only what we would turn off. aiohttp checks a proxy with the server's TLS
+settings, which may accept any certificate. It also repeats a failed handshake at each address, and reports the last error.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Replaces the pointers of Git LFS with their files, by the batch API of the repository's server.
 
-Hosts have no `git-lfs`, and a download needs only two kinds of requests. The server may name other hosts for both.
-These get only the headers that it gives for them, never our credentials.
+A download needs two kinds of requests. The server may name other hosts for both. These get only the headers that it gives
+for them, never our credentials. `git-lfs` would pass some of those headers on at a redirect, and store each file twice.
 
 Git puts the pointers back at each checkout. So each downloaded file has a second name in the workspace's cache.
 """
