@@ -182,7 +182,7 @@ def explained(error: Exception, path: str) -> SwarmError:
 
 def main() -> None:
     orders = json.loads(sys.argv[1])
-    footprint.bound_heaps(8 << 20)  # else each piece of a large file gets fresh pages
+    footprint.bound_heaps()  # else each piece of a large file gets fresh pages
     try:
         serve(orders)
     except BrokenPipeError:

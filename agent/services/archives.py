@@ -10,7 +10,6 @@ from io import FileIO
 from pathlib import Path
 
 from swarm.basics.errors import InvalidArgument, SwarmError
-from swarm.host import footprint
 from swarm.images.limits import MAX_ARCHIVE_BYTES, check_archive_size
 
 from agent.host.disk import check_room, disk_error
@@ -39,7 +38,7 @@ async def receive(pieces: AsyncIterator[bytes], path: Path, limit: int = MAX_ARC
     """
     total = 0
     # Unbuffered, so that closing the file cannot fail on a full disk.
-    with path.open("wb", buffering=0) as stream, footprint.streaming():
+    with path.open("wb", buffering=0) as stream:
         async for piece in pieces:
             total += len(piece)
             check_archive_size(total, limit)

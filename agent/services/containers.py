@@ -11,7 +11,6 @@ from contextlib import aclosing, nullcontext
 from typing import Any
 
 from swarm.basics.clock import seconds_of
-from swarm.host import footprint
 from swarm.rpc.servers import first_request
 from swarm.text.escaping import as_text
 from swarm.text.signals import parse_signal
@@ -184,7 +183,7 @@ class NodeContainersService(NodeContainersServicer):
 
     async def Export(self, request: ContainerRequest, context: Any) -> AsyncIterator[containers.FileChunk]:
         container = self._standalone.find(request.reference).container
-        with footprint.streaming(), callers_pipe(request.pipe) if request.pipe else nullcontext() as output:
+        with callers_pipe(request.pipe) if request.pipe else nullcontext() as output:
             async with aclosing(self._engine.backends.images.export(container.id, output)) as pieces:
                 async for piece in pieces:
                     yield containers.FileChunk(data=piece)

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 
 from swarm.basics.clock import seconds_of, timestamp
 from swarm.basics.errors import InvalidArgument, NotFound
-from swarm.host import footprint
 from swarm.rpc.streams import first_of
 from swarm.rules.filters import matches
 from swarm.specs.images.uploads import parse_configuration
@@ -238,10 +237,9 @@ class ImagesService(ImagesServicer):
         yield node.ImageProgress(image_id=image_id)
 
     async def Save(self, request: node.SaveImageRequest, context: Any) -> AsyncIterator[node.ImageChunk]:
-        with footprint.streaming():
-            async with aclosing(self._images.save(request.references)) as pieces:
-                async for piece in pieces:
-                    yield node.ImageChunk(data=piece)
+        async with aclosing(self._images.save(request.references)) as pieces:
+            async for piece in pieces:
+                yield node.ImageChunk(data=piece)
         for reference in request.references:
             await self._emit("save", await self._id_of(reference), reference)
 

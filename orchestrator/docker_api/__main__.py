@@ -73,7 +73,7 @@ def _socket(option: str) -> socket.socket:
 
 
 if __name__ == "__main__":
-    footprint.bound_heaps(3 << 20)  # else the kernel would take back and clear the buffers of a stream all the time
+    footprint.bound_heaps()
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     logs.set_up(name="swarm-docker-api")
     asyncio.run(serve())

@@ -11,7 +11,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
-from swarm.host import footprint
 from swarm.http.messages import Document
 from swarm.images.limits import check_archive_size
 from swarm.rules.filters import is_true
@@ -301,7 +300,7 @@ async def save(call: Call) -> Document:
     names = [call.name] if call.name else [name for text in call.query.every("names") for name in text.split(",")]
 
     async def parts() -> AsyncGenerator[bytes, None]:
-        with known(", ".join(names)), footprint.streaming():
+        with known(", ".join(names)):
             async for chunk in call.node.images.Save(node.SaveImageRequest(references=map(as_typed, names))):
                 yield chunk.data
 

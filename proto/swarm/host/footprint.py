@@ -8,20 +8,16 @@ from __future__ import annotations
 import ctypes
 import gc
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 # mallopt(3)
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
-_KEPT_BYTES = 1 << 20  # free memory that stays at the end of the heap
-_MAPPED_BYTES = 1 << 20  # allocations of at least this size are mapped, and returned to the system when freed
-_STREAMING = (8 << 20, 4 << 20)  # these two while an archive passes
+# With less of these two, the kernel would take back and clear the pages of each piece of a stream, at twice the CPU time.
+_KEPT_BYTES = 8 << 20  # free memory that stays at the end of the heap, until `release_free_memory`
+_MAPPED_BYTES = 4 << 20  # allocations of at least this size are mapped, and returned to the system when freed
 SMALL_BLOCKS = 370_000  # of Python's allocator; a manager starts with about 290,000
 _PILE = 200  # objects that are new since the last collection
 _GROWTH = 1.25  # of the blocks that the last collection has left
 _FULL_PERIOD = 600.0  # seconds between two full collections, at most
-
-_limits = [(_KEPT_BYTES, _MAPPED_BYTES)]  # the usual ones, and one more entry for each stream
 
 
 def release_free_memory() -> None:
@@ -54,35 +50,13 @@ async def keep_small(period: float = 1.0) -> None:
         waited += pause
 
 
-def bound_heaps(kept_bytes: int = _KEPT_BYTES) -> None:
+def bound_heaps() -> None:
     """Limits the memory that glibc keeps. By default it gives each thread its own heap and keeps large freed blocks.
-    gRPC has many threads that need little memory. Call it before any thread starts."""
-    _limits[0] = kept_bytes, _MAPPED_BYTES
-    _set(_M_ARENA_MAX, 1)
-    _apply_limits()
+    gRPC has many threads that need little memory. Call it before any thread starts.
 
-
-@contextmanager
-def streaming() -> Iterator[None]:
-    """Surrounds the transfer of an archive, so that its pieces reuse their memory. Else the kernel would take back and clear
-    the pages of each piece, which doubles the CPU time."""
-    _limits.append(_STREAMING)
-    _apply_limits()
-    try:
-        yield
-    finally:
-        _limits.pop()
-        _apply_limits()
-        release_free_memory()
-
-
-def _apply_limits() -> None:
-    kept_bytes, mapped_bytes = _limits[-1]
-    _set(_M_TRIM_THRESHOLD, kept_bytes)
-    _set(_M_MMAP_THRESHOLD, mapped_bytes)
-
-
-def _set(parameter: int, value: int) -> None:
+    glibc's environment variables would depend on who starts the daemon, and would pass to HAProxy and all other children."""
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)  # musl has no mallopt, and no heaps per thread
     if mallopt is not None:
-        mallopt(parameter, value)
+        mallopt(_M_ARENA_MAX, 1)
+        mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)
+        mallopt(_M_MMAP_THRESHOLD, _MAPPED_BYTES)
