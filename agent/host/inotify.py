@@ -12,8 +12,8 @@ from functools import partial
 from pathlib import Path
 
 from asyncinotify import Inotify, Mask, Watch
-from swarm.basics.errors import ResourceExhausted
 
+POLL_PERIOD = 0.5  # seconds, if other programs have used up the host's instances or watches
 _RENAMES = Mask.MOVED_TO | Mask.MASK_ADD | Mask.ONESHOT
 _ALL_CHANGES = _RENAMES | Mask.MODIFY | Mask.CREATE | Mask.DELETE | Mask.DELETE_SELF
 
@@ -42,13 +42,12 @@ class SharedWatch:
     def once(self, directory: Path, *, writes: bool) -> Iterator[Callable[[], Awaitable[object]]]:
         """Yields a function that waits for the next rename in the directory, and with `writes` for any other change too.
 
-        Later changes cost nothing until the next call. If the directory cannot be watched, only the waiting fails, with
-        ResourceExhausted. So the caller still handles what is there."""
+        Later changes cost nothing until the next call. If the directory cannot be watched, the function waits for POLL_PERIOD."""
         try:
             inotify = self._instance()
             watch = inotify.add_watch(directory, _ALL_CHANGES if writes else _RENAMES)
-        except OSError as error:
-            yield partial(_fail, directory, error)
+        except OSError:
+            yield partial(asyncio.sleep, POLL_PERIOD)
             return
         changed = asyncio.Event()
         self._waiting.setdefault(watch, set()).add(changed)
@@ -74,10 +73,3 @@ class SharedWatch:
             for watch in self._waiting.keys() if Mask.Q_OVERFLOW in event else self._waiting.keys() & {event.watch}:
                 for changed in self._waiting[watch]:
                     changed.set()
-
-
-async def _fail(directory: Path, error: OSError) -> None:
-    raise ResourceExhausted(
-        f"{directory} cannot be watched for new output ({error.strerror}); "
-        "raise the sysctls fs.inotify.max_user_instances and fs.inotify.max_user_watches on its host"
-    )

@@ -456,7 +456,6 @@ class _Newest:
 async def _first_of(*awaitables: Awaitable[object]) -> None:
     waits = [asyncio.ensure_future(each) for each in awaitables]
     try:
-        ended, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-        ended.pop().result()
+        await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
     finally:
         await cancel_and_wait(*waits)

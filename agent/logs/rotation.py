@@ -23,7 +23,7 @@ from dataclasses import asdict, dataclass
 from itertools import takewhile
 from pathlib import Path
 
-from swarm.basics.errors import InternalError, ResourceExhausted
+from swarm.basics.errors import InternalError
 from swarm.host import durable
 
 from agent.host.inotify import SharedWatch
@@ -119,7 +119,7 @@ class Rotation:
                 if small:
                     pause = (self.size - current.st_size) / _FAST_OUTPUT
                     await asyncio.sleep(min(max(pause, SHORTEST_PAUSE), LONGEST_PAUSE))
-            except (OSError, ResourceExhausted) as error:
+            except OSError as error:
                 log.debug("%s cannot be rotated now: %s", self.path, error)
                 await asyncio.sleep(LONGEST_PAUSE)
 

@@ -12,7 +12,6 @@ from unittest.mock import Mock
 
 import pytest
 from asyncinotify import Inotify, Mask
-from swarm.basics.errors import ResourceExhausted
 
 from agent.host import inotify
 from agent.logs import reading
@@ -228,12 +227,14 @@ async def test_followers_share_one_inotify_instance(tmp_path: Path, monkeypatch:
         instance.add_watch(tmp_path, Mask.MODIFY)
 
 
-async def test_without_inotify_a_follower_gets_the_lines_so_far_and_the_cause(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_without_inotify_a_follower_polls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inotify, "Inotify", Mock(side_effect=OSError(errno.EMFILE, "Too many open files")))
+    monkeypatch.setattr(inotify, "POLL_PERIOD", 0.01)
     (tmp_path / "log").write_text(record(1, "one"))
     lines = read(tmp_path / "log", follow=True)
     assert (await anext(lines)).line == b"one"
-    with pytest.raises(ResourceExhausted, match="max_user_instances"):
-        await anext(lines)
+    waiting = asyncio.ensure_future(anext(lines))
+    await idle()
+    (tmp_path / "log").write_text(record(1, "one") + record(2, "two"))
+    assert (await waiting).line == b"two"
+    await lines.aclose()

@@ -109,6 +109,7 @@ async def test_without_the_agent_two_new_files_lose_nothing(tmp_path: Path) -> N
 
 async def test_a_host_without_inotify_still_rotates(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inotify, "Inotify", Mock(side_effect=OSError(errno.EMFILE, "Too many open files")))
+    monkeypatch.setattr(inotify, "POLL_PERIOD", 0.01)
     monkeypatch.setattr("agent.logs.rotation.LONGEST_PAUSE", 0.01)
     monitor, control = Monitor(tmp_path, 1000, 2), tmp_path / "control"
     control.touch()
