@@ -21,7 +21,7 @@ from swarm.basics.errors import SwarmError
 from swarm.host.process import run
 from swarm.host.threads import in_own_thread
 
-from agent.host.fanotify import Listener, MountWatcher
+from agent.host.fanotify import MountWatcher, WriteListener
 from agent.host.file_systems import Storage
 from agent.host.mount_calls import open_in_root
 
@@ -35,7 +35,7 @@ _CLOCK_REALTIME_COARSE = 5  # from linux/time.h
 
 
 @dataclass(frozen=True)
-class Place:
+class WatchedMount:
     """A mount of a container. If an image has filled it, only files with contents count, and not a change of the owner."""
 
     target: str
@@ -51,11 +51,11 @@ def file_time() -> float:
 class WriteWatch:
     """Watches the places of one container through all its runs. `on_change` is called once for each place."""
 
-    def __init__(self, kernel: MountWatcher, stamp: Path, on_change: Callable[[Place], None]) -> None:
+    def __init__(self, kernel: MountWatcher, stamp: Path, on_change: Callable[[WatchedMount], None]) -> None:
         self._kernel, self._stamp, self._on_change = kernel, stamp, on_change
-        self._listeners: dict[Place, Listener] = {}  # of the places without a change
-        self._gaps: dict[Place, float] = {}  # since when a change may have been missed
-        self._unmarked: set[Place] = set()  # the kernel does not watch these, so their gaps never close
+        self._listeners: dict[WatchedMount, WriteListener] = {}  # of the places without a change
+        self._gaps: dict[WatchedMount, float] = {}  # since when a change may have been missed
+        self._unmarked: set[WatchedMount] = set()  # the kernel does not watch these, so their gaps never close
         self._seen_until = 0.0
 
     def seen_until(self) -> float | None:
@@ -65,7 +65,7 @@ class WriteWatch:
         except OSError:
             return None
 
-    async def add(self, place: Place, pid: int, missed_since: float | None = None) -> None:
+    async def add(self, place: WatchedMount, pid: int, missed_since: float | None = None) -> None:
         """Watches a place of the container whose process is `pid`, or 0 if it has exited.
 
         Without `missed_since`, the container must not have started yet."""
@@ -75,7 +75,7 @@ class WriteWatch:
             self._gaps.setdefault(place, missed_since)
         is_changed = partial(_is_changed, place, missed_since or now)
         listener = self._listeners.setdefault(
-            place, Listener(is_changed, partial(self._note, place), partial(self._miss, place))
+            place, WriteListener(is_changed, partial(self._note, place), partial(self._miss, place))
         )
         self._unmarked.discard(place)
         try:
@@ -111,7 +111,7 @@ class WriteWatch:
         while self._listeners:
             self._kernel.remove(self._listeners.popitem()[1])
 
-    async def _mark(self, place: Place, pid: int, listener: Listener) -> None:
+    async def _mark(self, place: WatchedMount, pid: int, listener: WriteListener) -> None:
         descriptors = await in_own_thread(partial(_open_mounts, place, pid), OPEN_TIMEOUT)
         try:
             for descriptor in descriptors:
@@ -120,7 +120,7 @@ class WriteWatch:
             _close(descriptors)
 
     async def _search(self) -> None:
-        async def search(place: Place, since: float) -> None:
+        async def search(place: WatchedMount, since: float) -> None:
             began = file_time()
             if await _has_newer_file(place, since):
                 self._note(place)
@@ -135,14 +135,14 @@ class WriteWatch:
                 raise error
             log.warning("a search for changed files failed: %s", error)
 
-    def _note(self, place: Place) -> None:
+    def _note(self, place: WatchedMount) -> None:
         self._gaps.pop(place, None)
         self._unmarked.discard(place)
         if (listener := self._listeners.pop(place, None)) is not None:
             self._kernel.remove(listener)
             self._on_change(place)
 
-    def _miss(self, place: Place) -> None:
+    def _miss(self, place: WatchedMount) -> None:
         self._gaps.setdefault(place, self._seen_until)
 
     def _catch_up(self) -> None:
@@ -158,11 +158,11 @@ class WriteWatch:
             os.utime(self._stamp, (at, at))
 
 
-def _is_changed(place: Place, since: float, file: os.stat_result) -> bool:
+def _is_changed(place: WatchedMount, since: float, file: os.stat_result) -> bool:
     return file.st_mtime >= since and (file.st_size > 0 or not place.is_filled)
 
 
-async def _has_newer_file(place: Place, since: float) -> bool:
+async def _has_newer_file(place: WatchedMount, since: float) -> bool:
     """Raises SwarmError."""
     moment = f"@{since - 1e-6:.6f}"
     is_new = ("-size", "+0", "-newermt", moment) if place.is_filled else ("-newerct", moment)
@@ -170,7 +170,7 @@ async def _has_newer_file(place: Place, since: float) -> bool:
     return bool((await run(command, timeout=SEARCH_TIMEOUT, check=False)).stdout)
 
 
-def _open_mounts(place: Place, pid: int) -> list[int]:
+def _open_mounts(place: WatchedMount, pid: int) -> list[int]:
     """Opens the container's own mounts of the place's local file systems. Raises OSError."""
     root, opened = os.open(f"/proc/{pid}/root", os.O_PATH), list[int]()
     try:

@@ -20,7 +20,7 @@ STOP_TIMEOUT = 10.0  # seconds from SIGTERM to SIGKILL for a container whose cli
 
 
 class Attached:
-    """See `holder.Command`, which has the same interface. `pid` is the container's first process."""
+    """See `holder.RunningCommand`, which has the same interface. `pid` is the container's first process."""
 
     outlives_holder = True
     stall_timeout = attaching.STALL_TIMEOUT

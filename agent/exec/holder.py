@@ -47,7 +47,7 @@ class CannotStart(Exception):
     """The command could not be started. The message comes from the OCI runtime or the kernel."""
 
 
-class Command:
+class RunningCommand:
     """The running command: its process, its input and its outputs."""
 
     outlives_holder = False
@@ -121,10 +121,10 @@ class Command:
             os.killpg(os.getpgid(self.pid), number)
 
 
-class Holder:
+class CommandHolder:
     """Connects one command with its client until the command has exited and the client knows its exit code."""
 
-    def __init__(self, listener: socket.socket, command: Command | Attached) -> None:
+    def __init__(self, listener: socket.socket, command: RunningCommand | Attached) -> None:
         self._listener = listener
         self._command = command
         self._conversation = Conversation()
@@ -282,7 +282,7 @@ def set_size(terminal: int, rows: int, columns: int) -> None:
     fcntl.ioctl(terminal, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
 
 
-def start(orders: Orders) -> Command | Attached:
+def start(orders: Orders) -> RunningCommand | Attached:
     """Starts the command. Raises CannotStart."""
     if orders.control:
         os.set_inheritable(MONITOR, False)
@@ -298,13 +298,13 @@ def start(orders: Orders) -> Command | Attached:
     (stdin, outputs), theirs = _pipes(orders.stdin)
     runtime = _spawn(orders.command, theirs)
     stderr = next(one for one, kind in outputs.items() if kind == talk.ERROR_OUTPUT)
-    return Command(_await_runtime(runtime, orders, stderr), stdin, outputs, terminal=False)
+    return RunningCommand(_await_runtime(runtime, orders, stderr), stdin, outputs, terminal=False)
 
 
-def _start_here(orders: Orders) -> Command:
+def _start_here(orders: Orders) -> RunningCommand:
     if not orders.terminal:
         (stdin, outputs), theirs = _pipes(orders.stdin)
-        return Command(_spawn(orders.command, theirs), stdin, outputs, terminal=False)
+        return RunningCommand(_spawn(orders.command, theirs), stdin, outputs, terminal=False)
     ours, other = os.openpty()
     set_size(ours, orders.rows, orders.columns)
     name = os.ttyname(other)
@@ -314,10 +314,10 @@ def _start_here(orders: Orders) -> Command:
         orders.command[0], orders.command, os.environ, file_actions=actions, setsid=True, setsigdef=_RESET
     )
     os.close(other)
-    return Command(pid, ours, {ours: talk.OUTPUT}, terminal=True)
+    return RunningCommand(pid, ours, {ours: talk.OUTPUT}, terminal=True)
 
 
-def _start_with_console(orders: Orders) -> Command:
+def _start_with_console(orders: Orders) -> RunningCommand:
     with socket.socket(socket.AF_UNIX) as console:
         console.bind(orders.console)
         console.listen(1)
@@ -331,7 +331,7 @@ def _start_with_console(orders: Orders) -> Command:
             _, (terminal,), _, _ = socket.recv_fds(connection, 4096, 1)
         os.close(reading)
     set_size(terminal, orders.rows, orders.columns)
-    return Command(pid, terminal, {terminal: talk.OUTPUT}, terminal=True)
+    return RunningCommand(pid, terminal, {terminal: talk.OUTPUT}, terminal=True)
 
 
 def _pipes(with_input: bool) -> tuple[tuple[int | None, dict[int, bytes]], tuple[int, int, int]]:
@@ -418,7 +418,7 @@ def main() -> None:
         except CannotStart as error:
             _connection = report_failure(listener, str(error))
         else:
-            holder = Holder(listener, command)
+            holder = CommandHolder(listener, command)
             holder.run()
     finally:
         for path in (orders.socket, orders.process, orders.pid, orders.console):

@@ -35,7 +35,7 @@ MAX_IDLE_CLOSES = 1000
 
 
 @dataclass(eq=False)
-class Listener:
+class WriteListener:
     """Waits for the first write through some mounts."""
 
     is_changed: Callable[[os.stat_result], bool]  # judges a file that was open for writing, but got no `write`
@@ -49,9 +49,9 @@ class MountWatcher:
 
     def __init__(self) -> None:
         self._group = -1
-        self._listeners: dict[int, Listener] = {}  # by the id of the mount
+        self._listeners: dict[int, WriteListener] = {}  # by the id of the mount
 
-    def add(self, descriptor: int, listener: Listener) -> None:
+    def add(self, descriptor: int, listener: WriteListener) -> None:
         """Watches the mount of an open file or directory. Raises OSError."""
         if self._group < 0:
             self._group = libc.fanotify_init(_CLOEXEC | _NONBLOCK, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
@@ -61,7 +61,7 @@ class MountWatcher:
         self._listeners[_mount_id(descriptor)] = listener
         self._mark(_ADD, _MODIFY | _CLOSE_WRITE, descriptor)
 
-    def remove(self, listener: Listener) -> None:
+    def remove(self, listener: WriteListener) -> None:
         """Removes the listener. Its marks go with their mounts, or at their next event."""
         self._listeners = {mount: each for mount, each in self._listeners.items() if each is not listener}
         if not self._listeners and self._group >= 0:

@@ -15,7 +15,7 @@ MEMORY_PER_CONNECTION = 8192  # bytes of the host's memory; an entry takes about
 NEIGHBOURS = 8192  # all network namespaces share this table, and Linux allows 1,024 entries
 
 
-class Table(NamedTuple):
+class KernelTable(NamedTuple):
     name: str
     entries: str  # what they are, in words
     sysctl: str
@@ -44,16 +44,18 @@ def tracked_connections(proc: Path = PROC) -> int:
     return _read(proc, "net.netfilter.nf_conntrack_count")
 
 
-def tables(proc: Path = PROC, containers: Mapping[str, int] | None = None) -> Iterator[Table]:
+def tables(proc: Path = PROC, containers: Mapping[str, int] | None = None) -> Iterator[KernelTable]:
     """Those that this host can read. `containers`: their `tracked_connections`, by what messages call them."""
     with suppress(OSError):
         counts = {"": tracked_connections(proc), **{f" in {name}": count for name, count in (containers or {}).items()}}
         where = max(counts, key=counts.__getitem__)
-        yield Table("connections", f"tracked connections{where}", CONNECTIONS, counts[where], _read(proc, CONNECTIONS))
+        yield KernelTable(
+            "connections", f"tracked connections{where}", CONNECTIONS, counts[where], _read(proc, CONNECTIONS)
+        )
     with suppress(OSError):
         used = int((proc / "loadavg").read_text().split()[3].partition("/")[2])
         limit, sysctl = min((_read(proc, name), name) for name in ("kernel.pid_max", "kernel.threads-max"))
-        yield Table("threads", "processes and threads", sysctl, used, limit)
+        yield KernelTable("threads", "processes and threads", sysctl, used, limit)
 
 
 def _path(proc: Path, sysctl: str) -> Path:

@@ -27,7 +27,7 @@ def member(block: bytes, size: int) -> bytes:
     return packed[:3] + _HAS_EXTRA + packed[4:_FIXED] + extra + packed[_FIXED:]
 
 
-class Reader(io.RawIOBase):
+class DecompressingReader(io.RawIOBase):
     """The uncompressed bytes of a file. A damaged file ends before the damaged block. Closing it closes `file`."""
 
     def __init__(self, file: io.FileIO) -> None:

@@ -33,7 +33,7 @@ class NumberedFile(NamedTuple):
         try:
             return self.path.open("rb")
         except FileNotFoundError:
-            return io.BufferedReader(compressed.Reader(io.FileIO(self.compressed_path)))
+            return io.BufferedReader(compressed.DecompressingReader(io.FileIO(self.compressed_path)))
 
     def delete(self) -> None:
         self.compressed_path.unlink(missing_ok=True)
@@ -69,7 +69,10 @@ def _numbered_file(log: Path, number: int) -> NumberedFile | None:
     file = NumberedFile(number, numbered(log, number), 0, 0)
     if status := status_of(file.path):
         return file._replace(inode=status.st_ino, size=status.st_size)
-    with contextlib.suppress(FileNotFoundError), compressed.Reader(io.FileIO(file.compressed_path)) as reader:
+    with (
+        contextlib.suppress(FileNotFoundError),
+        compressed.DecompressingReader(io.FileIO(file.compressed_path)) as reader,
+    ):
         return file._replace(inode=os.fstat(reader.fileno()).st_ino, size=reader.size, is_compressed=True)
     return None
 

@@ -33,7 +33,7 @@ RETRIES = Backoff(first=0.2, maximum=10.0)
 _POSITION_WIDTH = 48  # characters; enough for two 64-bit numbers
 
 
-class Destination(Protocol):
+class LogDestination(Protocol):
     async def send(self, lines: Sequence[LogLine]) -> None:
         """Sends the lines in order. Raises OSError; then the caller sends all of them again."""
         ...
@@ -43,14 +43,14 @@ class Destination(Protocol):
         ...
 
 
-DESTINATIONS: Mapping[str, Callable[[Mapping[str, str], Origin], Destination]] = {
+DESTINATIONS: Mapping[str, Callable[[Mapping[str, str], Origin], LogDestination]] = {
     "syslog": Syslog,
     "journald": Journald,
     "fluentd": Fluentd,
 }
 
 
-async def ship(path: Path, connect: Callable[[], Destination], exited: asyncio.Event, rng: random.Random) -> None:
+async def ship(path: Path, connect: Callable[[], LogDestination], exited: asyncio.Event, rng: random.Random) -> None:
     """Sends the log at `path` to the destination that `connect` creates. Returns when `exited` is set and all is sent."""
     position = path.with_name("shipped")
     sender = _Sender(path, connect, rng)
@@ -77,9 +77,9 @@ async def ship(path: Path, connect: Callable[[], Destination], exited: asyncio.E
 class _Sender:
     """Retries until the lines are sent."""
 
-    def __init__(self, path: Path, connect: Callable[[], Destination], rng: random.Random) -> None:
+    def __init__(self, path: Path, connect: Callable[[], LogDestination], rng: random.Random) -> None:
         self._path, self._connect, self._rng = path, connect, rng
-        self._destination: Destination | None = None
+        self._destination: LogDestination | None = None
 
     async def send(self, lines: Sequence[LogLine]) -> None:
         failed = False

@@ -17,7 +17,7 @@ from swarm.specs.networking.ports import PortKey
 from swarm.v1 import types_pb2 as types
 
 from agent.network.attachments import SwarmAttachments
-from agent.network.ipv6.listeners import Listener
+from agent.network.ipv6.listeners import PortListener
 from agent.network.view import NetworkView
 
 
@@ -106,7 +106,7 @@ class DataPlane(Protocol):
         """Returns the ids of the attached tasks. Leaves out standalone containers."""
         ...
 
-    def ipv6_ports(self) -> tuple[Listener, ...]:
+    def ipv6_ports(self) -> tuple[PortListener, ...]:
         """The published ports that are open on IPv6."""
 
     async def port_conflicts(self, ports: Collection[PortKey] | None = None) -> dict[PortKey, str]:

@@ -51,7 +51,7 @@ from agent.network.host.forwarding import IPV4, Forwarding
 from agent.network.host.rules import publishers
 from agent.network.interface import ContainerNetwork
 from agent.network.ipv6.client import CONTAINERS, SERVICES, RelayClient
-from agent.network.ipv6.listeners import Listener
+from agent.network.ipv6.listeners import PortListener
 from agent.network.kernel.namespaces import NamespaceThreads
 from agent.network.kernel.netlink import NetlinkSocket
 from agent.network.kernel.nft import NftContexts
@@ -302,7 +302,7 @@ class LinuxDataPlane:
         """Keeps the published ports open on IPv6, until it is cancelled."""
         await self.ipv6.run()
 
-    def ipv6_ports(self) -> tuple[Listener, ...]:
+    def ipv6_ports(self) -> tuple[PortListener, ...]:
         """See `DataPlane`."""
         return self.ipv6.open
 

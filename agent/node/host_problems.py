@@ -19,7 +19,7 @@ from swarm.rules.reports import FREE_SPACE
 from swarm.v1.types_pb2 import HostProblem
 
 from agent.host.disk import file_reserve, reserve, used_percent
-from agent.host.kernel_limits import Table
+from agent.host.kernel_limits import KernelTable
 from agent.network.firewall.problems import FIREWALL
 from agent.node.manager_process import ManagerProcess
 from agent.proxy.floating.keeper import FLOATING
@@ -86,7 +86,7 @@ def memory_problems(
         )
 
 
-def kernel_table_problems(tables: Iterable[Table], known: Collection[str] = ()) -> Iterator[HostProblem]:
+def kernel_table_problems(tables: Iterable[KernelTable], known: Collection[str] = ()) -> Iterator[HostProblem]:
     for table in tables:
         kind = f"many-{table.name}"
         if table.used >= table.limit * FILLED_SHARE / (HYSTERESIS if kind in known else 1.0):

@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
-from agent.proxy.configuration import CERTIFICATES, Configuration, Server, certificate_file
+from agent.proxy.configuration import CERTIFICATES, BackendServer, Configuration, certificate_file
 
 MAX_CERTIFICATES = 50  # a reload reads more of them faster, and without delaying requests
 
 
-class Command(NamedTuple):
+class ProxyCommand(NamedTuple):
     text: str
     success: str = ""  # a part of the answer. HAProxy has no status codes; most commands succeed with an empty answer
 
@@ -21,9 +21,11 @@ class Command(NamedTuple):
         return self.success in answer if self.success else not answer.strip()
 
 
-def commands_between(old: Configuration, new: Configuration, retired: Mapping[str, Server]) -> list[Command] | None:
+def commands_between(
+    old: Configuration, new: Configuration, retired: Mapping[str, BackendServer]
+) -> list[ProxyCommand] | None:
     """None if the change needs a reload. `retired`: servers that earlier commands disabled, but HAProxy still has."""
-    current = {**{path: Server(one.settings, one.weight, False) for path, one in retired.items()}, **old.servers}
+    current = {**{path: BackendServer(one.settings, one.weight, False) for path, one in retired.items()}, **old.servers}
     renewed = [domain for domain, pem in new.certificates.items() if old.certificates.get(domain) != pem]
     if (
         (old.fixed_files, old.backends) != (new.fixed_files, new.backends)
@@ -42,7 +44,7 @@ def commands_between(old: Configuration, new: Configuration, retired: Mapping[st
             for one in _serve(path, current.get(path), server)
         ),
         *(one for name, entries in new.maps.items() for one in update_map(name, old.maps[name], entries)),
-        *(Command(f"disable server {path}") for path in leaving),
+        *(ProxyCommand(f"disable server {path}") for path in leaving),
     ]
 
 
@@ -50,28 +52,28 @@ def _is_enabled(configuration: Configuration, path: str) -> bool:
     return path in configuration.servers and configuration.servers[path].enabled
 
 
-def _load(domain: str, pem: str, exists: bool) -> Iterator[Command]:
+def _load(domain: str, pem: str, exists: bool) -> Iterator[ProxyCommand]:
     file = certificate_file(domain)
     if not exists:
-        yield Command(f"new ssl cert {file}", "New empty certificate store")
-    yield Command(f"set ssl cert {file} <<\n{pem}", "Transaction")
-    yield Command(f"commit ssl cert {file}", "Success!")
+        yield ProxyCommand(f"new ssl cert {file}", "New empty certificate store")
+    yield ProxyCommand(f"set ssl cert {file} <<\n{pem}", "Transaction")
+    yield ProxyCommand(f"commit ssl cert {file}", "Success!")
     if not exists:
-        yield Command(f"add ssl crt-list {CERTIFICATES} <<\n{file} {domain}\n", "Success!")
+        yield ProxyCommand(f"add ssl crt-list {CERTIFICATES} <<\n{file} {domain}\n", "Success!")
 
 
-def _serve(path: str, old: Server | None, new: Server) -> Iterator[Command]:
+def _serve(path: str, old: BackendServer | None, new: BackendServer) -> Iterator[ProxyCommand]:
     if old is None:
-        yield Command(f"add server {path} {new.settings} weight {new.weight}", "New server registered")
-        yield Command(f"enable health {path}")
+        yield ProxyCommand(f"add server {path} {new.settings} weight {new.weight}", "New server registered")
+        yield ProxyCommand(f"enable health {path}")
     elif old.weight != new.weight:
-        yield Command(f"set weight {path} {new.weight}")
+        yield ProxyCommand(f"set weight {path} {new.weight}")
     if new.enabled and not (old and old.enabled):
-        yield Command(f"enable server {path}")
+        yield ProxyCommand(f"enable server {path}")
 
 
-def update_map(name: str, old: Mapping[str, str], new: Mapping[str, str]) -> Iterator[Command]:
+def update_map(name: str, old: Mapping[str, str], new: Mapping[str, str]) -> Iterator[ProxyCommand]:
     for key, value in new.items():
         if old.get(key) != value:
-            yield Command(f"{'set' if key in old else 'add'} map {name} {key} {value}")
-    yield from (Command(f"del map {name} {key}") for key in old if key not in new)
+            yield ProxyCommand(f"{'set' if key in old else 'add'} map {name} {key} {value}")
+    yield from (ProxyCommand(f"del map {name} {key}") for key in old if key not in new)

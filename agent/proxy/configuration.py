@@ -97,7 +97,7 @@ _SERVER = (
 
 
 @dataclass(frozen=True)
-class Host:
+class ProxyHost:
     """What the configuration needs to know about the host."""
 
     uid: int
@@ -108,7 +108,7 @@ class Host:
 
 
 @dataclass(frozen=True)
-class Server:
+class BackendServer:
     settings: str  # the address and the options
     weight: int = 1
     enabled: bool = True
@@ -119,7 +119,7 @@ class Configuration:
     # A change of these two needs a reload.
     fixed_files: Mapping[str, str]
     backends: Mapping[str, str]  # their sections without the servers
-    servers: Mapping[str, Server]  # by BACKEND/NAME
+    servers: Mapping[str, BackendServer]  # by BACKEND/NAME
     maps: Mapping[str, Mapping[str, str]]  # by the name of the file
     certificates: Mapping[str, str] = field(repr=False)  # by domain
 
@@ -163,7 +163,7 @@ def _page_file(site: Site) -> str:
     return site.backend + PAGE_SUFFIX
 
 
-def configuration_of(sites: Sites, spec: ProxySpec, host: Host) -> Configuration:
+def configuration_of(sites: Sites, spec: ProxySpec, host: ProxyHost) -> Configuration:
     routes = [site for _, site in sorted(sites.routes.items())]
     by_domain: dict[str, _Paths] = defaultdict(_Paths)
     for site in routes:
@@ -223,7 +223,7 @@ def _section(title: str, *lines: str) -> str:
     return f"\n{title}\n" + "".join(f"  {line}\n" for line in lines)
 
 
-def _frontend(scheme: str, sites: Sites, spec: ProxySpec, host: Host) -> Iterator[str]:
+def _frontend(scheme: str, sites: Sites, spec: ProxySpec, host: ProxyHost) -> Iterator[str]:
     secure = scheme == "https"
     tls = f" ssl crt-list {CERTIFICATES} strict-sni alpn h2,http/1.1" if secure else ""
     for address in host.addresses:
@@ -475,11 +475,11 @@ def _choices(site: Site) -> Iterator[tuple[str, str]]:
         yield from ((f"{number}@{site.backend}", canaries[number % len(canaries)]) for number in range(_CANARY_CHOICES))
 
 
-def _servers(site: Site, host: Host) -> Iterator[tuple[str, Server]]:
+def _servers(site: Site, host: ProxyHost) -> Iterator[tuple[str, BackendServer]]:
     if site.is_console and not site.closed:
-        yield "console", Server(f"unix@/{CONSOLE_SOCKET}")
+        yield "console", BackendServer(f"unix@/{CONSOLE_SOCKET}")
     protocol = " proto h2" if site.route.protocol == ROUTE_PROTOCOL_H2C else ""
     waits = site.has_tasks and not _takes_challenges(site)  # an authority would not wait that long
-    yield PLACEHOLDER, Server(f"127.0.0.1:{host.closed_port} backup", enabled=waits)
+    yield PLACEHOLDER, BackendServer(f"127.0.0.1:{host.closed_port} backup", enabled=waits)
     for target in site.targets:
-        yield target.task_id, Server(f"{target.address}{protocol} {_SERVER}", target.weight)
+        yield target.task_id, BackendServer(f"{target.address}{protocol} {_SERVER}", target.weight)

@@ -22,7 +22,7 @@ from agent.proxy.configuration import CHROOT, MAIN, PAGE_SUFFIX, certificate_fil
 _APPLIED = "applied"  # says which process runs with which files; it is missing while they may differ
 
 
-class Directory:
+class ProxyDirectory:
     def __init__(self, path: Path) -> None:
         self.path = path
         self._written: Mapping[str, str] = {}

@@ -26,9 +26,9 @@ from swarm.v1.types_pb2 import HostProblem
 from agent.host import processes
 from agent.network.kernel.listeners import find_programs
 from agent.proxy import logins, process, streams
-from agent.proxy.commands import Command, commands_between, update_map
-from agent.proxy.configuration import CLOSING, Configuration, Host, Server, configuration_of
-from agent.proxy.directory import Directory, usable_pem
+from agent.proxy.commands import ProxyCommand, commands_between, update_map
+from agent.proxy.configuration import CLOSING, BackendServer, Configuration, ProxyHost, configuration_of
+from agent.proxy.directory import ProxyDirectory, usable_pem
 from agent.proxy.floating import handover
 from agent.proxy.floating.keeper import FloatingAddresses
 from agent.proxy.sites import sites_of
@@ -57,14 +57,14 @@ _ADVICE: Mapping[type[Exception], str] = {
 }
 
 
-def this_host() -> Host:
+def this_host() -> ProxyHost:
     """HAProxy runs as the user that its package creates."""
     try:
         account = pwd.getpwnam("haproxy")
         uid, gid = account.pw_uid, account.pw_gid
     except KeyError:
         uid = gid = _NOBODY
-    return Host(uid, gid, [address for address in ("0.0.0.0", "::") if _bind(address, 0) == 0])
+    return ProxyHost(uid, gid, [address for address in ("0.0.0.0", "::") if _bind(address, 0) == 0])
 
 
 def _bind(address: str, port: int) -> int:
@@ -98,11 +98,11 @@ class Proxy:
         directory: Path,
         published: Callable[[], Awaitable[Mapping[int, str]]] = _none_published,
         *,
-        host: Callable[[], Host] = this_host,
+        host: Callable[[], ProxyHost] = this_host,
         interval: float = INTERVAL,
         grace_period: float = GRACE_PERIOD,
     ) -> None:
-        self._directory = Directory(directory.absolute())
+        self._directory = ProxyDirectory(directory.absolute())
         self.floating = FloatingAddresses(self._directory.path)
         self._published = published
         self._host = host
@@ -112,7 +112,7 @@ class Proxy:
         self._process: process.Process | None = None
         self._wanted: Configuration | None = None
         self._applied: Configuration | None = None  # None: the state of the process is not known
-        self._retired: dict[str, Server] = {}  # disabled servers that may still have connections
+        self._retired: dict[str, BackendServer] = {}  # disabled servers that may still have connections
         self._pems: dict[bytes, str] = {}
         self._closing = False
         self._is_unfit = False
@@ -307,7 +307,7 @@ class Proxy:
         self._directory.mark_applied(self.pid, files)
         self._applied = wanted
 
-    async def _execute(self, commands: Sequence[Command]) -> bool:
+    async def _execute(self, commands: Sequence[ProxyCommand]) -> bool:
         """Whether all succeeded."""
         for command in commands:
             try:

@@ -51,7 +51,7 @@ from agent.runtime.order import ORDINARY_WEIGHT
 from agent.runtime.parent_memory import ParentMemory
 from agent.runtime.release import made_by_crun, release
 from agent.runtime.secret_variables import SecretVariables
-from agent.runtime.spec.access import Peer, apply_cdi_edits, grant_all, peers_of, updated_limits, with_access
+from agent.runtime.spec.access import NamespacePeer, apply_cdi_edits, grant_all, peers_of, updated_limits, with_access
 from agent.runtime.spec.compiled_filters import CompiledFilters
 from agent.runtime.spec.document import HostFacts, Specification, exec_process, specification
 from agent.runtime.spec.dry_run import dry_run
@@ -183,11 +183,11 @@ class OciRuntime(Observation):
         peers = {name: self._peer(name) for name in peers_of(access)}
         return with_access(spec, access, facts, peers, self._files(settings.id).shared_memory)
 
-    def _peer(self, container_id: str) -> Peer:
+    def _peer(self, container_id: str) -> NamespacePeer:
         """Returns a container whose namespaces another one joins. Raises NotFound, FailedPrecondition (not running)."""
         self._check_running(container_id)
         files = self._files(container_id)
-        return Peer(
+        return NamespacePeer(
             processes.read_pid(files.container_pid), files.shared_memory if files.shared_memory.is_dir() else None
         )
 

@@ -36,7 +36,7 @@ COMPACT_ABOVE = 1 << 20  # bytes of changes that never cause a rewrite
 
 
 @dataclass(frozen=True)
-class Entry:
+class MirrorEntry:
     """What one set of assignments adds to the file."""
 
     parts: Sequence[dispatcher.Assignments]
@@ -77,13 +77,13 @@ class MirrorFile:
         self._changed_bytes, self._exists = end, True
         return mirror
 
-    def entry(self, parts: Sequence[dispatcher.Assignments], mirror: Mirror) -> Entry:
+    def entry(self, parts: Sequence[dispatcher.Assignments], mirror: Mirror) -> MirrorEntry:
         """What to `write` for a set that `mirror` already contains. The mirror may change before the write."""
         limit = max(self._compact_above, 2 * self._complete_bytes)
         grown = self._changed_bytes + sum(part.ByteSize() for part in parts) > limit
-        return Entry(parts, mirror.copy() if not self._exists or parts[0].complete or grown else None)
+        return MirrorEntry(parts, mirror.copy() if not self._exists or parts[0].complete or grown else None)
 
-    def write(self, entry: Entry) -> None:
+    def write(self, entry: MirrorEntry) -> None:
         """Appends an entry to the file, or replaces the file with a complete set.
 
         Raises ResourceExhausted if the disk refuses. Then there is no file until a later call succeeds."""

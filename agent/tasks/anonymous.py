@@ -41,16 +41,18 @@ FIRST_PAUSE, LONGEST_PAUSE = 1.0, 300.0  # seconds between two looks, for writes
 
 
 @dataclass
-class Choice:
+class AnonymousChoice:
     """The anonymous volumes of a container that is being created. Both are keyed by the name `anonymous.TASK.N`."""
 
     names: dict[str, str] = field(default_factory=dict)  # the lasting volumes that replace new ones
     labels: dict[str, dict[str, str]] = field(default_factory=dict)  # of the new ones
 
 
-def choose(task: types.Task, volumes: Iterable[settings.VolumeMount], rootfs: Path, store: VolumeStore) -> Choice:
+def choose(
+    task: types.Task, volumes: Iterable[settings.VolumeMount], rootfs: Path, store: VolumeStore
+) -> AnonymousChoice:
     """Decides which volumes the container continues with. Steps and restarts of a task get the same ones. Reads files."""
-    choice, inherited = Choice(), _inherited(task)
+    choice, inherited = AnonymousChoice(), _inherited(task)
     for volume in _may_last(task.id, volumes):
         target = normpath(volume.target)
         content = None if volume.options.no_copy else host_files.within(rootfs, volume.target)

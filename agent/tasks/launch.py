@@ -73,7 +73,7 @@ class TaskLaunch(Launch):
         super().__init__(task.id, self._filled_in(), host.backends)
         self.slot = host.starts
         self.masked_secrets = secrets_of(*containers_of(service.task))  # a task's steps share its log and its volumes
-        self.anonymous = anonymous.Choice()
+        self.anonymous = anonymous.AnonymousChoice()
         self._reported_loss: Loss | None = None
         if task.team_limits.copies_host_paths:
             self.paths = replace(self.paths, host_copies=self.paths.etc / "host-paths")  # it is removed with that

@@ -24,7 +24,7 @@ from agent.containers.backends import Backends
 from agent.containers.container import Container
 from agent.containers.host_paths import ExpectedPaths
 from agent.containers.launch import Launch
-from agent.containers.writes import Place, WriteWatch
+from agent.containers.writes import WatchedMount, WriteWatch
 from agent.host.file_systems import storage_of
 from agent.images.interface import ImageConfig
 
@@ -45,7 +45,7 @@ class TaskWrites:
         self._watch = WriteWatch(backends.mount_watcher, stamp, self._note)
         self._directories, self._volumes = set[str](), set[str]()
         self._shared = set[str]()
-        self._mounts: dict[Place, set[_DataMount]] = {}
+        self._mounts: dict[WatchedMount, set[_DataMount]] = {}
         self._is_watching = False  # the current run
         self._has_news = asyncio.Event()
         self.in_volume = asyncio.Event()  # set at the first write to each new anonymous volume
@@ -112,7 +112,7 @@ class TaskWrites:
             if is_own and not volume.read_only and holds_data(mount) and volumes.path(volume.name).exists():
                 yield _DataMount(str(volumes.path(volume.name) / volume.options.subpath), volume.target, is_volume=True)
 
-    async def _places(self, mounts: list[_DataMount]) -> AsyncIterator[tuple[Place, _DataMount]]:
+    async def _places(self, mounts: list[_DataMount]) -> AsyncIterator[tuple[WatchedMount, _DataMount]]:
         """The local mounts that have not changed yet. Notes the directories on file servers."""
         for mount in mounts:
             if mount.target in self._volumes if mount.is_volume else mount.source in self._directories:
@@ -125,7 +125,7 @@ class TaskWrites:
                 self._shared.add(mount.source)
                 self._has_news.set()
             if storage.local:
-                place = Place(mount.target, storage, is_filled=mount.is_volume)
+                place = WatchedMount(mount.target, storage, is_filled=mount.is_volume)
                 self._mounts.setdefault(place, set()).add(mount)
                 yield place, mount
 
@@ -140,7 +140,7 @@ class TaskWrites:
         paths = ExpectedPaths.of(self._backends.directories)
         return None if mount.is_volume else await asyncio.to_thread(paths.first_use, Path(mount.source))
 
-    def _note(self, place: Place) -> None:
+    def _note(self, place: WatchedMount) -> None:
         for mount in self._mounts[place]:
             if mount.is_volume:
                 self._volumes.add(mount.target)

@@ -47,7 +47,7 @@ _STOP_SIGNALS = (
 )
 
 
-class Entry(NamedTuple):
+class GuardedLease(NamedTuple):
     cgroup_parent: str
     until: float
 
@@ -56,10 +56,10 @@ def now() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-def read(run: Path) -> dict[str, Entry]:
+def read(run: Path) -> dict[str, GuardedLease]:
     """The entries by container id."""
     try:
-        return {id_: Entry(*entry) for id_, entry in json.loads((run / FILE).read_text()).items()}
+        return {id_: GuardedLease(*entry) for id_, entry in json.loads((run / FILE).read_text()).items()}
     except FileNotFoundError:
         return {}
 
@@ -70,11 +70,11 @@ def has_expired(run: Path, container_id: str) -> bool:
     return entry is not None and entry.until <= now()
 
 
-def has_processes(container_id: str, entry: Entry) -> bool:
+def has_processes(container_id: str, entry: GuardedLease) -> bool:
     return not cgroups.is_empty(cgroups.hierarchies(), entry.cgroup_parent, container_id)
 
 
-def write(run: Path, entries: Mapping[str, Entry]) -> None:
+def write(run: Path, entries: Mapping[str, GuardedLease]) -> None:
     """Replaces the file in one step. Raises OSError."""
     new = run / f"{FILE}.new"
     new.write_text(json.dumps(entries))

@@ -25,7 +25,7 @@ def _random_id() -> int:
     return secrets.randbits(64) or 1
 
 
-class History:
+class VersionHistory:
     """The versions of the volumes in one directory."""
 
     def __init__(self, directory: Path, new_id: Callable[[], int] = _random_id) -> None:

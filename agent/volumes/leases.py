@@ -198,9 +198,9 @@ def entries_of(
     needs: Mapping[str, set[str]],
     users: Mapping[str, Sequence[str]],
     until: Mapping[str, float],
-    before: Mapping[str, guard.Entry],
+    before: Mapping[str, guard.GuardedLease],
     parent_of: Callable[[str], str],
-) -> dict[str, guard.Entry]:
+) -> dict[str, guard.GuardedLease]:
     """The guard's new entries. `before` are its current ones.
 
     A container stays listed until it is gone, also if its volume has left this node, or this process does not know its task.
@@ -211,5 +211,5 @@ def entries_of(
     for id_, leases in needs.items():
         earlier = before[id_].until if id_ in before else math.inf
         if (at := min((until.get(each, earlier) for each in leases), default=math.inf)) < math.inf:
-            entries[id_] = guard.Entry(parent_of(id_), at)
+            entries[id_] = guard.GuardedLease(parent_of(id_), at)
     return entries

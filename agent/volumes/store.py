@@ -53,7 +53,7 @@ from agent.host.mounting import unmount
 from agent.volumes.accepted import AcceptedOptions
 from agent.volumes.copies import About, CopyStore
 from agent.volumes.expected import ExpectedVolumes
-from agent.volumes.history import History
+from agent.volumes.history import VersionHistory
 from agent.volumes.mounting import CHECK_TIMEOUT, COPY_TIMEOUT, check_same, fill, is_mounted, mount_volume
 from agent.volumes.plugins.drivers import Drivers
 from agent.volumes.plugins.mounts import Kill, PluginVolumes
@@ -110,7 +110,7 @@ class VolumeStore(VolumeUses):
         # Old contents that were set aside → the volume that has all their writes. They go if a comparison confirms that.
         self.duplicates: dict[str, str] = {}
         self.copies = CopyStore(self._directory)
-        self.history = History(self._directory)
+        self.history = VersionHistory(self._directory)
         self._accepted = AcceptedOptions(self._directory)
         self.expected = ExpectedVolumes(directories.state / "volumes-expected")
         self.plugins = PluginVolumes(self._directory, drivers or Drivers(), self.users, kill)

@@ -12,11 +12,11 @@ from swarm.v1.types_pb2 import Event
 
 from orchestrator.api.listing import MAX_PAGE_BYTES, Predicate, matcher
 from orchestrator.core.store import kinds
-from orchestrator.core.store.history import History
+from orchestrator.core.store.history import EventHistory
 
 
 async def list_events(
-    history: History,
+    history: EventHistory,
     request: overview_pb2.ListEventsRequest,
     now: Callable[[], float],
     is_seen: Callable[[Event], bool] = lambda _: True,

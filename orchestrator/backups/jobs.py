@@ -9,12 +9,12 @@ from typing import Any, NamedTuple
 PERIOD = 2.0  # seconds between two searches for due jobs
 
 
-class Job(NamedTuple):
+class BackupJob(NamedTuple):
     ids: Sequence[str]  # of the nodes and subjects that are busy while it runs
     run: Callable[[], Coroutine[Any, Any, None]]
 
 
-async def run_jobs(due: Callable[[], Iterable[Job]], period: float) -> None:
+async def run_jobs(due: Callable[[], Iterable[BackupJob]], period: float) -> None:
     """Starts the `due` jobs in their order, and skips those that need a busy node or subject. Runs until cancelled."""
     running: dict[str, asyncio.Task[None]] = {}
     async with asyncio.TaskGroup() as group:

@@ -23,7 +23,7 @@ from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.v1.types_pb2 import Cluster, ReadBack, Volume
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
-from orchestrator.backups.jobs import PERIOD, Job, run_jobs
+from orchestrator.backups.jobs import PERIOD, BackupJob, run_jobs
 from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
 from orchestrator.core.volumes.backups import read_back
 from orchestrator.core.volumes.backups.read_back import PARTS, progress_of
@@ -46,11 +46,11 @@ class BackupReader:
         """Runs until cancelled. Each node reads one volume's repository at a time: the one that has waited longest."""
         await run_jobs(partial(self._due_jobs, self.clock.monotonic()), self.period)
 
-    def _due_jobs(self, began: float) -> Iterator[Job]:
+    def _due_jobs(self, began: float) -> Iterator[BackupJob]:
         snapshot = self.store.snapshot()
         for subject in due_subjects(snapshot, self.clock.wall(), self.clock.monotonic() - began):
             ids = [subject.id, subject.home.node_id] if isinstance(subject, Volume) else [subject.id]
-            yield Job(ids, partial(self._attempt_while_wanted, snapshot, subject))
+            yield BackupJob(ids, partial(self._attempt_while_wanted, snapshot, subject))
 
     async def _attempt_while_wanted(self, snapshot: Snapshot, subject: Subject) -> None:
         async with first_failure() as group:

@@ -23,7 +23,7 @@ from swarm.v1.types_pb2 import Node
 
 from orchestrator.core.objects.snapshots import are_snapshots_due, plan_snapshots
 from orchestrator.core.store import Snapshot, copy_of, kinds
-from orchestrator.core.store.jobs import Job, run_jobs
+from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.threads import in_thread
 from orchestrator.features.delivery.clones.keeping import Nodes
@@ -40,9 +40,9 @@ class ReleaseSnapshots:
         """Runs until cancelled."""
         await run_jobs(self.carrier.store, [kinds.RELEASE], self._jobs, supervisor)
 
-    def _jobs(self, snapshot: Snapshot) -> Iterator[Job]:
+    def _jobs(self, snapshot: Snapshot) -> Iterator[ObjectJob]:
         for release in filter(are_snapshots_due, snapshot.releases):
-            yield Job(
+            yield ObjectJob(
                 f"snapshots for release {release.number} of {release.stack}", partial(self._run, release), release.id
             )
 

@@ -35,7 +35,7 @@ from orchestrator.core.objects.backups import backed_up
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.queries.restores import is_running
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.store.jobs import Job, run_jobs
+from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from orchestrator.core.store.threads import in_thread
 from orchestrator.core.volumes.backups.schedule import repository_of
 from orchestrator.features.delivery.releases.carrying import Carrier
@@ -60,11 +60,11 @@ class StackRestores:
         """Runs until cancelled."""
         await run_jobs(self.carrier.store, [kinds.STACK], self._jobs, supervisor)
 
-    def _jobs(self, snapshot: Snapshot) -> Iterator[Job]:
+    def _jobs(self, snapshot: Snapshot) -> Iterator[ObjectJob]:
         for stack in snapshot.table(kinds.STACK):
             if is_running(stack.restore):
                 job = _Restore(self.carrier, self.agent_channel, self.rng, stack)
-                yield Job(f"restore of stack {stack.spec.name}", job.run, stack.restore.id)
+                yield ObjectJob(f"restore of stack {stack.spec.name}", job.run, stack.restore.id)
 
 
 @dataclass

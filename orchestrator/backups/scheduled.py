@@ -28,8 +28,8 @@ from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.v1.types_pb2 import NODE_STATE_READY, BackupPlan, BackupSet, BackupStatus, Cluster, Contents, Volume
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
-from orchestrator.backups.jobs import PERIOD, Job, run_jobs
-from orchestrator.backups.sets import Attempt, BackupSets
+from orchestrator.backups.jobs import PERIOD, BackupJob, run_jobs
+from orchestrator.backups.sets import BackupSets, SetAttempt
 from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
 from orchestrator.core.volumes.backups.dates import next_date
 from orchestrator.core.volumes.backups.read_back import interval_of
@@ -68,18 +68,18 @@ class ScheduledBackups:
         """Runs until cancelled. Each node takes part in one set at a time, because each needs room for a copy."""
         await run_jobs(self._due_jobs, self.period)
 
-    def _due_jobs(self) -> Iterator[Job]:
+    def _due_jobs(self) -> Iterator[BackupJob]:
         snapshot, now = self.store.snapshot(), self.clock.wall()
         if snapshot.nodes.ids_in(NODE_STATE_READY) and awaited_node(snapshot) is None:
             for volume in snapshot.table(kinds.VOLUME):
                 if has_unknown_backups(snapshot, volume):
-                    yield Job([volume.id], partial(self._check, snapshot, volume))
+                    yield BackupJob([volume.id], partial(self._check, snapshot, volume))
         for due in sorted(due_sets(snapshot, now), key=lambda each: each.volumes[0].backup.attempted_at.seconds):
             ids = [id_ for each in due.volumes for id_ in (each.id, each.home.node_id)]
-            yield Job(ids, partial(self._back_up_volumes, snapshot, due))
+            yield BackupJob(ids, partial(self._back_up_volumes, snapshot, due))
         cluster = snapshot.cluster or Cluster()
         if cluster.spec.backups.target and due_at(snapshot, cluster) <= now and not obstacle(snapshot, cluster):
-            yield Job([cluster.id], partial(self._back_up_state, snapshot, cluster))
+            yield BackupJob([cluster.id], partial(self._back_up_state, snapshot, cluster))
 
     async def _back_up_volumes(self, snapshot: Snapshot, due: DueSet) -> None:
         attempt = await BackupSets(self.store, self.agent_channel, self.clock).make(snapshot, due)
@@ -236,7 +236,7 @@ def _spared_sets(snapshot: Snapshot, volume: Volume) -> list[BackupSet]:
     return [label for each in group for label in spared(each.backup, each.spec.backups.target)]
 
 
-def _record_set(status: BackupStatus, attempt: Attempt, plan: BackupPlan, spared_sets: Sequence[BackupSet]) -> None:
+def _record_set(status: BackupStatus, attempt: SetAttempt, plan: BackupPlan, spared_sets: Sequence[BackupSet]) -> None:
     sets = list(status.sets) if status.stored_in == plan.target else []
     if attempt.complete is not None:
         sets.append(BackupSet(at=attempt.complete.at, release_id=attempt.complete.release_id))

@@ -28,15 +28,15 @@ from orchestrator.features.delivery.releases.contents import captured, drift, st
 from orchestrator.stacks.states import has_run
 
 
-class Outcome(NamedTuple):
+class VolumeOutcome(NamedTuple):
     """Of one volume. It has both if only the removal of old backups failed."""
 
     backup: Backup | None = None
     error: SwarmError | None = None
 
 
-class Attempt(NamedTuple):
-    outcomes: dict[str, Outcome]  # by volume
+class SetAttempt(NamedTuple):
+    outcomes: dict[str, VolumeOutcome]  # by volume
     complete: BackupSet | None = None
     set_problem: str = ""  # as in `BackupStatus`
 
@@ -51,25 +51,25 @@ class BackupSets:
     agent_channel: AgentChannel
     clock: Clock
 
-    async def make(self, snapshot: Snapshot, due: DueSet) -> Attempt:
+    async def make(self, snapshot: Snapshot, due: DueSet) -> SetAttempt:
         """If the volumes cannot be captured together, each gets a backup of its own. That is better than none."""
-        outcomes: dict[str, Outcome] = {}
+        outcomes: dict[str, VolumeOutcome] = {}
         label, failures = await self._together(snapshot, due, outcomes)
         if not failures:
             is_complete = not due.is_partial and all(each.backup is not None for each in outcomes.values())
-            return Attempt(outcomes, label if is_complete else None)
+            return SetAttempt(outcomes, label if is_complete else None)
         if len(due.volumes) == 1:
-            return Attempt({due.volumes[0].spec.name: Outcome(error=failures[0])})
+            return SetAttempt({due.volumes[0].spec.name: VolumeOutcome(error=failures[0])})
         for volume in due.volumes:
             if volume.spec.name not in outcomes:
                 alone = await self.make(snapshot, DueSet(due.stack, [volume], is_partial=True))
                 outcomes |= alone.outcomes
         cause = min(failures, key=lambda each: isinstance(each, _Interrupted))
         is_explained = any(each.error for each in outcomes.values())
-        return Attempt(outcomes, set_problem="" if is_explained else str(cause))
+        return SetAttempt(outcomes, set_problem="" if is_explained else str(cause))
 
     async def _together(
-        self, snapshot: Snapshot, due: DueSet, outcomes: dict[str, Outcome]
+        self, snapshot: Snapshot, due: DueSet, outcomes: dict[str, VolumeOutcome]
     ) -> tuple[BackupSet, list[SwarmError]]:
         """Adds to `outcomes`. Returns the set, and the errors of the nodes that have no outcomes."""
         node_ids = sorted({each.home.node_id for each in due.volumes})
@@ -123,12 +123,12 @@ def _label(snapshot: Snapshot, due: DueSet, now: float) -> BackupSet:
     return label
 
 
-def _outcomes(node: Node, volumes: Sequence[Volume], response: BackUpTogetherResponse) -> dict[str, Outcome]:
+def _outcomes(node: Node, volumes: Sequence[Volume], response: BackUpTogetherResponse) -> dict[str, VolumeOutcome]:
     """Raises FailedPrecondition. A node's word counts only for the volumes that it was asked for."""
     results, found = {each.volume: each for each in response.results}, {}
     for name in (each.spec.name for each in volumes):
         if (result := results.get(name)) is None:
             raise FailedPrecondition(f'node "{node_name(node)}" has not finished the backup')
         error = kind_named(result.error_kind)(f'node "{node_name(node)}": {result.error}') if result.error else None
-        found[name] = Outcome(result.backup if result.HasField("backup") else None, error)
+        found[name] = VolumeOutcome(result.backup if result.HasField("backup") else None, error)
     return found

@@ -19,7 +19,7 @@ from orchestrator.client.exec_session import CLOSE_TIMEOUT, ExecSession
 Connect = Callable[[AsyncIterator[inside.ConnectRequest]], AsyncIterable[inside.ConnectResponse]]
 
 
-class Streams(Protocol):
+class StandardStreams(Protocol):
     """The user's standard streams."""
 
     async def read(self) -> bytes:
@@ -44,7 +44,7 @@ class CommandSession:
         self._finished = asyncio.Event()  # and all output is written
         self._connection = 0  # counts the connections that were lost
 
-    async def run(self, streams: Streams) -> int:
+    async def run(self, streams: StandardStreams) -> int:
         """Returns the exit code; 0 if the user detached. Raises SwarmError if the command cannot be reached."""
         reader = asyncio.create_task(self._forward_input(streams))
         connection = asyncio.create_task(self._stay_connected(streams))
@@ -79,14 +79,14 @@ class CommandSession:
         self._session.resize(rows, columns)
         self._changed.beat()
 
-    async def _forward_input(self, streams: Streams) -> None:
+    async def _forward_input(self, streams: StandardStreams) -> None:
         is_open = self._session.opening.stdin
         while is_open:
             await self._changed.wait_until(lambda: self._session.accepts_input)
             is_open = self._session.send_input(await streams.read())
             self._changed.beat()
 
-    async def _stay_connected(self, streams: Streams) -> None:
+    async def _stay_connected(self, streams: StandardStreams) -> None:
         while True:
             failure = None
             try:
@@ -109,7 +109,7 @@ class CommandSession:
             else:
                 await self._changed.wait()
 
-    async def _receive(self, response: inside.ConnectResponse, streams: Streams) -> None:
+    async def _receive(self, response: inside.ConnectResponse, streams: StandardStreams) -> None:
         for frame in self._session.receive(response):
             if not self._session.detached:
                 with suppress(OSError):  # the owner of the streams notices the disconnect

@@ -29,7 +29,7 @@ _READY = "swarm-is-connected"
 
 
 @dataclass(frozen=True)
-class Destination:
+class SshDestination:
     options: tuple[str, ...]  # of ssh
     host: str
     run_directory: str
@@ -53,13 +53,13 @@ class Destination:
             return b""
 
 
-def parse(address: str) -> Destination:
+def parse(address: str) -> SshDestination:
     """Raises InvalidArgument."""
     found = _ADDRESS.fullmatch(address)
     if found is None or not 0 < int(found["port"] or 22) < 65536:
         raise InvalidArgument(f"--host {address} is no address for ssh; write ssh://[USER@]HOST[:PORT][/RUN-DIRECTORY]")
     options = [word for flag, key in (("-l", "user"), ("-p", "port")) if found[key] for word in (flag, found[key])]
-    return Destination(tuple(options), found["host"].strip("[]"), (found["path"] or "").rstrip("/") or "/run/swarm")
+    return SshDestination(tuple(options), found["host"].strip("[]"), (found["path"] or "").rstrip("/") or "/run/swarm")
 
 
 def socket_directory() -> Path:
@@ -70,10 +70,10 @@ def socket_directory() -> Path:
     return Path(directory if _USABLE_FOR_SOCKETS.fullmatch(directory) else "/tmp")
 
 
-class Connection:
+class SshConnection:
     """An `ssh` that stays logged in until it is closed or this process exits. `directory` is for its sockets."""
 
-    def __init__(self, destination: Destination) -> None:
+    def __init__(self, destination: SshDestination) -> None:
         self.destination = destination
         self.directory = Path(tempfile.mkdtemp(prefix="swarm-ssh-", dir=socket_directory()))
         self._ssh: subprocess.Popen[bytes] | None = None
@@ -121,7 +121,7 @@ class Connection:
         self._remover.communicate()
 
 
-def _failure(log: str, far: Destination) -> FailedPrecondition | Unavailable:
+def _failure(log: str, far: SshDestination) -> FailedPrecondition | Unavailable:
     advice = f"`{far.command}` must work first"
     if "Host key verification failed" in log:
         what = "has changed" if "HAS CHANGED" in log else "is not known"

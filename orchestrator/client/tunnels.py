@@ -87,7 +87,7 @@ class _Tunnel:
         # The user's own forwardings would keep their ports after the command.
         options = ["-S", str(self._master), "-o", "ClearAllForwardings=yes", "-o", "StreamLocalBindUnlink=yes"]
         options += ["-o", "ControlMaster=yes", "-o", f"ControlPersist={self._persist}"]
-        with closing(ssh.Connection(self._far)) as connection:
+        with closing(ssh.SshConnection(self._far)) as connection:
             connection.open(options, timeout=timeout)
             self._attach()
         there = self._far.run_directory

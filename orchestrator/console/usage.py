@@ -40,7 +40,7 @@ class Share(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Host:
+class MeasuredHost:
     """What a node uses, with all its processes."""
 
     cpus: Share
@@ -64,7 +64,7 @@ class TaskUsage(NamedTuple):
 
 @dataclass(frozen=True)
 class Usage:
-    hosts: Mapping[str, Host] = field(default_factory=dict)  # by node id
+    hosts: Mapping[str, MeasuredHost] = field(default_factory=dict)  # by node id
     tasks: Mapping[str, TaskUsage] = field(default_factory=dict)  # by task id
 
     def of(self, task_ids: Iterable[str]) -> TaskUsage | None:
@@ -94,7 +94,7 @@ def between(before: inside.LookResponse, now: inside.LookResponse) -> Usage:
     hosts, tasks = {each.node_id: each for each in before.hosts}, {each.task_id: each for each in before.tasks}
     return Usage(
         {
-            each.node_id: Host(
+            each.node_id: MeasuredHost(
                 Share(_cpus(hosts[each.node_id], each), each.cpus),
                 Share(each.memory_bytes, each.memory_limit),
                 Share(each.disk_bytes, each.disk_limit),
@@ -115,12 +115,12 @@ def _cpus(before: inside.HostUsage | inside.TaskUsage, now: inside.HostUsage | i
     return max(0.0, now.cpu_seconds - before.cpu_seconds) / passed if passed > 0 else 0.0
 
 
-def meters(host: Host | None, *, exact: bool = False) -> Markup | None:
+def meters(host: MeasuredHost | None, *, exact: bool = False) -> Markup | None:
     """The bars of a node. `exact` adds the amounts."""
     return None if host is None else tag("ul", *_bars(host, exact), class_="meters")
 
 
-def _bars(host: Host, exact: bool) -> Iterator[Markup]:
+def _bars(host: MeasuredHost, exact: bool) -> Iterator[Markup]:
     cpus = f"{cpu_count(host.cpus.used)} of {host.cpus.size:g}"
     memory, disk = (f"{words.size(share.used)} of {words.size(share.size)}" for share in (host.memory, host.disk))
     for name, share, amount in (("CPU", host.cpus, cpus), ("Memory", host.memory, memory), ("Disk", host.disk, disk)):

@@ -132,7 +132,7 @@ class Restart(Setting):
             raise InvalidArgument(f"--restart {given['restart']!r}: {error}") from error
 
 
-class Networks(Setting):
+class ContainerNetworks(Setting):
     """The first network is the container's network mode. `--network-alias`, `--ip`, `--mac-address` and `--link` apply to
     it."""
 
@@ -252,7 +252,7 @@ SETTINGS: Sequence[Setting] = [
     Ports("publish", "ports", "PORTS", "8080:80, 53:53/udp or 127.0.0.1:8080:80", noun="", short="p"),
     Switch("publish-all", "publish_all", "Each exposed port gets a free port of the host", short="P"),
     Exposed("expose", "exposed", "PORT", "Port that the container listens on", noun="", maximum=MAX_CONTAINER_PORTS),
-    Networks(),
+    ContainerNetworks(),
     Switch("interactive", "stdin", "Keep standard input open", short="i"),
     Switch("rm", "auto_remove", "Remove the container when it exits"),
     One("stop-timeout", "task.container.stop_grace_period", Seconds("SECONDS"), "Between stop signal and kill (default 10)"),

@@ -19,13 +19,13 @@ from swarm.v1 import inside_pb2 as inside
 from swarm.v1.containers_pb2 import LocalContainer
 
 from orchestrator.client import detach_keys
-from orchestrator.client.aio_exec import CommandSession, Connect, Streams
+from orchestrator.client.aio_exec import CommandSession, Connect, StandardStreams
 from orchestrator.docker.containers import docker_id
 from orchestrator.docker.exec import inspected, read_exec
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import acting
-from orchestrator.docker_api.router import Routes, frame, raw_stream
+from orchestrator.docker_api.router import HttpRoutes, frame, raw_stream
 
 MAX_KNOWN = 1000  # commands; the oldest that do not run are dropped
 MAX_ACTION = 4096  # characters of an event's command line; the node keeps its latest events in memory
@@ -35,7 +35,7 @@ CANNOT_START = 126  # Docker's exit code for a command that could not start
 
 
 @dataclass
-class Command:
+class ExecInstance:
     """A command of `docker exec`."""
 
     id: str
@@ -98,13 +98,13 @@ class _DetachedClient:
 def exec_routes(
     prepare: Callable[[Call, inside.Opening], Awaitable[LocalContainer]],
     connect: Callable[[Call], Connect],
-    known: dict[str, Command],
-) -> Routes:
+    known: dict[str, ExecInstance],
+) -> HttpRoutes:
     """`prepare` returns the request's container, and raises SwarmError if the command cannot run there. `connect`
     finds the service that runs the commands. `known` gets them, by their ids."""
-    routes = Routes()
+    routes = HttpRoutes()
 
-    def get(call: Call) -> Command:
+    def get(call: Call) -> ExecInstance:
         if call.name not in known:
             raise NotFound(f"No such exec instance: {call.name}")
         return known[call.name]
@@ -121,7 +121,7 @@ def exec_routes(
             known.pop(next((each.id for each in known.values() if not each.is_running), ""), None)
         id_ = secrets.token_hex(32)
         unwanted = frozenset(stream for key, stream in _STREAMS.items() if body.get(key) is False)
-        command = known[id_] = Command(id_, opening, keys, docker_id(container), unwanted)
+        command = known[id_] = ExecInstance(id_, opening, keys, docker_id(container), unwanted)
         await command.report(call, "exec_create")
         return {"Id": id_}
 
@@ -172,7 +172,7 @@ def exec_routes(
     return routes
 
 
-async def _start_detached(call: Call, command: Command, session: CommandSession) -> None:
+async def _start_detached(call: Call, command: ExecInstance, session: CommandSession) -> None:
     """Returns when the command runs. Raises SwarmError if it cannot start."""
     client = _DetachedClient()
     command.waiting = asyncio.create_task(_run(call, command, session, client))
@@ -185,7 +185,9 @@ async def _start_detached(call: Call, command: Command, session: CommandSession)
         raise command.waiting.result() or FailedPrecondition(client.message or "the command failed")
 
 
-async def _run(call: Call, command: Command, session: CommandSession, client: Streams) -> SwarmError | None:
+async def _run(
+    call: Call, command: ExecInstance, session: CommandSession, client: StandardStreams
+) -> SwarmError | None:
     """Notes how the command ends. Returns the error if it cannot be reached."""
     try:
         command.exit_code = await session.run(client)

@@ -60,7 +60,7 @@ _STATUS: dict[type[SwarmError], int] = {
 Handler = Callable[[Call], Awaitable[Any]]
 
 
-class Route(NamedTuple):
+class HttpRoute(NamedTuple):
     method: str
     path: str
     pattern: re.Pattern[str]
@@ -68,11 +68,11 @@ class Route(NamedTuple):
     handler: Handler
 
 
-class Routes:
+class HttpRoutes:
     """The endpoints of one module."""
 
     def __init__(self) -> None:
-        self.all: list[Route] = []
+        self.all: list[HttpRoute] = []
 
     def add(self, method: str, path: str, status: int = 200) -> Callable[[Handler], Handler]:
         """`{name}` in the path is the name of an object. Names of images may have slashes: `{image}`. Both are `call.name`.
@@ -80,7 +80,7 @@ class Routes:
         pattern = re.compile(path.replace("{name}", "(?P<name>[^/]+)").replace("{image}", "(?P<name>.+)"))
 
         def added(handler: Handler) -> Handler:
-            self.all.append(Route(method, path, pattern, status, handler))
+            self.all.append(HttpRoute(method, path, pattern, status, handler))
             return handler
 
         return added
@@ -89,7 +89,7 @@ class Routes:
 class DockerApi:
     """Handles requests. If two routes match a path, the first wins."""
 
-    def __init__(self, routes: Iterable[Routes], managers: Managers, node: Node | None = None) -> None:
+    def __init__(self, routes: Iterable[HttpRoutes], managers: Managers, node: Node | None = None) -> None:
         self.routes = [route for each in routes for route in each.all]
         self._managers, self._node = managers, node
 

@@ -22,11 +22,11 @@ from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node import dropped_warnings, host_info
 from orchestrator.docker_api.node.lookup import all_containers
 from orchestrator.docker_api.remote import state_of
-from orchestrator.docker_api.router import Routes
+from orchestrator.docker_api.router import HttpRoutes
 from orchestrator.docker_api.swarm import lookup
 from orchestrator.docker_api.swarm.changes import RESOLVE_TIMEOUT
 
-routes = Routes()
+routes = HttpRoutes()
 
 
 @routes.add("GET", "/_ping")

@@ -155,7 +155,7 @@ async def _add_namespace(namespace: str) -> None:
         await process.run(["ip", "netns", "add", namespace])  # pyroute2 would fork: see `socket_in`
 
 
-class Route(NamedTuple):
+class HostRoute(NamedTuple):
     subnet: ipaddress.IPv4Network
     interface: str  # empty for a route over several interfaces
 
@@ -165,12 +165,12 @@ class Route(NamedTuple):
         return self.subnet.prefixlen < SHORTEST_ROUTE
 
 
-async def routes(namespace: str = "") -> list[Route]:
+async def routes(namespace: str = "") -> list[HostRoute]:
     """The IPv4 routes in all tables of a namespace, or of the machine."""
     async with _netlink(namespace) as netlink:
         names = {link["index"]: link.get("ifname") async for link in await netlink.get_links()}
         return [
-            Route(
+            HostRoute(
                 ipaddress.IPv4Network((route.get("dst") or 0, route["dst_len"]), strict=False),
                 names.get(route.get("oif"), ""),
             )

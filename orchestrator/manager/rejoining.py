@@ -13,7 +13,7 @@ from typing import Any
 
 from swarm.basics.errors import FailedPrecondition, PermissionDenied
 from swarm.enrolment import rejoining
-from swarm.enrolment.renewal import Files
+from swarm.enrolment.renewal import CertificateStore
 from swarm.v1.types_pb2 import Cluster
 
 from orchestrator.core.identity.membership import node_validity
@@ -30,7 +30,7 @@ def rejoin(options: OfflineOptions, now: float) -> dict[str, Any]:
     """The token is the last line of stdin. The result has the managers' addresses, if the swarm named them."""
     paths, keys = options.paths, keys_of(options.paths)
     token = sys.stdin.read().rpartition("\n")[2]
-    places: list[Files] = [keys, paths.certificates] if keys.locked_at else [paths.certificates]
+    places: list[CertificateStore] = [keys, paths.certificates] if keys.locked_at else [paths.certificates]
     if token:
         managers = asyncio.run(rejoining.rejoin(token, options.join, places[0]))
         for files in places[1:]:
@@ -52,7 +52,7 @@ def rejoin(options: OfflineOptions, now: float) -> dict[str, Any]:
     return {"managers": []}
 
 
-def _extend(files: Files, cluster: Cluster, now: float) -> None:
+def _extend(files: CertificateStore, cluster: Cluster, now: float) -> None:
     """The certificate keeps its date of issue. Managers trust a new one for a minute even if they do not know its node,
     which would let a removed manager in. It is also past half of its life, so the leader replaces it at once."""
     sign_again(files, cluster, files.read().peer.issued_at, now + node_validity(cluster) / 2)

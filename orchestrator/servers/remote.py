@@ -42,7 +42,7 @@ set -e; umask 022; cd /
 _FORBIDDEN = re.compile("(?<!/)sudoers|not allowed|may not run|afraid I can't do that")
 
 
-class Result(NamedTuple):
+class ScriptResult(NamedTuple):
     code: int
     out: str
     err: str
@@ -66,7 +66,7 @@ class Server:
             raise InvalidArgument(f"{name!r} is no destination for ssh; write [USER@]HOST[:PORT]") from None
         if "/" in self.name:
             raise InvalidArgument(f"{name!r} has a path; write [USER@]HOST[:PORT]")
-        self._connection: ssh.Connection | None = None
+        self._connection: ssh.SshConnection | None = None
         self._sudo = ""
         self._password = b""
 
@@ -82,7 +82,7 @@ class Server:
         stdin: bytes = b"",
         timeout: float = 60.0,
         check: bool = True,
-    ) -> Result:
+    ) -> ScriptResult:
         """Runs a script of `sh -e`, or a list of words. Raises Unavailable, DeadlineExceeded, and with `check`
         FailedPrecondition if the script fails."""
         text = _PREAMBLE + (script if isinstance(script, str) else shlex.join(script))
@@ -110,7 +110,7 @@ class Server:
             else rm -r "$directory"; exit 1; fi"""
         return self.run(script, stdin=data, timeout=UPLOAD_TIMEOUT).out
 
-    def _call(self, command: str, stdin: bytes, timeout: float) -> Result:
+    def _call(self, command: str, stdin: bytes, timeout: float) -> ScriptResult:
         if self._connection is None:
             raise Unavailable("the connection is closed")
         if not self._connection.is_open:
@@ -127,7 +127,7 @@ class Server:
         if done.returncode == ssh.FAILED or done.returncode < 0:
             raise Unavailable("the ssh connection broke")
         out, err = (data.decode(errors="replace").split(f"{_START}\n", 1)[-1] for data in (done.stdout, done.stderr))
-        return Result(done.returncode, out, err)
+        return ScriptResult(done.returncode, out, err)
 
     def _sharing(self, master: str) -> list[str]:
         assert self._connection is not None
@@ -135,7 +135,7 @@ class Server:
         return ["-S", str(self._connection.directory / "s"), *(word for one in options for word in ("-o", one))]
 
     def _open(self, *, ask: bool) -> None:
-        self._connection = self._connection or ssh.Connection(self._destination)
+        self._connection = self._connection or ssh.SshConnection(self._destination)
         (self._connection.directory / "s").unlink(missing_ok=True)
         self._connection.open(self._sharing("yes"), ask=ask)
 
@@ -162,7 +162,7 @@ class Server:
             self._sudo, self._password = sudo, line
         return accepted
 
-    def _admitted(self, result: Result) -> bool:
+    def _admitted(self, result: ScriptResult) -> bool:
         """Whether sudo ran the command. Raises FailedPrecondition if no password would help."""
         if result.code and _FORBIDDEN.search(result.err):
             raise FailedPrecondition(f"{self.user} may not run commands with sudo; log in as root")

@@ -12,7 +12,7 @@ from swarm.v1.stacks_pb2 import StackContents
 from swarm.v1.types_pb2 import FileSpec, ServiceSpec
 
 from orchestrator.stacks.model import KINDS, CurrentObjects, Stack
-from orchestrator.stacks.plan import Create, DropRoutes, Plan, Remove, Vacate
+from orchestrator.stacks.plan import Create, DropRoutes, Remove, StackPlan, Vacate
 
 MAX_SPEC_BYTES = 300 << 10  # with their ids and lines, two releases must fit into one entry of the log
 _BYTES_PER_OBJECT = 100  # besides its spec: an id and a line. Those of services fit into the rest of the entry
@@ -84,7 +84,7 @@ def _unique(specs: Iterable[Any]) -> list[Any]:
     return list({spec.name: spec for spec in specs}.values())
 
 
-def check_request(stack: Stack, plan: Plan, key: bytes) -> CheckStackRequest:
+def check_request(stack: Stack, plan: StackPlan, key: bytes) -> CheckStackRequest:
     """Asks whether the managers would accept the plan. `key` is for the digests of files."""
     request = CheckStackRequest(key=key)
     for kind, files in (("secret", stack.secrets), ("config", stack.configs)):

@@ -118,7 +118,7 @@ Step = Create | Update | Vacate | DropRoutes | Remove
 
 
 @dataclass(frozen=True)
-class Plan:
+class StackPlan:
     """If there are `refusals`, the steps must not be executed."""
 
     steps: Sequence[Step]
@@ -133,7 +133,7 @@ class Plan:
         return [step for step in (*self.steps, *self.pruned) if not isinstance(step, Update) or step.is_change]
 
 
-def plan(stack: Stack, current: CurrentObjects, *, prune: bool = False) -> Plan:
+def plan(stack: Stack, current: CurrentObjects, *, prune: bool = False) -> StackPlan:
     """`prune`: also remove the objects of the stack that its files no longer name."""
     services = current.by_name("service")
     ordered = deployment_order(stack.services, [service.spec for service in services.values()])
@@ -154,7 +154,7 @@ def plan(stack: Stack, current: CurrentObjects, *, prune: bool = False) -> Plan:
             postpone_declarations(result, stored.spec)
             steps.append(Update("service", stored, written, result, taken=taken))
     pruned = [step for step in unused if step not in handover]
-    return Plan(
+    return StackPlan(
         [*steps, *_drops(routes, pruned)],
         pruned,
         refusals=list(checks.refusals(stack, current, prune=prune)),

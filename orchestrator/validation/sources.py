@@ -31,18 +31,18 @@ _VARIABLE = re.compile("[A-Za-z_][A-Za-z0-9_]*")
 _RESERVED = re.compile("(LD|GRPC|SWARM|SWARMCTL|_SWARMCTL)_.*|PATH|HOME")  # they would steer the process that deploys
 
 
-class Server(NamedTuple):
+class GitServer(NamedTuple):
     host: str
     port: int
 
 
-def server_of(url: str) -> Server:
+def server_of(url: str) -> GitServer:
     """Raises InvalidArgument. The error does not repeat the URL, which may have a password."""
     for pattern, default_port in _URLS:
         if (found := pattern.fullmatch(url)) and 0 < (
             port := int(found.groupdict().get("port") or default_port)
         ) < 65536:
-            return Server(found["host"], port)
+            return GitServer(found["host"], port)
     if url.startswith("https://") and "@" in url.split("/")[2]:
         raise refuse("url", "everybody could read credentials in it; give them with --username and --password-stdin")
     raise refuse("url", "write it as https://HOST/PATH, ssh://USER@HOST[:PORT]/PATH or USER@HOST:PATH")

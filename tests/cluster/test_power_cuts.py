@@ -18,7 +18,7 @@ import pytest
 from swarm.host import durable
 from swarm.identity.peers import TlsFiles
 
-from agent.volumes.history import History
+from agent.volumes.history import VersionHistory
 from orchestrator.lab import hosts
 from orchestrator.lab.disks import Disk
 from orchestrator.servers.installation import installing, layout
@@ -86,7 +86,7 @@ class Write:
 
     def branches(self) -> set[int]:
         """Of the volume's version, by which the managers compare it with copies and backups."""
-        about = History(self.state / "volumes").read(self.name)
+        about = VersionHistory(self.state / "volumes").read(self.name)
         return {branch.id for branch in about.version.branches} if about else set()
 
     def check_service(self, branches: set[int]) -> None:

@@ -39,7 +39,7 @@ _MEASURED_AT_ONCE = 200
 
 
 @dataclass(eq=False)
-class Entry:
+class CacheEntry:
     directory: Path
     type: str
     key: str
@@ -90,7 +90,7 @@ class BuildCache:
         self._max_bytes = max_bytes
         self._now = now
         self._boot_id = boot_id
-        self._entries: dict[str, Entry] = {}  # by id, oldest first
+        self._entries: dict[str, CacheEntry] = {}  # by id, oldest first
         self._locks: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
         self._abandoned: list[Path] = []
 
@@ -105,7 +105,7 @@ class BuildCache:
         """The same lock for all builds that ask for this key at the same time."""
         return self._locks.setdefault(key, asyncio.Lock())
 
-    def take(self, key: str, *, unused: bool = False) -> Entry | None:
+    def take(self, key: str, *, unused: bool = False) -> CacheEntry | None:
         """Returns the newest entry with this key. It is not removed before `release`.
 
         Sync the directory of a cache mount before a step changes it."""
@@ -119,12 +119,12 @@ class BuildCache:
                 return self.hold(entry)
         return None
 
-    def hold(self, entry: Entry) -> Entry:
+    def hold(self, entry: CacheEntry) -> CacheEntry:
         """Like `take`, for a step's entry that the caller has just found."""
         entry.users += 1
         return entry
 
-    def in_series(self, series: str) -> Iterator[Entry]:
+    def in_series(self, series: str) -> Iterator[CacheEntry]:
         """Yields the entries of a series, newest first."""
         return (each for each in reversed(self._entries.values()) if each.series == series and each.files.is_dir())
 
@@ -135,9 +135,9 @@ class BuildCache:
             self._write(entry)
 
     @contextlib.asynccontextmanager
-    async def new(self, type_: str, key: str, description: str) -> AsyncIterator[Entry]:
+    async def new(self, type_: str, key: str, description: str) -> AsyncIterator[CacheEntry]:
         """Yields an entry whose `files` are empty. If the block succeeds, the entry is added and taken. Raises OSError."""
-        entry = Entry(self._directory / secrets.token_hex(12), type_, key, description, 0, 0, users=1)
+        entry = CacheEntry(self._directory / secrets.token_hex(12), type_, key, description, 0, 0, users=1)
         try:
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)  # the files may be setuid root
             entry.files.mkdir(parents=True)
@@ -150,13 +150,13 @@ class BuildCache:
             raise
         self._entries[entry.id] = entry
 
-    def _write(self, entry: Entry) -> None:
+    def _write(self, entry: CacheEntry) -> None:
         fields = {name: getattr(entry, name) for name in ("type", "key", "description", "created_at", "series")}
         draft = entry.directory / "entry.new"
         draft.write_text(json.dumps({**fields, "boot_id": self._boot_id()}))
         draft.rename(entry.directory / "entry.json")
 
-    def release(self, entries: Iterable[Entry]) -> None:
+    def release(self, entries: Iterable[CacheEntry]) -> None:
         """Ends a use of each entry. The first one counts as the least recently used."""
         for entry in entries:
             entry.users -= 1
@@ -166,7 +166,7 @@ class BuildCache:
             with contextlib.suppress(OSError):
                 os.utime(entry.directory / "entry.json", (entry.used_at, entry.used_at))
 
-    def set_layer(self, entry: Entry, digest: str, size_bytes: int | None = None) -> None:
+    def set_layer(self, entry: CacheEntry, digest: str, size_bytes: int | None = None) -> None:
         """Call it before the files are lent. Raises OSError."""
         entry.layer, entry.size_bytes = digest, size_bytes or entry.size_bytes
         self._write(entry)
@@ -236,19 +236,21 @@ class BuildCache:
                 entry.synced = True
 
 
-def _read_all(directory: Path, boot_id: str) -> tuple[list[Entry], list[Path]]:
+def _read_all(directory: Path, boot_id: str) -> tuple[list[CacheEntry], list[Path]]:
     """Returns the entries, and the directories that hold none."""
     found = {path: _read(path, boot_id) for path in directory.glob("*")}
     return [entry for entry in found.values() if entry], [path for path, entry in found.items() if not entry]
 
 
-def _read(directory: Path, boot_id: str) -> Entry | None:
+def _read(directory: Path, boot_id: str) -> CacheEntry | None:
     try:
         path = directory / "entry.json"
         fields = json.loads(path.read_bytes())
         same_boot = fields["boot_id"] == boot_id
         key = fields.get("layer_key") or fields["key"]  # up to level 10, the key of a layer had its own name
-        entry = Entry(directory, fields["type"], key, fields["description"], fields["created_at"], path.stat().st_mtime)
+        entry = CacheEntry(
+            directory, fields["type"], key, fields["description"], fields["created_at"], path.stat().st_mtime
+        )
         entry.series = fields.get("series", "")
     except (OSError, ValueError, KeyError, TypeError):
         return None

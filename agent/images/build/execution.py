@@ -15,7 +15,7 @@ from swarm.concurrency.task_groups import first_failure
 
 from agent.host.disk import disk_error, within_room
 from agent.images.build import graph, keys
-from agent.images.build.cache import BuildCache, Entry
+from agent.images.build.cache import BuildCache, CacheEntry
 from agent.images.build.files import copying
 from agent.images.build.files.digests import Digests
 from agent.images.build.files.sources import hint_for
@@ -24,7 +24,7 @@ from agent.images.build.progress import Progress, StepReport, printable
 from agent.images.build.retention import STEP
 from agent.images.build.run.runner import Runner
 from agent.images.build.snapshots import MAX_LAYERS, Snapshot, Workspace
-from agent.images.build.sources import Fetched, Sources, context_patterns
+from agent.images.build.sources import BuildSources, Fetched, context_patterns
 
 MAX_PARALLEL = max(4, 2 * (os.cpu_count() or 1))  # steps of one build
 MAX_REMEMBERED = 2000  # digests of files in snapshots
@@ -38,18 +38,18 @@ class SourceDigests:
         self.files = files
         self._known: dict[str, str] = {}
 
-    async def of_copy(self, sources: Sources, copy: graph.Copy) -> str:
+    async def of_copy(self, sources: BuildSources, copy: graph.Copy) -> str:
         trees = [source.tree for source in copy.sources]
         return await self._digest(sources, trees, copy, lambda roots: self.files.of_copy(copy, roots))
 
-    async def of_mount(self, sources: Sources, tree: graph.Tree, path: str) -> str:
+    async def of_mount(self, sources: BuildSources, tree: graph.Tree, path: str) -> str:
         if tree in sources.snapshots and not path.strip("/."):
             return sources.snapshots[tree].identity  # reading a whole image would take longer than most steps
         return await self._digest(sources, [tree], path, lambda roots: self.files.of(roots[0], path, hint_for(tree)))
 
     async def _digest(
         self,
-        sources: Sources,
+        sources: BuildSources,
         trees: Sequence[graph.Tree],
         selection: object,
         read: Callable[[list[Path]], Awaitable[str]],
@@ -79,7 +79,7 @@ class Execution:
         cache: BuildCache,
         digests: SourceDigests,
         workspace: Workspace,
-        sources: Sources,
+        sources: BuildSources,
         runner: Runner,
         *,
         progress: Progress,
@@ -107,7 +107,7 @@ class Execution:
         self._patterns: Mapping[str, Sequence[str]] = {}
         self._executed: set[str] = set()  # keys of steps
         self._emptied: set[str] = set()  # keys of cache mounts
-        self.taken: list[Entry] = []
+        self.taken: list[CacheEntry] = []
 
     async def snapshot_of(self, result: graph.Tree) -> Snapshot:
         """Builds `result`. The first failure cancels all other steps. Call it once."""
@@ -163,7 +163,7 @@ class Execution:
         inputs = keys.step_key(parent.inputs, step.operation, self._portable(step, digests, mounts), settings)
         return replace(self._workspace.after(parent, *entries), inputs=inputs)
 
-    def _cached(self, key: str, series: Series | None) -> list[Entry]:
+    def _cached(self, key: str, series: Series | None) -> list[CacheEntry]:
         """The series goes first, so that another kind of build does not change the id of the deployed image."""
         if series is not None and (entries := series.cached()):
             return entries
@@ -179,7 +179,7 @@ class Execution:
         *,
         key: str,
         series: Series | None,
-    ) -> list[Entry]:
+    ) -> list[CacheEntry]:
         """Returns a whole result, or a base and its patch, and adds them to `taken`."""
         listing = None
         if series is not None and isinstance(copy := step.operation, graph.Copy):
@@ -226,7 +226,12 @@ class Execution:
         return digests, {}
 
     async def _execute(
-        self, step: graph.Step, parent: Snapshot, entry: Entry, mounts: Mapping[graph.Mount, str], report: StepReport
+        self,
+        step: graph.Step,
+        parent: Snapshot,
+        entry: CacheEntry,
+        mounts: Mapping[graph.Mount, str],
+        report: StepReport,
     ) -> None:
         operation = step.operation
         async with AsyncExitStack() as stack:
@@ -275,7 +280,7 @@ def _as_root(tree: graph.Tree) -> graph.Tree:
     return graph.Step(graph.Scratch(), copy, Location("--build-context", 1), "[internal] copy the build context")
 
 
-async def _roots(sources: Sources, trees: Sequence[graph.Tree], stack: AsyncExitStack) -> list[Path]:
+async def _roots(sources: BuildSources, trees: Sequence[graph.Tree], stack: AsyncExitStack) -> list[Path]:
     roots = {tree: await stack.enter_async_context(sources.mounted(tree)) for tree in dict.fromkeys(trees)}
     return [roots[tree] for tree in trees]
 

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from agent.host.disk import within_room
 from agent.images.build import graph, keys
-from agent.images.build.cache import BuildCache, Entry
+from agent.images.build.cache import BuildCache, CacheEntry
 from agent.images.build.files import copying, patches
 from agent.images.build.files.patches import Listing
 from agent.images.build.retention import STEP
@@ -45,7 +45,7 @@ class Series:
     name: str
     key: str
 
-    def cached(self) -> list[Entry]:
+    def cached(self) -> list[CacheEntry]:
         """A whole result, or a base and its patch, or nothing."""
         for base in self.cache.in_series(self.name):
             if base.key == self.key:
@@ -54,7 +54,7 @@ class Series:
                 return [self.cache.hold(base), patch]
         return []
 
-    async def patched(self, copy: graph.Copy, source: Path, listing: Listing, parent: Snapshot) -> list[Entry]:
+    async def patched(self, copy: graph.Copy, source: Path, listing: Listing, parent: Snapshot) -> list[CacheEntry]:
         """The base and a new patch, or nothing if the step needs a whole layer. Raises SwarmError and OSError."""
         base = next(self.cache.in_series(self.name), None)
         if base is None:
@@ -67,8 +67,8 @@ class Series:
             self.cache.release([base])
 
     async def _write_patch(
-        self, base: Entry, copy: graph.Copy, source: Path, listing: Listing, parent: Snapshot
-    ) -> Entry | None:
+        self, base: CacheEntry, copy: graph.Copy, source: Path, listing: Listing, parent: Snapshot
+    ) -> CacheEntry | None:
         before = await asyncio.to_thread(patches.read_listing, base.listing)
         if before is None:
             return None
@@ -87,11 +87,11 @@ class Series:
         base.patched_bytes += patch.size
         return entry
 
-    async def make_base(self, entry: Entry, listing: Listing) -> None:
+    async def make_base(self, entry: CacheEntry, listing: Listing) -> None:
         """Call it before the whole result `entry` is added to the cache. Raises OSError."""
         await asyncio.to_thread(patches.write_listing, listing, entry.listing)
         entry.series = self.name
 
-    def _patch_key(self, base: Entry) -> str:
+    def _patch_key(self, base: CacheEntry) -> str:
         """Up to level 10, patches could delete files. They have other keys, so no build finds them."""
         return keys.digest_of("patch without deletions", base.id, self.key)

@@ -19,7 +19,7 @@ from swarm.concurrency.cancellation import run_shielded
 from agent.host import mounting
 from agent.host.disk import remove_tree
 from agent.host.mounting import OverlayMounter
-from agent.images.build.cache import Entry
+from agent.images.build.cache import CacheEntry
 from agent.images.storage.rootfs import PLAIN, VOLATILE, copy_tree
 
 MAX_LAYERS = 127  # about as many as fit into the options of a container's mount; Docker has a similar limit
@@ -34,11 +34,11 @@ class Snapshot:
     base: Mapping[str, Any] = field(default_factory=dict)  # the configuration of the base image
     layers: int = 0
     parent: Snapshot | None = None
-    entry: Entry | None = None
+    entry: CacheEntry | None = None
     inputs: str = ""  # a digest of the base, operations and files that led to it; the same on all nodes
     is_patch: bool = False  # `entry` belongs to the same step as that of `parent`
 
-    def steps(self) -> list[tuple[Snapshot, Entry, bool]]:
+    def steps(self) -> list[tuple[Snapshot, CacheEntry, bool]]:
         """The parent, the entry and `is_patch` of each layer since the base image, in their order."""
         return [*self.parent.steps(), (self.parent, self.entry, self.is_patch)] if self.parent and self.entry else []
 
@@ -72,7 +72,7 @@ class Workspace:
         finally:
             await run_shielded(remove_tree(path))
 
-    def after(self, parent: Snapshot, entry: Entry, patch: Entry | None = None) -> Snapshot:
+    def after(self, parent: Snapshot, entry: CacheEntry, patch: CacheEntry | None = None) -> Snapshot:
         """The snapshot that results from a step on `parent`."""
         if patch is not None:
             return replace(self.after(self.after(parent, entry), patch), is_patch=True)

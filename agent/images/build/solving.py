@@ -31,7 +31,7 @@ from agent.images.build.run.network import BuildNetworks
 from agent.images.build.run.runner import Runner
 from agent.images.build.run.settings import step_settings
 from agent.images.build.snapshots import Snapshot, Workspace
-from agent.images.build.sources import OF_CLIENT, Sources, named_trees
+from agent.images.build.sources import OF_CLIENT, BuildSources, named_trees
 from agent.images.reference import Reference
 
 _MAX_PULLS = 4  # of one build at the same time
@@ -62,7 +62,7 @@ class Solver:
         names = self._names(options)
         settings = step_settings(options, network)
         trees = named_trees(options.contexts)
-        sources = Sources(options, client, workspace, progress, resources)
+        sources = BuildSources(options, client, workspace, progress, resources)
         user = f"build-{workspace.directory.name}"
         resources.push_async_callback(self.store.discard, user)
         named = {tree.reference for tree in trees.values() if isinstance(tree, graph.BaseImage)}
@@ -144,7 +144,7 @@ def _recipe(options: BuildOptions, platform: str, named_bases: set[str], files: 
     return digest_of(options.dockerfile.hex(), options.target, platform, arguments, sorted(named_bases), sorted(files))
 
 
-async def _dockerfile(options: BuildOptions, sources: Sources) -> parsing.Dockerfile:
+async def _dockerfile(options: BuildOptions, sources: BuildSources) -> parsing.Dockerfile:
     """Clients send the Dockerfile, unless the context is a URL."""
     place = options.contexts.get(graph.MAIN_CONTEXT, "")
     if place and not place.startswith(OF_CLIENT):
@@ -159,7 +159,7 @@ async def _planned(
     options: BuildOptions,
     trees: dict[str, graph.Tree],
     bases: BaseImages,
-    sources: Sources,
+    sources: BuildSources,
 ) -> graph.Plan:
     """Plans, and adds the base images to `sources`."""
     wanted = planning.PlanOptions(

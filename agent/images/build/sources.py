@@ -41,7 +41,7 @@ def context_patterns(result: graph.Tree) -> dict[str, list[str]]:
     return {name: sorted(some) for name, some in patterns.items()}
 
 
-class Sources:
+class BuildSources:
     """`resources` ends with the build."""
 
     def __init__(

@@ -29,7 +29,7 @@ from agent.host.disk import check_room, disk_error
 from agent.host.mount_calls import open_in_root
 from agent.images.peers.earlier import EarlierFiles
 from agent.images.storage import tar_split
-from agent.images.storage.layer_archives import Member, filled
+from agent.images.storage.layer_archives import ArchiveMember, filled
 from agent.images.storage.placing import UnpackedLayer
 from agent.images.storage.tree import Tree, name_of, parse
 
@@ -160,10 +160,10 @@ class Assembly:
                         self._hash(data)
                         file.write(data)
                 else:
-                    yield from self._receive(entry, file, Member(name_of(member), kept))
+                    yield from self._receive(entry, file, ArchiveMember(name_of(member), kept))
         return name_of(member)
 
-    def _receive(self, entry: LayerEntry, file: IO[bytes], kept: Member) -> _Steps:
+    def _receive(self, entry: LayerEntry, file: IO[bytes], kept: ArchiveMember) -> _Steps:
         missing, crc = entry.size - kept.size, 0
         if self._kept is not None and kept.size:
             for data in filled([kept], self._kept / FILES):

@@ -11,15 +11,15 @@ from collections.abc import Generator, Iterable
 from swarm.v1.image_peers_pb2 import LayerEntries
 
 from agent.images.storage import layer_archives
-from agent.images.storage.layer_archives import PIECE_BYTES, Member
+from agent.images.storage.layer_archives import PIECE_BYTES, ArchiveMember
 from agent.images.storage.layers import Layers
 
 BATCH_BYTES = PIECE_BYTES * 3 // 4  # of headers; the rest of a frame is for the other fields and the last entry
 
 
-def batches(layers: Layers, diff_id: str) -> Generator[tuple[bytes, list[Member]], None, None]:
+def batches(layers: Layers, diff_id: str) -> Generator[tuple[bytes, list[ArchiveMember]], None, None]:
     """Yields serialized `LayerEntries`, each with the files that it describes."""
-    members: list[Member] = []
+    members: list[ArchiveMember] = []
     batch, size = LayerEntries(), 0
     with layer_archives.reading(layers, diff_id) as layer:
         for header, member in layer_archives.headers(layers.tar_split(layer)):
@@ -32,7 +32,9 @@ def batches(layers: Layers, diff_id: str) -> Generator[tuple[bytes, list[Member]
     yield batch.SerializeToString(), members
 
 
-def contents(layers: Layers, diff_id: str, members: Iterable[Member], skipped: int) -> Generator[bytes, None, None]:
+def contents(
+    layers: Layers, diff_id: str, members: Iterable[ArchiveMember], skipped: int
+) -> Generator[bytes, None, None]:
     """Yields the joined contents of the files in pieces, without the `skipped` bytes of the first one."""
     with layer_archives.reading(layers, diff_id) as layer:
         yield from layer_archives.in_pieces(layer_archives.filled(members, layers.own_files(layer), skipped))

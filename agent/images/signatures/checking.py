@@ -16,7 +16,7 @@ from swarm.specs.images.trust import show_key, signer_of_identity, signer_of_key
 from swarm.v1.trust_pb2 import TrustRuleSpec, Verification
 
 from agent.images.signatures.finding import Signature
-from agent.images.signatures.formats import Claim, claim_of, is_attestation, is_signed_by
+from agent.images.signatures.formats import SignatureClaim, claim_of, is_attestation, is_signed_by
 
 if TYPE_CHECKING:
     from agent.images.signatures.keyless import Signer
@@ -42,7 +42,7 @@ def _signed(digest: str, signer: str, name: str) -> Verification:
     return Verification(result=Verification.RESULT_SIGNED, digest=digest, signer=signer, detail=name)
 
 
-def _check_keyless(rule: TrustRuleSpec, digest: str, claims: Sequence[Claim]) -> Verification:
+def _check_keyless(rule: TrustRuleSpec, digest: str, claims: Sequence[SignatureClaim]) -> Verification:
     from agent.images.signatures.keyless import Unproven, proven_signers  # takes a second
 
     signers: set[Signer] = set()

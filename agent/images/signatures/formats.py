@@ -20,7 +20,7 @@ _SIGNS_IMAGE = "https://sigstore.dev/cosign/sign/v1"
 
 
 @dataclass(frozen=True)
-class Claim:
+class SignatureClaim:
     """Somebody says that they signed the image. The last three fields are for keyless signers."""
 
     message: bytes
@@ -30,7 +30,7 @@ class Claim:
     log_entry: str = ""  # of cosign 2
 
 
-def claim_of(signature: Signature, digest: str) -> Claim | None:
+def claim_of(signature: Signature, digest: str) -> SignatureClaim | None:
     """None if it is malformed, or about another image, or only an attestation: a scan report approves nothing."""
     try:
         content = b64decode(signature["content"])
@@ -49,11 +49,11 @@ def is_attestation(signature: Signature, digest: str) -> bool:
         return False
 
 
-def _of_payload(payload: bytes, annotations: dict[str, Any], digest: str) -> Claim | None:
+def _of_payload(payload: bytes, annotations: dict[str, Any], digest: str) -> SignatureClaim | None:
     said = json.loads(payload)["critical"]
     if (said["type"], said["image"]["docker-manifest-digest"]) != ("cosign container image signature", digest):
         return None
-    return Claim(
+    return SignatureClaim(
         payload,
         b64decode(annotations["dev.cosignproject.cosign/signature"]),
         certificate=str(annotations.get("dev.sigstore.cosign/certificate", "")),
@@ -61,7 +61,7 @@ def _of_payload(payload: bytes, annotations: dict[str, Any], digest: str) -> Cla
     )
 
 
-def _of_bundle(bundle: bytes, digest: str) -> Claim | None:
+def _of_bundle(bundle: bytes, digest: str) -> SignatureClaim | None:
     document = json.loads(bundle)
     if _predicate_about(document, digest) != _SIGNS_IMAGE:
         return None
@@ -69,7 +69,7 @@ def _of_bundle(bundle: bytes, digest: str) -> Claim | None:
     payload = b64decode(envelope["payload"])
     is_keyless = document.get("verificationMaterial", {}).keys() & {"certificate", "x509CertificateChain"}
     message = b"DSSEv1 %d %b %d %b" % (len(_STATEMENT), _STATEMENT, len(payload), payload)
-    return Claim(message, b64decode(envelope["signatures"][0]["sig"]), bundle if is_keyless else b"")
+    return SignatureClaim(message, b64decode(envelope["signatures"][0]["sig"]), bundle if is_keyless else b"")
 
 
 def _predicate_about(bundle: Any, digest: str) -> object:

@@ -24,7 +24,7 @@ from sigstore.errors import Error as SigstoreError
 from sigstore.models import Bundle, TrustedRoot
 from sigstore.verify import Verifier
 
-from agent.images.signatures.formats import MALFORMED, Claim, is_signed_by
+from agent.images.signatures.formats import MALFORMED, SignatureClaim, is_signed_by
 
 # The library's own way to this file leads through a cache in the home directory, which no upgrade renews.
 _PUBLIC_ROOT = files("sigstore") / "_store" / quote("https://tuf-repo-cdn.sigstore.dev", safe="") / "trusted_root.json"
@@ -53,7 +53,7 @@ class _AnySigner:
         pass
 
 
-def proven_signers(claim: Claim, trusted_root: str) -> list[Signer]:
+def proven_signers(claim: SignatureClaim, trusted_root: str) -> list[Signer]:
     """One for each name in the certificate. Raises Unproven."""
     document = trusted_root or _PUBLIC_ROOT.read_text()
     try:
@@ -95,7 +95,7 @@ def _signers_in(certificate: x509.Certificate) -> list[Signer]:
     ]
 
 
-def _logged_at(claim: Claim, certificate: x509.Certificate, logs: list[Any]) -> datetime:
+def _logged_at(claim: SignatureClaim, certificate: x509.Certificate, logs: list[Any]) -> datetime:
     """Raises ValueError unless one of the logs has signed an entry for exactly this signature."""
     if not claim.log_entry:
         raise ValueError("the signature has no entry of a transparency log")

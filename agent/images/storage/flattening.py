@@ -21,7 +21,7 @@ from swarm.concurrency.cancellation import run_shielded
 
 from agent.host.disk import check_room, disk_error
 from agent.images.storage import layer_archives
-from agent.images.storage.layer_archives import Member
+from agent.images.storage.layer_archives import ArchiveMember
 from agent.images.storage.layers import BUILDER_COMMENT, PATCH, Layers
 
 _WHITEOUT = b".wh."
@@ -29,7 +29,7 @@ _WHITEOUT = b".wh."
 
 class _Stored(NamedTuple):
     header: bytes
-    member: Member
+    member: ArchiveMember
     files: Path
 
 
@@ -116,7 +116,7 @@ def _members(layers: Layers, diff_id: str) -> dict[bytes, _Stored]:
     return found
 
 
-def _parts(stored: _Stored) -> tuple[bytes, Member, bytes]:
+def _parts(stored: _Stored) -> tuple[bytes, ArchiveMember, bytes]:
     return stored.header, stored.member, bytes(-stored.member.size % tarfile.BLOCKSIZE)
 
 

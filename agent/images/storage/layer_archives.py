@@ -40,7 +40,7 @@ PIECE_BYTES = 1 << 20
 READ_ERRORS = (OSError, EOFError, ValueError, KeyError, zlib.error)
 
 
-class Member(NamedTuple):
+class ArchiveMember(NamedTuple):
     name: bytes
     size: int
     crc: int = 0
@@ -118,7 +118,7 @@ async def on_threads(items: Generator[T, None, None], encode: Callable[[T], E]) 
             yield item
 
 
-def entries(tar_split: Path) -> Iterator[bytes | Member]:
+def entries(tar_split: Path) -> Iterator[bytes | ArchiveMember]:
     """Yields the raw bytes of an archive, and its members in place of their contents."""
     for entry in _lines(tar_split):
         payload = a2b_base64(entry.get("payload") or "")
@@ -126,7 +126,7 @@ def entries(tar_split: Path) -> Iterator[bytes | Member]:
             yield payload
         else:
             name = a2b_base64(entry["name_raw"]) if "name_raw" in entry else entry.get("name", "").encode()
-            yield Member(name, entry.get("size", 0), int.from_bytes(payload))
+            yield ArchiveMember(name, entry.get("size", 0), int.from_bytes(payload))
 
 
 def _lines(tar_split: Path) -> Iterator[dict[str, Any]]:
@@ -136,18 +136,18 @@ def _lines(tar_split: Path) -> Iterator[dict[str, Any]]:
             yield from json.loads(f"[{','.join(lines)}]")
 
 
-def headers(tar_split: Path) -> Iterator[tuple[bytes, Member]]:
+def headers(tar_split: Path) -> Iterator[tuple[bytes, ArchiveMember]]:
     """Yields each member with the raw bytes before it. The end of the archive comes with empty members."""
     raw = b""
     for entry in entries(tar_split):
-        if isinstance(entry, Member):
+        if isinstance(entry, ArchiveMember):
             yield raw, entry
             raw = b""
         elif len(raw := raw + entry) > PIECE_BYTES:
-            yield raw, Member(b"", 0)
+            yield raw, ArchiveMember(b"", 0)
             raw = b""
     if raw:
-        yield raw, Member(b"", 0)
+        yield raw, ArchiveMember(b"", 0)
 
 
 def parts(tar_split: Path, files: Path) -> Iterator[bytes]:
@@ -155,7 +155,7 @@ def parts(tar_split: Path, files: Path) -> Iterator[bytes]:
     return filled(entries(tar_split), files)
 
 
-def filled(listed: Iterable[bytes | Member], files: Path, skipped: int = 0) -> Iterator[bytes]:
+def filled(listed: Iterable[bytes | ArchiveMember], files: Path, skipped: int = 0) -> Iterator[bytes]:
     """Replaces members by their contents, without the first `skipped` bytes of the first one."""
     root = os.open(files, os.O_PATH | os.O_DIRECTORY)
     try:

@@ -22,7 +22,7 @@ from swarm.specs.networking.options import INTERFACE
 from agent.network.host.devices import enable_ipv6, remove_links, set_where_present
 from agent.network.kernel import iproute, namespaces, rtnetlink
 from agent.network.kernel.namespaces import NamespaceThreads, write_sysctl
-from agent.network.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket, Request, transact
+from agent.network.kernel.netlink import NETLINK_NETFILTER, NetlinkRequest, NetlinkSocket, transact
 from agent.network.kernel.nft import NftContexts
 from agent.network.layout import INGRESS_ROUTES, INGRESS_RULE_PRIORITY, port_alias
 from agent.network.wiring import Interface, Wiring
@@ -135,7 +135,7 @@ def _join(tools: Tools, path: Path, interfaces: Iterable[Interface], alias: str)
         os.close(namespace)
 
 
-def _inner_requests(wiring: Wiring, links: Mapping[str, int]) -> Iterable[Request]:
+def _inner_requests(wiring: Wiring, links: Mapping[str, int]) -> Iterable[NetlinkRequest]:
     yield rtnetlink.set_up(links["lo"], "lo")
     for interface in wiring.interfaces:
         index = links[interface.name]
@@ -201,7 +201,7 @@ def reconnect(tools: Tools, path: Path, wiring: Wiring) -> None:
                 raise
 
 
-def _address_requests(interface: Interface, index: int) -> Iterable[Request]:
+def _address_requests(interface: Interface, index: int) -> Iterable[NetlinkRequest]:
     yield rtnetlink.set_up(index, interface.name)
     for cidr in filter(None, (interface.cidr, interface.cidr6, *interface.link_local)):
         yield rtnetlink.add_address(index, cidr, interface.name)

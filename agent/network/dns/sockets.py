@@ -21,7 +21,7 @@ ServeDatagram = Callable[[bytes, Any], Coroutine[Any, Any, None] | None]
 log = logging.getLogger("swarm.resolver")
 
 
-class Listener:
+class SocketListener:
     """Calls `accept` whenever the socket is readable: once in each turn of the loop, so that no client starves the others."""
 
     def __init__(self, sock: socket.socket, accept: Callable[[], object], retry_delay: float) -> None:
@@ -57,7 +57,7 @@ class Clients:
         self._retry_delay = retry_delay
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def serve_connections(self, sock: socket.socket, serve: ServeStream) -> Listener:
+    def serve_connections(self, sock: socket.socket, serve: ServeStream) -> SocketListener:
         """Calls `serve` for each connection to the socket, and closes the connection when it returns."""
 
         async def serve_one(client: socket.socket) -> None:
@@ -69,16 +69,16 @@ class Clients:
             # A task that is cancelled before its first step cannot close the socket itself.
             self._start(serve_one(client)).add_done_callback(lambda _: client.close())
 
-        return Listener(sock, accept, self._retry_delay)
+        return SocketListener(sock, accept, self._retry_delay)
 
-    def serve_datagrams(self, sock: socket.socket, serve: ServeDatagram) -> Listener:
+    def serve_datagrams(self, sock: socket.socket, serve: ServeDatagram) -> SocketListener:
         """Calls `serve` with each datagram and its sender's address. It answers at once, or returns the work for a task."""
 
         def accept() -> None:
             if work := serve(*sock.recvfrom(DATAGRAM_BYTES)):
                 self._start(work)
 
-        return Listener(sock, accept, self._retry_delay)
+        return SocketListener(sock, accept, self._retry_delay)
 
     def cancel(self) -> None:
         for task in self._tasks:

@@ -31,7 +31,7 @@ from agent.network.firewall.table import Access, firewall_table
 from agent.network.firewall.untracked import UntrackedTunnels
 from agent.network.firewall.vrrp import VrrpFilter
 from agent.network.host import devices
-from agent.network.ipv6.listeners import LOOPBACK, Listener
+from agent.network.ipv6.listeners import LOOPBACK, PortListener
 from agent.network.kernel.ruleset import Table, difference
 
 log = logging.getLogger(__name__)
@@ -57,7 +57,7 @@ class Members:
     plain: bool = True  # some network is not encrypted
     behind_nat: bool = False
     local_address: str = ""  # of its interface, if 1:1 NAT translates that to `address`
-    relayed: tuple[Listener, ...] = ()  # its published ports on IPv6
+    relayed: tuple[PortListener, ...] = ()  # its published ports on IPv6
 
 
 class Firewall:

@@ -9,7 +9,7 @@ from swarm.basics.names import AGENT_METRICS_PORT, AGENT_PORT, MARK_MASK, MARK_P
 from swarm.host.firewalls import FORWARD, INPUT, IS_MARKED, BaseChain, Packet, Rule
 
 from agent.network.firewall.table import Access
-from agent.network.ipv6.listeners import Listener
+from agent.network.ipv6.listeners import PortListener
 from agent.network.layout import MESH_LINK, bridge_name
 
 _NEW_BRIDGE = bridge_name(0xFFFFFF)  # a rule for each of today's bridges is not enough
@@ -46,7 +46,7 @@ def needed(access: Access, uplinks: Sequence[str]) -> list[Packet]:
         Packet(INPUT, link, protocol=protocol, port=port) for link in links for protocol, port in access.open_ports
     ]
     on_ipv6 = [replace(packet, ipv6=True) for packet in (*calls, *visits) if access.has_ipv6]
-    listeners = (*(Listener("tcp", port) for port in access.public), *access.relayed)
+    listeners = (*(PortListener("tcp", port) for port in access.public), *access.relayed)
     on_ipv6 += [
         Packet(INPUT, uplink, protocol=one.protocol, port=one.number, ipv6=True)
         for uplink in uplinks

@@ -21,7 +21,7 @@ from swarm.basics.names import MARK_MASK, MARK_PREFIX
 from swarm.host.firewalls import FORWARD, INPUT, IS_MARKED
 
 from agent.network.firewall.addresses import Addresses
-from agent.network.ipv6.listeners import ANY, Listener
+from agent.network.ipv6.listeners import ANY, PortListener
 from agent.network.kernel.ruleset import Chain, ElementSet, Table
 from agent.network.layout import BRIDGE_PREFIX, FIREWALL_TABLE, MESH_LINK, VRRP
 
@@ -52,7 +52,7 @@ class Access:
     has_users: bool = False  # they log in from any address
     behind_nat: bool = False
     local_address: str = ""  # of its interface, if 1:1 NAT translates that to `address`
-    relayed: tuple[Listener, ...] = ()  # published ports on IPv6; they end at a process, unlike those on IPv4
+    relayed: tuple[PortListener, ...] = ()  # published ports on IPv6; they end at a process, unlike those on IPv4
     monitoring: tuple[int, ...] = ()  # the monitoring port while it is open; it admits the same callers as 2377
     vrrp: bool = False  # members elect the holder of floating addresses
 

@@ -18,7 +18,7 @@ from swarm.basics.names import BRIDGE_MAC_PREFIX
 from agent.network.ipv6 import addresses as ipv6
 from agent.network.kernel import iproute, rtnetlink
 from agent.network.kernel.namespaces import write_sysctl
-from agent.network.kernel.netlink import NetlinkSocket, Request
+from agent.network.kernel.netlink import NetlinkRequest, NetlinkSocket
 from agent.network.kernel.rtnetlink import NTF_SELF, NUD_NOARP, NUD_PERMANENT, Link
 from agent.network.layout import ALIAS, REMOVAL_GROUP, bridge_name, ours, overlay_alias, tunnel_name, vni_of
 from agent.network.overlay_plan import LEARNED, HostChanges, HostState, Overlay
@@ -247,7 +247,7 @@ def set_where_present(name: str, value: str) -> None:
         write_sysctl(name, value)
 
 
-def _entry_requests(changes: HostChanges, indexes: dict[str, int]) -> Iterable[Request]:
+def _entry_requests(changes: HostChanges, indexes: dict[str, int]) -> Iterable[NetlinkRequest]:
     for vni, mac, end in changes.released_forwards:
         what = f"release the entry of {mac} on {tunnel_name(vni)}"
         yield rtnetlink.add_tunnel_entry(_index(indexes, vni), mac, end, what, static=False)

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 
 from swarm.specs.https.proxies import PROXY_PORTS
-from swarm.specs.teams.egress import PRIVATE, Destination, opens_denied, parse_destination, parse_subnet
+from swarm.specs.teams.egress import PRIVATE, EgressDestination, opens_denied, parse_destination, parse_subnet
 from swarm.v1.types_pb2 import Egress
 
 from agent.network.kernel.nft import NftContexts
@@ -41,7 +41,7 @@ def egress_rules(egress: Egress, open_to_all: Iterable[str] = (), refusal: str =
     return tuple(rules)
 
 
-def _condition(destination: Destination) -> str:
+def _condition(destination: EgressDestination) -> str:
     where = _HOST if destination.subnet is None else f"ip daddr {destination.subnet}"
     return f"{where} meta l4proto {{ tcp, udp }} th dport {destination.port}" if destination.port else where
 

@@ -19,7 +19,7 @@ from swarm.basics.names import MARK_MASK
 
 from agent.network.kernel import rtnetlink
 from agent.network.kernel.netlink import NetlinkSocket
-from agent.network.kernel.rtnetlink import RT_TABLE_MAIN, Link, MarkRule, Route
+from agent.network.kernel.rtnetlink import RT_TABLE_MAIN, KernelRoute, Link, MarkRule
 from agent.network.kernel.ruleset import Chain
 from agent.network.layout import OUTSIDE_MARK, OUTSIDE_ROUTES, OUTSIDE_RULE_PRIORITY, overlay_alias
 
@@ -90,7 +90,7 @@ def _links(netlink: NetlinkSocket, indexes: Collection[int]) -> Iterator[Link]:
             yield rtnetlink.get_link(netlink, index)
 
 
-def _hidden(routes: Sequence[Route], bridges: Collection[int]) -> list[Route]:
+def _hidden(routes: Sequence[KernelRoute], bridges: Collection[int]) -> list[KernelRoute]:
     """The routes that would lead to the subnets of these bridges without them."""
     subnets = [route.destination for route in routes if route.index in bridges]
     return [route for route in routes if route.index not in bridges and any(map(route.destination.overlaps, subnets))]

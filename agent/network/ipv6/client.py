@@ -22,7 +22,7 @@ from swarm.host.python import python
 
 from agent.host import processes
 from agent.network.ipv6.addresses import stable_addresses
-from agent.network.ipv6.listeners import MAX_MESSAGE, MODULE, SOCKET, Listener, listeners
+from agent.network.ipv6.listeners import MAX_MESSAGE, MODULE, SOCKET, PortListener, listeners
 
 log = logging.getLogger(__name__)
 
@@ -37,11 +37,11 @@ class RelayClient:
     def __init__(self, run_dir: Path, log_path: Path, *, on_all: bool = False) -> None:
         self._run_dir, self._log_path, self._on_all = run_dir.absolute(), log_path, on_all
         self._ports: dict[str, frozenset[tuple[str, int, str]]] = {}  # by publisher
-        self._sent: Mapping[str, list[Listener]] | None = None  # None: it must be sent again
+        self._sent: Mapping[str, list[PortListener]] | None = None  # None: it must be sent again
         self._pid = 0
         self._failure = ""
         self._lock = asyncio.Lock()
-        self.open: tuple[Listener, ...] = ()
+        self.open: tuple[PortListener, ...] = ()
 
     async def publish(self, publisher: str, ports: Iterable[tuple[str, int, str]]) -> None:
         """Replaces the publisher's ports: protocol, number, and the bound address or ""."""
@@ -92,7 +92,7 @@ class RelayClient:
     def _is_serving(self) -> bool:
         return (self._run_dir / SOCKET).exists() and not processes.is_zombie(self._pid)
 
-    async def _ask(self, wanted: Mapping[str, list[Listener]]) -> tuple[Listener, ...]:
+    async def _ask(self, wanted: Mapping[str, list[PortListener]]) -> tuple[PortListener, ...]:
         path = self._run_dir / SOCKET
         if not path.exists():  # as on most hosts
             raise FileNotFoundError(path)
@@ -102,4 +102,4 @@ class RelayClient:
                 peer = writer.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
                 self._pid = struct.unpack("3i", peer)[0]
                 writer.write(json.dumps(wanted).encode() + b"\n")
-                return tuple(sorted(Listener(*one) for one in json.loads(await reader.readline())))
+                return tuple(sorted(PortListener(*one) for one in json.loads(await reader.readline())))

@@ -26,7 +26,7 @@ OUTSIDE_SOURCE = "127.88.99.6"
 _STAND_INS, _STAND_IN_COUNT = IPv4Address("127.128.0.0"), (1 << 23) - 1  # without the broadcast address
 
 
-class Listener(NamedTuple):
+class PortListener(NamedTuple):
     """A published port on one IPv6 address of the host, or on all."""
 
     protocol: str  # tcp, udp
@@ -48,11 +48,11 @@ def source_for(client: str) -> str:
     return "127.0.0.1" if client == LOOPBACK else OUTSIDE_SOURCE
 
 
-def listeners(ports: Iterable[tuple[str, int, str]], *, on_all: bool) -> list[Listener]:
+def listeners(ports: Iterable[tuple[str, int, str]], *, on_all: bool) -> list[PortListener]:
     """`ports`: protocol, number, and the bound address or "". `on_all`: whether those without an address are relayed."""
     return sorted(
         {
-            Listener(protocol, number, address or ANY)
+            PortListener(protocol, number, address or ANY)
             for protocol, number, address in ports
             if ":" in address or (on_all and not address)
         }

@@ -25,8 +25,8 @@ from swarm.host import footprint, logs
 from swarm.network.addresses import join_address
 
 from agent.network.ipv6.datagrams import Datagrams
-from agent.network.ipv6.listeners import MAX_MESSAGE, SOCKET, Listener
-from agent.network.ipv6.streams import Streams
+from agent.network.ipv6.listeners import MAX_MESSAGE, SOCKET, PortListener
+from agent.network.ipv6.streams import RelayedStreams
 
 log = logging.getLogger(__name__)
 
@@ -40,10 +40,10 @@ class Relay:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._streams, self._datagrams = Streams(), Datagrams()
-        self._wanted: dict[str, list[Listener]] = {}  # by publisher
-        self._open: dict[Listener, tuple[socket.socket, asyncio.Task[None]]] = {}
-        self._refused: set[Listener] = set()
+        self._streams, self._datagrams = RelayedStreams(), Datagrams()
+        self._wanted: dict[str, list[PortListener]] = {}  # by publisher
+        self._open: dict[PortListener, tuple[socket.socket, asyncio.Task[None]]] = {}
+        self._refused: set[PortListener] = set()
         self._changing = asyncio.Lock()
         self._stopping = asyncio.Event()
 
@@ -74,14 +74,14 @@ class Relay:
             async with self._changing:
                 if self._stopping.is_set():
                     return
-                self._wanted |= {name: [Listener(*one) for one in ports] for name, ports in request.items()}
+                self._wanted |= {name: [PortListener(*one) for one in ports] for name, ports in request.items()}
                 await self._listen({one for ports in self._wanted.values() for one in ports})
                 if not any(self._wanted.values()):
                     self._stop()
                 writer.write(json.dumps(list(self._open)).encode() + b"\n")
             await writer.drain()
 
-    async def _listen(self, wanted: set[Listener]) -> None:
+    async def _listen(self, wanted: set[PortListener]) -> None:
         closing = [self._open.pop(one) for one in self._open.keys() - wanted]
         for _, task in closing:
             task.cancel()
@@ -103,7 +103,7 @@ class Relay:
             self._open[one] = listening, asyncio.create_task(serve(listening, one.target))
 
 
-def _bind(listener: Listener) -> socket.socket:
+def _bind(listener: PortListener) -> socket.socket:
     is_tcp = listener.protocol == "tcp"
     with contextlib.ExitStack() as undo:
         made = undo.enter_context(socket.socket(socket.AF_INET6, socket.SOCK_STREAM if is_tcp else socket.SOCK_DGRAM))

@@ -18,7 +18,7 @@ _IP_BIND_ADDRESS_NO_PORT = 24  # ip(7): `connect` chooses the port, and can reus
 _TCP_OPTIONS = {socket.TCP_NODELAY: 1, socket.TCP_KEEPIDLE: 300, socket.TCP_KEEPINTVL: 15, socket.TCP_KEEPCNT: 4}
 
 
-class Streams:
+class RelayedStreams:
     """The connections of all ports. They continue when their port closes."""
 
     def __init__(self, limit: int = MAX_CONNECTIONS) -> None:

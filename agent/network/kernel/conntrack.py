@@ -18,8 +18,8 @@ from typing import NamedTuple
 from agent.network.kernel.netlink import (
     GONE,
     NETLINK_NETFILTER,
+    NetlinkRequest,
     NetlinkSocket,
-    Request,
     attribute,
     attributes,
     nested,
@@ -138,7 +138,9 @@ def _flows(*selectors: _Selector) -> list[Flow]:
 
 
 def _remove(flows: Iterable[Flow]) -> None:
-    if requests := [Request(_CT_DELETE, 0, _NFGENMSG + flow.key, "remove a conntrack entry", GONE) for flow in flows]:
+    if requests := [
+        NetlinkRequest(_CT_DELETE, 0, _NFGENMSG + flow.key, "remove a conntrack entry", GONE) for flow in flows
+    ]:
         with NetlinkSocket(NETLINK_NETFILTER) as netlink:
             netlink.execute(requests)
 

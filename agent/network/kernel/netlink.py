@@ -57,7 +57,7 @@ class KernelRefused(OSError):
 
 
 @dataclass(frozen=True)
-class Request:
+class NetlinkRequest:
     """One message. `what` describes the action for error messages; `ignore` lists errors that mean "already done"."""
 
     type: int
@@ -120,7 +120,7 @@ class NetlinkSocket:
     def __exit__(self, *_: object) -> None:
         self._socket.close()
 
-    def execute(self, requests: Iterable[Request]) -> None:
+    def execute(self, requests: Iterable[NetlinkRequest]) -> None:
         """Sends the requests in order. Tries all of them, then raises KernelRefused if one failed."""
         refused: KernelRefused | None = None
         for batch in _batches(list(requests)):
@@ -128,8 +128,8 @@ class NetlinkSocket:
         if refused is not None:
             raise refused
 
-    def _execute_batch(self, batch: Sequence[Request]) -> KernelRefused | None:
-        waiting: dict[int, Request] = {}
+    def _execute_batch(self, batch: Sequence[NetlinkRequest]) -> KernelRefused | None:
+        waiting: dict[int, NetlinkRequest] = {}
         frames = []
         for request in batch:
             self._sequence += 1
@@ -201,8 +201,8 @@ def frame(kind: int, flags: int, sequence: int, payload: bytes) -> bytes:
     return _HEADER.pack(length, kind, flags | NLM_F_REQUEST, sequence, 0) + payload + b"\0" * (-length % 4)
 
 
-def _batches(requests: list[Request]) -> Iterator[list[Request]]:
-    batch: list[Request] = []
+def _batches(requests: list[NetlinkRequest]) -> Iterator[list[NetlinkRequest]]:
+    batch: list[NetlinkRequest] = []
     size = 0
     for request in requests:
         if batch and (size + len(request.payload) > BATCH_BYTES or len(batch) == BATCH_REQUESTS):

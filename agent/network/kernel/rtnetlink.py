@@ -1,6 +1,6 @@
 """Netlink messages for the interfaces, addresses and routes of containers, and for the tables of tunnel devices.
 
-Pure: one encoder per message, each returning a `Request`, and decoders for dumps. The constants come from
+Pure: one encoder per message, each returning a `NetlinkRequest`, and decoders for dumps. The constants come from
 linux/rtnetlink.h, if_link.h, neighbour.h and fib_rules.h.
 """
 
@@ -18,8 +18,8 @@ from agent.network.kernel.netlink import (
     NLM_F_CREATE,
     NLM_F_EXCL,
     NLM_F_REPLACE,
+    NetlinkRequest,
     NetlinkSocket,
-    Request,
     attribute,
     attributes,
     nested,
@@ -98,7 +98,7 @@ class Neighbour:
 
 
 @dataclass(frozen=True)
-class Route:
+class KernelRoute:
     destination: ipaddress.IPv4Network
     index: int  # of its interface; 0 if it has none, or several
     source: str  # empty: the kernel chooses
@@ -133,7 +133,7 @@ def _link(index: int = 0, *, up: bool = False) -> bytes:
     return _IFINFO.pack(socket.AF_UNSPEC, 0, index, flags, flags)
 
 
-def add_veth(name: str, *, peer: str, peer_mac: str, peer_namespace: int, mtu: int, master: int) -> Request:
+def add_veth(name: str, *, peer: str, peer_mac: str, peer_namespace: int, mtu: int, master: int) -> NetlinkRequest:
     """Creates a veth pair: `name` here, up and a port of the bridge `master`; `peer` in the other namespace, down.
 
     `peer_namespace` is a file descriptor. The kernel refuses to start the peer before the pair is complete.
@@ -143,44 +143,44 @@ def add_veth(name: str, *, peer: str, peer_mac: str, peer_namespace: int, mtu: i
     data = nested(IFLA_INFO_DATA, nested(VETH_INFO_PEER, inner))
     info = nested(IFLA_LINKINFO, text(IFLA_INFO_KIND, "veth"), data)
     payload = _link(up=True) + text(IFLA_IFNAME, name) + u32(IFLA_MTU, mtu) + u32(IFLA_MASTER, master) + info
-    return Request(RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL, payload, f"create the interface {name}")
+    return NetlinkRequest(RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL, payload, f"create the interface {name}")
 
 
-def set_up(index: int, name: str) -> Request:
-    return Request(RTM_SETLINK, 0, _link(index, up=True), f"start the interface {name}")
+def set_up(index: int, name: str) -> NetlinkRequest:
+    return NetlinkRequest(RTM_SETLINK, 0, _link(index, up=True), f"start the interface {name}")
 
 
-def set_mtu(name: str, mtu: int) -> Request:
+def set_mtu(name: str, mtu: int) -> NetlinkRequest:
     payload = _link() + text(IFLA_IFNAME, name) + u32(IFLA_MTU, mtu)
-    return Request(RTM_SETLINK, 0, payload, f"set the MTU of {name}", GONE)
+    return NetlinkRequest(RTM_SETLINK, 0, payload, f"set the MTU of {name}", GONE)
 
 
-def set_group(index: int, group: int) -> Request:
-    return Request(RTM_SETLINK, 0, _link(index) + u32(IFLA_GROUP, group), "mark an interface for removal", GONE)
+def set_group(index: int, group: int) -> NetlinkRequest:
+    return NetlinkRequest(RTM_SETLINK, 0, _link(index) + u32(IFLA_GROUP, group), "mark an interface for removal", GONE)
 
 
-def set_alias(name: str, alias: str) -> Request:
+def set_alias(name: str, alias: str) -> NetlinkRequest:
     """Marks an interface. The kernel ignores an alias in the request that creates the interface."""
     payload = _link() + text(IFLA_IFNAME, name) + text(IFLA_IFALIAS, alias)
-    return Request(RTM_SETLINK, 0, payload, f"mark the interface {name}")
+    return NetlinkRequest(RTM_SETLINK, 0, payload, f"mark the interface {name}")
 
 
-def delete_group(group: int) -> Request:
+def delete_group(group: int) -> NetlinkRequest:
     """Removes all interfaces of a group in one step. A hundred take as long as one."""
-    return Request(RTM_DELLINK, 0, _link() + u32(IFLA_GROUP, group), "remove interfaces", GONE)
+    return NetlinkRequest(RTM_DELLINK, 0, _link() + u32(IFLA_GROUP, group), "remove interfaces", GONE)
 
 
 def _family(address: str) -> int:
     return socket.AF_INET6 if ":" in address else socket.AF_INET
 
 
-def add_address(index: int, cidr: str, name: str, *, route: bool = True) -> Request:
+def add_address(index: int, cidr: str, name: str, *, route: bool = True) -> NetlinkRequest:
     """Gives an interface an address. Without `route`, the kernel adds no route to the subnet."""
     interface = ipaddress.ip_interface(cidr)
     payload = _IFADDR.pack(_family(cidr), interface.network.prefixlen, IFA_F_NODAD if ":" in cidr else 0, 0, index)
     payload += attribute(IFA_LOCAL, interface.ip.packed) + attribute(IFA_ADDRESS, interface.ip.packed)
     payload += b"" if route else u32(IFA_FLAGS, IFA_F_NOPREFIXROUTE)
-    return Request(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, payload, f"give {name} the address {cidr}", EXISTS)
+    return NetlinkRequest(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, payload, f"give {name} the address {cidr}", EXISTS)
 
 
 def add_route(
@@ -191,7 +191,7 @@ def add_route(
     source: str = "",
     table: int = RT_TABLE_MAIN,
     priority: int = 0,
-) -> Request:
+) -> NetlinkRequest:
     """Adds a route. `destination`: a CIDR, or empty for the default route. `source`: the preferred source address."""
     length = 0
     tail = b""
@@ -209,7 +209,7 @@ def add_route(
     scope = 0 if gateway else 253
     head = _ROUTE.pack(_family(gateway), length, 0, 0, _short_table(table), RTPROT_STATIC, scope, RTN_UNICAST, 0)
     what = f"add the route to {destination or 'default'} via {gateway or 'the link'}"
-    return Request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE, head + tail, what)
+    return NetlinkRequest(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE, head + tail, what)
 
 
 def _short_table(table: int) -> int:
@@ -217,14 +217,14 @@ def _short_table(table: int) -> int:
     return table if table < 256 else 0
 
 
-def add_route_in(table: int, content: bytes) -> Request:
-    """Adds a copy of a route to this table. `content`: see `Route`."""
+def add_route_in(table: int, content: bytes) -> NetlinkRequest:
+    """Adds a copy of a route to this table. `content`: see `KernelRoute`."""
     payload = content + u32(RTA_TABLE, table)
-    return Request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_APPEND, payload, f"add a route to table {table}", EXISTS)
+    return NetlinkRequest(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_APPEND, payload, f"add a route to table {table}", EXISTS)
 
 
-def delete_route_in(table: int, content: bytes) -> Request:
-    return Request(RTM_DELROUTE, 0, content + u32(RTA_TABLE, table), f"remove a route from table {table}", GONE)
+def delete_route_in(table: int, content: bytes) -> NetlinkRequest:
+    return NetlinkRequest(RTM_DELROUTE, 0, content + u32(RTA_TABLE, table), f"remove a route from table {table}", GONE)
 
 
 def _mark_rule(rule: MarkRule) -> bytes:
@@ -233,13 +233,13 @@ def _mark_rule(rule: MarkRule) -> bytes:
     return head + u32(FRA_TABLE, rule.table) + (text(FRA_IIFNAME, rule.interface) if rule.interface else b"")
 
 
-def add_mark_rule(rule: MarkRule) -> Request:
+def add_mark_rule(rule: MarkRule) -> NetlinkRequest:
     what = f"add the rule for mark {rule.mark:#x}"
-    return Request(RTM_NEWRULE, NLM_F_CREATE | NLM_F_EXCL, _mark_rule(rule), what, EXISTS)
+    return NetlinkRequest(RTM_NEWRULE, NLM_F_CREATE | NLM_F_EXCL, _mark_rule(rule), what, EXISTS)
 
 
-def delete_mark_rule(rule: MarkRule) -> Request:
-    return Request(RTM_DELRULE, 0, _mark_rule(rule), f"remove the rule for mark {rule.mark:#x}", GONE)
+def delete_mark_rule(rule: MarkRule) -> NetlinkRequest:
+    return NetlinkRequest(RTM_DELRULE, 0, _mark_rule(rule), f"remove the rule for mark {rule.mark:#x}", GONE)
 
 
 def _forward(index: int, mac: str, flags: int, destination: str = "", *, static: bool = True) -> bytes:
@@ -250,26 +250,26 @@ def _forward(index: int, mac: str, flags: int, destination: str = "", *, static:
     return head + attribute(NDA_DST, socket.inet_aton(destination)) if destination else head
 
 
-def add_port_entry(index: int, mac: str, what: str, *, sticky: bool = False) -> Request:
+def add_port_entry(index: int, mac: str, what: str, *, sticky: bool = False) -> NetlinkRequest:
     """Adds a forwarding entry to the bridge: `mac` is behind its port `index`.
 
     Unless it is `sticky`, a frame from `mac` moves the entry to the port of its sender."""
     flags = NTF_MASTER | (NTF_STICKY if sticky else 0)
-    return Request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, _forward(index, mac, flags), what)
+    return NetlinkRequest(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, _forward(index, mac, flags), what)
 
 
-def delete_port_entry(index: int, mac: str, what: str) -> Request:
-    return Request(RTM_DELNEIGH, 0, _forward(index, mac, NTF_MASTER), what, GONE)
+def delete_port_entry(index: int, mac: str, what: str) -> NetlinkRequest:
+    return NetlinkRequest(RTM_DELNEIGH, 0, _forward(index, mac, NTF_MASTER), what, GONE)
 
 
-def add_tunnel_entry(index: int, mac: str, destination: str, what: str, *, static: bool = True) -> Request:
+def add_tunnel_entry(index: int, mac: str, destination: str, what: str, *, static: bool = True) -> NetlinkRequest:
     """Sets the tunnel endpoint of `mac` on a VXLAN device. Learning does not change a `static` entry."""
     entry = _forward(index, mac, NTF_SELF, destination, static=static)
-    return Request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, entry, what)
+    return NetlinkRequest(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, entry, what)
 
 
-def delete_tunnel_entry(index: int, mac: str, what: str) -> Request:
-    return Request(RTM_DELNEIGH, 0, _forward(index, mac, NTF_SELF), what, GONE)
+def delete_tunnel_entry(index: int, mac: str, what: str) -> NetlinkRequest:
+    return NetlinkRequest(RTM_DELNEIGH, 0, _forward(index, mac, NTF_SELF), what, GONE)
 
 
 def _neighbour(index: int, address: str) -> bytes:
@@ -277,13 +277,13 @@ def _neighbour(index: int, address: str) -> bytes:
     return head + attribute(NDA_DST, socket.inet_aton(address))
 
 
-def add_neighbour(index: int, address: str, mac: str, what: str) -> Request:
+def add_neighbour(index: int, address: str, mac: str, what: str) -> NetlinkRequest:
     payload = _neighbour(index, address) + attribute(NDA_LLADDR, mac_bytes(mac))
-    return Request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, payload, what)
+    return NetlinkRequest(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, payload, what)
 
 
-def delete_neighbour(index: int, address: str, what: str) -> Request:
-    return Request(RTM_DELNEIGH, 0, _neighbour(index, address), what, GONE)
+def delete_neighbour(index: int, address: str, what: str) -> NetlinkRequest:
+    return NetlinkRequest(RTM_DELNEIGH, 0, _neighbour(index, address), what, GONE)
 
 
 def list_links(netlink: NetlinkSocket) -> list[Link]:
@@ -336,7 +336,7 @@ def list_all_addresses(netlink: NetlinkSocket, wanted: int = socket.AF_UNSPEC) -
     return found
 
 
-def list_routes(netlink: NetlinkSocket) -> list[Route]:
+def list_routes(netlink: NetlinkSocket) -> list[KernelRoute]:
     """The IPv4 routes of all tables. Those to one destination are in the order of their metrics."""
     found = []
     for body in netlink.dump(RTM_GETROUTE, _ROUTE.pack(socket.AF_INET, 0, 0, 0, 0, 0, 0, 0, 0)):
@@ -344,7 +344,7 @@ def list_routes(netlink: NetlinkSocket) -> list[Route]:
         values = attributes(body[_ROUTE.size :])
         head = _ROUTE.pack(family, length, 0, tos, 0, RTPROT_STATIC, scope, kind, flags & RTNH_F_ONLINK)
         found.append(
-            Route(
+            KernelRoute(
                 destination=ipaddress.IPv4Network((values.get(RTA_DST, 0), length)),
                 index=_number(values.get(RTA_OIF, b"")),
                 source=socket.inet_ntoa(values[RTA_PREFSRC]) if RTA_PREFSRC in values else "",

@@ -25,7 +25,7 @@ from agent.network.mesh import namespace
 from agent.network.mesh.kernel import KernelWireGuard
 from agent.network.mesh.keys import KeyPair
 from agent.network.mesh.userspace import UserspaceWireGuard
-from agent.network.mesh.wireguard import Device, Peer, WireGuard
+from agent.network.mesh.wireguard import Device, WireGuard, WireGuardPeer
 
 OPEN_TIMEOUT = 10.0  # seconds; wireguard-go needs up to one to open its port
 CLOSE_TIMEOUT = 0.5  # for the port of a device that was just deleted
@@ -38,7 +38,7 @@ class Programmed:
     public_key: bytes
     wireguard: WireGuard
     since: float  # monotonic
-    peers: Mapping[bytes, Peer] | None = None  # None: unknown, read the device
+    peers: Mapping[bytes, WireGuardPeer] | None = None  # None: unknown, read the device
 
 
 class Devices:
@@ -98,7 +98,7 @@ class Devices:
         with self._tools.threads.inside(self._path):
             interfaces.remove_ports(unused)
 
-    def set_peers(self, generation: int, peers: Mapping[bytes, Peer]) -> None:
+    def set_peers(self, generation: int, peers: Mapping[bytes, WireGuardPeer]) -> None:
         device = self.ready[generation]
         before = self.read(generation).peers if device.peers is None else device.peers
         if keys := list(changed_keys(before, peers)):

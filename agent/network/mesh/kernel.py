@@ -16,7 +16,7 @@ from typing import Any
 from swarm.network.addresses import join_address, split_address
 
 from agent.network.kernel.iproute import as_os_error
-from agent.network.mesh.wireguard import Device, Peer
+from agent.network.mesh.wireguard import Device, WireGuardPeer
 
 ADDRESSES_PER_REQUEST = 2000  # each takes 28 bytes of an attribute that holds 64 KiB
 
@@ -39,7 +39,7 @@ class KernelWireGuard:
         with _wireguard(f"set the key and the UDP port {port} of {name}") as wireguard:
             wireguard.set(name, private_key=base64.b64encode(private_key), listen_port=port)
 
-    def set_peers(self, name: str, peers: Iterable[Peer], removed: Iterable[bytes] = ()) -> None:
+    def set_peers(self, name: str, peers: Iterable[WireGuardPeer], removed: Iterable[bytes] = ()) -> None:
         with _wireguard(f"set the peers of {name}") as wireguard:
             for key in removed:
                 wireguard.set(name, peer={"public_key": base64.b64encode(key), "remove": True})
@@ -50,7 +50,7 @@ class KernelWireGuard:
     def read(self, name: str) -> Device:
         with _wireguard(f"read the WireGuard device {name}") as wireguard:
             messages = list(wireguard.info(name))
-        peers: dict[bytes, Peer] = {}
+        peers: dict[bytes, WireGuardPeer] = {}
         handshakes: dict[bytes, float] = {}
         for message in messages:
             for found in message.get_attr("WGDEVICE_A_PEERS") or ():
@@ -72,7 +72,7 @@ def _wireguard(what: str) -> Iterator[Any]:
         yield wireguard
 
 
-def _changes(peer: Peer) -> Iterator[dict[str, object]]:
+def _changes(peer: WireGuardPeer) -> Iterator[dict[str, object]]:
     """The requests that set a peer, in pyroute2's form. The first replaces its addresses, and the others add to them."""
     key = {"public_key": base64.b64encode(peer.public_key)}
     cidrs = [f"{address}/32" for address in peer.allowed]
@@ -84,11 +84,11 @@ def _changes(peer: Peer) -> Iterator[dict[str, object]]:
         yield {**key, "allowed_ips": cidrs[start : start + ADDRESSES_PER_REQUEST]}
 
 
-def _peer(found: Any) -> Peer:
+def _peer(found: Any) -> WireGuardPeer:
     endpoint = ""
     if end := found.get_attr("WGPEER_A_ENDPOINT"):
         endpoint = join_address(end["addr"], end["port"])
-    return Peer(
+    return WireGuardPeer(
         base64.b64decode(found.get_attr("WGPEER_A_PUBLIC_KEY")),
         frozenset(allowed["addr"].removesuffix("/32") for allowed in found.get_attr("WGPEER_A_ALLOWEDIPS") or ()),
         endpoint,

@@ -19,7 +19,7 @@ from swarm.v1.dispatcher_pb2 import NodePeer
 from swarm.v1.types_pb2 import MeshPeer
 
 from agent.network.incremental import Incremental
-from agent.network.mesh.wireguard import KEY_BYTES, Device, Peer
+from agent.network.mesh.wireguard import KEY_BYTES, Device, WireGuardPeer
 from agent.network.view import NetworkView
 
 PROBES = ("242.0.0.0/8", "243.0.0.0/8")  # by slot; these addresses are never relayed
@@ -87,7 +87,7 @@ class Planner:
         direct: Collection[str] = (),
         awaited: Collection[str] = (),
         overdue: bool = False,
-    ) -> Mapping[bytes, Peer]:
+    ) -> Mapping[bytes, WireGuardPeer]:
         """The peers of a generation's device, by key.
 
         `direct`: the nodes behind NAT that this one reaches without the relay. `awaited`: see `awaited_nodes`.
@@ -107,14 +107,19 @@ def _if_behind_nat(peer: NodePeer) -> dict[str, NodePeer]:
     return {peer.node_id: peer} if peer.behind_nat else {}
 
 
-def _usual_peer(peer: NodePeer, generation: int, from_behind_nat: bool) -> dict[bytes, Peer]:
+def _usual_peer(peer: NodePeer, generation: int, from_behind_nat: bool) -> dict[bytes, WireGuardPeer]:
     address = reachable_address(peer, from_behind_nat=from_behind_nat)
     endpoint = "" if peer.behind_nat else _endpoint(address, port_of(generation))
     keepalive = KEEPALIVE if from_behind_nat else 0
-    return {key: Peer(key, _addresses(peer.number), endpoint, keepalive) for _, key in with_keys([peer], generation)}
+    return {
+        key: WireGuardPeer(key, _addresses(peer.number), endpoint, keepalive)
+        for _, key in with_keys([peer], generation)
+    }
 
 
-def _relay(found: MutableMapping[bytes, Peer], members: Members, generation: int, direct: Collection[str]) -> None:
+def _relay(
+    found: MutableMapping[bytes, WireGuardPeer], members: Members, generation: int, direct: Collection[str]
+) -> None:
     """Gives the other nodes behind NAT their probe addresses, and moves their own to the relay unless they are `direct`."""
     outer = _outer_endpoints(members, generation)
     own_outer = outer.get(members.node_id, "")
@@ -123,7 +128,7 @@ def _relay(found: MutableMapping[bytes, Peer], members: Members, generation: int
         allowed = {probe_address(generation, peer.number)}
         (allowed if peer.node_id in direct else relayed).update(_addresses(peer.number))
         endpoint = _endpoint_behind_nat(peer, outer.get(peer.node_id, ""), own_outer, port_of(generation))
-        found[key] = Peer(key, frozenset(allowed), endpoint, KEEPALIVE)
+        found[key] = WireGuardPeer(key, frozenset(allowed), endpoint, KEEPALIVE)
     for _, key in with_keys(members.among([members.relay_id]), generation):
         found[key] = replace(found[key], allowed=found[key].allowed | relayed)
 

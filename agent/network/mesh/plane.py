@@ -26,7 +26,7 @@ from agent.network.layout import mesh_mtu, mesh_namespace
 from agent.network.mesh import direct, namespace, path_mtu, plan
 from agent.network.mesh.devices import Devices
 from agent.network.mesh.keys import KeyFiles
-from agent.network.mesh.steps import Progress
+from agent.network.mesh.steps import MeshStepProgress
 from agent.network.view import NetworkView
 
 log = logging.getLogger(__name__)
@@ -74,7 +74,7 @@ class MeshPlane:
         self._planned: object = None  # what the programmed peers follow from
         self._error, self._retry_at = "", 0.0
         self._read_at = 0.0  # when the devices may be read again
-        self._progress = Progress(0, 0.0)
+        self._progress = MeshStepProgress(0, 0.0)
         self._paths: direct.DirectPaths | None = None
 
     # ------------------------------------------------------------------------------------------------------ views
@@ -90,7 +90,7 @@ class MeshPlane:
         async with self._lock:
             before, self._wanted = self._wanted, (layout, members, view.address)
             if before is None or before[0].step != layout.step:
-                self._progress = Progress(layout.step or 0, self._clock.monotonic())
+                self._progress = MeshStepProgress(layout.step or 0, self._clock.monotonic())
                 self._changed.beat()
             status = await self._program(layout, members, view.address)
             yield

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from agent.network.kernel import iproute
-from agent.network.mesh.wireguard import Device, Peer
+from agent.network.mesh.wireguard import Device, WireGuardPeer
 
 PROGRAM = "wireguard-go"
 SOCKETS = Path("/var/run/wireguard")  # the program's choice
@@ -47,7 +47,7 @@ class UserspaceWireGuard:
     def configure(self, name: str, private_key: bytes, port: int) -> None:
         _ask(name, "set=1", f"private_key={private_key.hex()}", f"listen_port={port}")
 
-    def set_peers(self, name: str, peers: Iterable[Peer], removed: Iterable[bytes] = ()) -> None:
+    def set_peers(self, name: str, peers: Iterable[WireGuardPeer], removed: Iterable[bytes] = ()) -> None:
         removals = [line for key in removed for line in (f"public_key={key.hex()}", "remove=true")]
         _ask(name, "set=1", *removals, *(line for peer in peers for line in _settings(peer)))
 
@@ -68,14 +68,16 @@ def parse_device(lines: Iterable[str]) -> Device:
         else:
             values[name] = value
     peers = {
-        key: Peer(key, frozenset(allowed), one.get("endpoint", ""), int(one.get("persistent_keepalive_interval", 0)))
+        key: WireGuardPeer(
+            key, frozenset(allowed), one.get("endpoint", ""), int(one.get("persistent_keepalive_interval", 0))
+        )
         for key, (one, allowed) in sections.items()
     }
     handshakes = {key: int(one.get("last_handshake_time_sec", 0)) for key, (one, _) in sections.items()}
     return Device(bytes.fromhex(device.get("private_key", "")), int(device.get("listen_port", 0)), peers, handshakes)
 
 
-def _settings(peer: Peer) -> Iterator[str]:
+def _settings(peer: WireGuardPeer) -> Iterator[str]:
     yield f"public_key={peer.public_key.hex()}"
     if peer.endpoint:
         yield f"endpoint={peer.endpoint}"

@@ -11,7 +11,7 @@ KEY_BYTES = 32
 
 
 @dataclass(frozen=True)
-class Peer:
+class WireGuardPeer:
     """Another node, as one device knows it."""
 
     public_key: bytes
@@ -26,7 +26,7 @@ class Device:
 
     private_key: bytes = field(repr=False)  # empty if it has none
     port: int
-    peers: Mapping[bytes, Peer]  # by public key
+    peers: Mapping[bytes, WireGuardPeer]  # by public key
     handshakes: Mapping[bytes, float]  # when each peer's last one was, in seconds since 1970; 0: never
 
 
@@ -41,7 +41,7 @@ class WireGuard(Protocol):
 
     def configure(self, name: str, private_key: bytes, port: int) -> None: ...
 
-    def set_peers(self, name: str, peers: Iterable[Peer], removed: Iterable[bytes] = ()) -> None:
+    def set_peers(self, name: str, peers: Iterable[WireGuardPeer], removed: Iterable[bytes] = ()) -> None:
         """Adds or changes peers, and removes those with the given keys. A peer keeps its session, and without an
         `endpoint` also the one that it has."""
         ...

@@ -37,7 +37,7 @@ _PROBE = struct.Struct("!8x32s32sHBB")
 
 
 @dataclass
-class Peer:
+class ProbedPeer:
     """What this node knows of its exchange with another one."""
 
     address: str
@@ -50,7 +50,7 @@ class Exchange:
     """One node's part in an exchange. Knows no sockets."""
 
     def __init__(self, exchange_id: str, node_id: str, peers: Mapping[str, str], mtu: int) -> None:
-        self.peers = {id_: Peer(address) for id_, address in peers.items()}
+        self.peers = {id_: ProbedPeer(address) for id_, address in peers.items()}
         self._exchange_id = exchange_id.encode()
         self._node_id = node_id
         self._mtu = mtu

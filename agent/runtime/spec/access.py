@@ -31,14 +31,14 @@ _PLAIN_SHARED_MEMORY = "shm"  # the source of the default mount at /dev/shm
 
 
 @dataclass(frozen=True)
-class Peer:
+class NamespacePeer:
     """A running container that shares its namespaces."""
 
     pid: int
     shared_memory: Path | None  # its /dev/shm on the host; None: it is not shared
 
 
-Peers = Mapping[str, Peer]  # by id
+Peers = Mapping[str, NamespacePeer]  # by id
 
 
 def peers_of(access: HostAccess) -> set[str]:

@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from agent.runtime.interface import ContainerSettings
-from agent.runtime.spec.access import Peer, peers_of, with_access
+from agent.runtime.spec.access import NamespacePeer, peers_of, with_access
 from agent.runtime.spec.document import HostFacts, Specification, specification
 from agent.runtime.spec.users import Identity
 
@@ -23,4 +23,6 @@ def dry_run(settings: ContainerSettings, host: HostFacts) -> Specification:
     built = specification(settings, Identity(uid=0, gid=0, groups=(), home="/"), host, "/")
     if settings.access is None:
         return built
-    return with_access(built, settings.access, host, dict.fromkeys(peers_of(settings.access), Peer(1, SOMEWHERE)))
+    return with_access(
+        built, settings.access, host, dict.fromkeys(peers_of(settings.access), NamespacePeer(1, SOMEWHERE))
+    )

@@ -30,7 +30,7 @@ class Account:
 
 
 @dataclass(frozen=True)
-class Group:
+class UserGroup:
     """A line of /etc/group."""
 
     name: str
@@ -104,13 +104,13 @@ def accounts(root: Path) -> list[Account]:
     return found
 
 
-def groups_of(root: Path) -> list[Group]:
+def groups_of(root: Path) -> list[UserGroup]:
     found = []
     for fields in _lines(root, "/etc/group"):
         gid = _number(fields[2]) if len(fields) >= 3 else None
         if gid is not None:
             members = tuple(name for name in fields[3].split(",") if name) if len(fields) > 3 else ()
-            found.append(Group(fields[0], gid, members))
+            found.append(UserGroup(fields[0], gid, members))
     return found
 
 
@@ -148,7 +148,7 @@ def _find_account(root: Path, wanted: str) -> Account | None:
     return next((account for account in known if account.uid == number), None)
 
 
-def _group_number(known: list[Group], wanted: str) -> int:
+def _group_number(known: list[UserGroup], wanted: str) -> int:
     for group in known:
         if group.name == wanted:
             return group.gid

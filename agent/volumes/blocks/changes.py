@@ -47,7 +47,7 @@ _refused: dict[tuple[int, int], tuple[float, str]] = {}  # until when, and why
 
 
 @dataclass(frozen=True)
-class Changes:
+class BlockChanges:
     changed: Ranges  # to read after `take`; the last range may end after the file
     data: Ranges  # all but the holes
     size: int
@@ -73,7 +73,7 @@ class ChangedBlocks:
     def is_known(self) -> bool:
         return self._written is not None and not self._disk.is_closed
 
-    def take(self, file: int, size: int) -> Changes | None:
+    def take(self, file: int, size: int) -> BlockChanges | None:
         """What has changed since the last call; at first, everything. None if that is unknown. Blocks, and raises OSError.
 
         The caller then makes its copy `size` bytes long. It reads with O_DIRECT, because the cache can lag behind
@@ -98,7 +98,7 @@ class ChangedBlocks:
             for shift in places.keys() & before.keys()
             for start, end in common(common(places[shift], before[shift]), untouched)
         )
-        return Changes(common(data, gaps(same)), data, size)
+        return BlockChanges(common(data, gaps(same)), data, size)
 
     def forget_places(self) -> None:
         """The next `take` returns everything."""

@@ -21,7 +21,7 @@ from swarm.v1.copies_pb2 import FilePatch
 
 from agent.volumes.blocks import files
 from agent.volumes.blocks.attributes import read_attributes
-from agent.volumes.blocks.changes import ChangedBlocks, Changes, follow
+from agent.volumes.blocks.changes import BlockChanges, ChangedBlocks, follow
 from agent.volumes.blocks.ranges import Ranges, common, union
 from agent.volumes.listing import GONE, Settled, Tree, split
 
@@ -33,7 +33,7 @@ BUSY_ROUNDS = 250  # after so many without a change, rsync looks at a file again
 class _File:
     blocks: ChangedBlocks
     status: os.stat_result  # at the start of the round
-    last: Changes
+    last: BlockChanges
     settled_ctime: int = 0  # `last` is current while the file has this ctime
     unsent: Ranges = field(default_factory=list)  # changes that rounds have taken, but not delivered
     is_sent: bool = False  # the last complete round had it

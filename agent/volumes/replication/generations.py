@@ -14,7 +14,7 @@ from swarm.basics.errors import Conflict, FailedPrecondition
 from swarm.basics.names import superseded_volume
 from swarm.host.paths import exists
 from swarm.rules import volume_versions
-from swarm.rules.volume_versions import Relation, Source
+from swarm.rules.volume_versions import ContentsSource, Relation
 from swarm.v1 import types_pb2 as types
 
 from agent.host.disk import disk_error
@@ -52,16 +52,16 @@ async def _activate(store: VolumeStore, volume: types.Volume, clock: Clock) -> N
     place.parent.mkdir(parents=True, exist_ok=True)
     if volume.home.filled:
         _check_still_here(store, volume, own)
-    source = Source.OWN if volume.home.filled else volume_versions.choose(volume, own, copy)
-    if source is Source.OWN:
+    source = ContentsSource.OWN if volume.home.filled else volume_versions.choose(volume, own, copy)
+    if source is ContentsSource.OWN:
         await asyncio.to_thread(_record, store, volume, None if exists(place) else About())
         return
-    if source is Source.EMPTY:
+    if source is ContentsSource.EMPTY:
         await protect_copy(store, volume, on_primary(About(), volume, store.swarm.epoch()), clock)
     duplicate = ""
     async with store.unused(name), store.copies.hold(name, interrupt_after=0):
         await store.expected.discard(name)
-        copy = store.copies.complete(name) if source is Source.COPY else None
+        copy = store.copies.complete(name) if source is ContentsSource.COPY else None
         if copy is None or exists(store.copies.content(name)):  # else an earlier attempt has moved it
             if exists(place):
                 aside = superseded_name(store, name, clock.wall())

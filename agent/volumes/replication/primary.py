@@ -45,7 +45,7 @@ if TYPE_CHECKING:  # most hosts send no copies
     from agent.volumes.blocks.patches import Baseline
     from agent.volumes.replication.capture import Quiesce
     from agent.volumes.replication.rounds import Round
-    from agent.volumes.replication.sets import Member
+    from agent.volumes.replication.sets import VolumeInSet
     from agent.volumes.replication.transfer import CopyTarget
 
 log = logging.getLogger(__name__)
@@ -463,9 +463,11 @@ class PrimaryVolumes:
     def _freeze(self, names: Collection[str]) -> Quiesce:
         return lambda: self.freezer.frozen(lambda: sorted({user for name in names for user in self.store.users(name)}))
 
-    def _member(self, volume: types.Volume, progress: ReplicationState, set_round: str, receivers: set[str]) -> Member:
+    def _member(
+        self, volume: types.Volume, progress: ReplicationState, set_round: str, receivers: set[str]
+    ) -> VolumeInSet:
         """`receivers` are those of the whole round."""
-        from agent.volumes.replication.sets import Member
+        from agent.volumes.replication.sets import VolumeInSet
         from agent.volumes.replication.transfer import CopyTarget
 
         primary, peers = volume.home, self.mirror().peers
@@ -480,7 +482,7 @@ class PrimaryVolumes:
             for id_ in _receivers(volume)
             if id_ in peers
         }
-        return Member(partial(self._round, volume, progress, targets, set_round), targets)
+        return VolumeInSet(partial(self._round, volume, progress, targets, set_round), targets)
 
     async def _why_not_wait(self, volume: types.Volume, peer: dispatcher.NodePeer, others: Collection[str]) -> str:
         """See `CopyTarget`. A silent peer must not delay stopped tasks, or the `others` that get the same round."""

@@ -30,7 +30,7 @@ Result = Round | SwarmError | OSError
 
 
 @dataclass(frozen=True)
-class Member:
+class VolumeInSet:
     """`copy` runs the volume's round with the set's freeze."""
 
     copy: Callable[[Quiesce], Awaitable[Round]]
@@ -44,7 +44,7 @@ class SetRound:
     `freeze` freezes the containers of these volumes. `max_wait`: the seconds for which a member waits for the others."""
 
     id: str
-    members: Mapping[str, Member]
+    members: Mapping[str, VolumeInSet]
     freeze: Callable[[set[str]], Quiesce]
     clock: Clock
     max_wait: float

@@ -69,7 +69,7 @@ async def _by_name(snapshot: Snapshot, name: str, channel: AgentChannel, now: fl
 
 
 @dataclass(frozen=True)
-class Hosts:
+class HostImages:
     """What the hosts offer if a registry does not deliver an image. Images that must be published are added to `found`."""
 
     snapshot: Snapshot

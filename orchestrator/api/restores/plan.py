@@ -24,7 +24,7 @@ from orchestrator.core.volumes.backups.sets import volumes_with_backups
 from orchestrator.core.volumes.contents import awaited_node
 from orchestrator.core.volumes.copies import can_receive, can_run, demands_on, rank
 from orchestrator.core.volumes.homes import copies_of, is_lost, report_of, to_allow_users, users_of
-from orchestrator.core.volumes.members import Seat, seat_of, volumes_by_quorum
+from orchestrator.core.volumes.members import MemberSlot, member_using, volumes_by_quorum
 from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.slots import has_single_slot
 from orchestrator.core.volumes.usage import holders_of, services_using
@@ -94,8 +94,8 @@ def _choose_nodes(snapshot: Snapshot, volumes: Sequence[Volume], wanted: str) ->
     """By volume. Those of one lost node go to one node, because a task may need several of them. But the members of a
     cluster go to different nodes, if they can."""
     chosen: dict[str, Node] = {}
-    homeless: dict[tuple[str, Seat | None], list[Volume]] = defaultdict(list)
-    seats = {each.spec.name: seat_of(snapshot, each) for each in volumes}
+    homeless: dict[tuple[str, MemberSlot | None], list[Volume]] = defaultdict(list)
+    seats = {each.spec.name: member_using(snapshot, each) for each in volumes}
     for volume in volumes:
         if volume.home.next_node_id:
             raise FailedPrecondition(f'volume "{volume.spec.name}" moves to another node; wait until it has arrived')

@@ -26,7 +26,7 @@ from swarm.v1.traffic_pb2 import Traffic
 from orchestrator.api import lists, related, views
 from orchestrator.api.calls import Context, require_written
 from orchestrator.api.credentials import check_service_login, own_auth
-from orchestrator.api.images.resolving import Hosts, OwnImage, find_own
+from orchestrator.api.images.resolving import HostImages, OwnImage, find_own
 from orchestrator.api.images.trust import TrustCalls
 from orchestrator.api.listing import fitting
 from orchestrator.api.progress import comparison, needed_of_user, shown_progress, summarize, watched_progress
@@ -366,7 +366,7 @@ class ServiceCalls(TrustCalls):
             own=self._own_resolver(found, for_team=snapshot.teams.owner_of(request.spec.name) is not None),
             similar=self._similar,
             services=self._seen().services,
-            hosts=Hosts(snapshot, self.agent_channel, found, rights_of(snapshot, current_peer())),
+            hosts=HostImages(snapshot, self.agent_channel, found, rights_of(snapshot, current_peer())),
             asks_registry=not request.no_resolve_image,
             needs_registry=isinstance(request, control_pb2.UpdateServiceRequest) and request.needs_registry,
         )

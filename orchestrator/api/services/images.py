@@ -27,7 +27,7 @@ from swarm.v1.control_pb2 import CheckImagesResponse
 from swarm.v1.node_pb2 import ResolveImageResponse
 from swarm.v1.types_pb2 import ContainerSpec, Node, Platform, Service, TaskSpec
 
-from orchestrator.api.images.resolving import Hosts
+from orchestrator.api.images.resolving import HostImages
 from orchestrator.stacks.plan import BUILT
 
 Resolver = Callable[[str], Awaitable[ResolveImageResponse]]  # takes an image reference and asks its registry
@@ -66,7 +66,7 @@ class ImageLookup:
     own: OwnResolver | None = None  # None if the swarm takes no images of its own
     similar: Similar | None = None
     services: Collection[Service] = ()  # while the registry is down, a digest may come from one of these
-    hosts: Hosts | None = None  # or the image from one of these
+    hosts: HostImages | None = None  # or the image from one of these
     asks_registry: bool = True
     needs_registry: bool = False  # as in `UpdateServiceRequest`
 

@@ -15,9 +15,9 @@ from swarm.v1 import control_pb2, types_pb2
 from orchestrator.api.listing import fitting
 from orchestrator.core.controllers.modes.stopped import starts_at, with_stopped
 from orchestrator.core.controllers.preview import preview
-from orchestrator.core.controllers.rebalancing import Move, Plan, plan_moves
+from orchestrator.core.controllers.rebalancing import Move, MovePlan, plan_moves
 from orchestrator.core.queries.lookup import find
-from orchestrator.core.queries.quorums import is_member
+from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.services.canaries import as_canary, as_promoted
 from orchestrator.core.services.changes import check_updatable, scale_sidecars, update_service
 from orchestrator.core.services.closed_paths import without_orphans
@@ -137,12 +137,12 @@ def stop_or_start(
     return [Update(changed)]
 
 
-def plan_of(snapshot: Snapshot, references: Iterable[str], now: float) -> Plan:
+def plan_of(snapshot: Snapshot, references: Iterable[str], now: float) -> MovePlan:
     """The moves that would spread the given services, or all services, more evenly. Raises NotFound."""
     named = [find(snapshot, kinds.SERVICE, reference) for reference in references]
     services = named or list(snapshot.services)
     # Without the label it is only a guess that slots replicate each other, so the user has to name the service.
-    with_volumes = {service.id for service in services if named or is_member(snapshot, service)}
+    with_volumes = {service.id for service in services if named or forms_quorum(snapshot, service)}
     return plan_moves(snapshot, services, now, with_volumes=with_volumes)
 
 

@@ -32,7 +32,7 @@ from orchestrator.core.images.trust import default_registry
 from orchestrator.core.queries.requests import open_rehearsals
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds, merge_changes
-from orchestrator.core.store.jobs import Job, run_jobs
+from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from orchestrator.core.teams.sources import IMAGES_PREFIX, team_of
 from orchestrator.features.delivery.releases import beginning
 from orchestrator.features.delivery.releases.contents import captured, service_named
@@ -57,7 +57,7 @@ class ImageUpdates(StackCalls):
         """Runs until cancelled."""
         slots = asyncio.Semaphore(MAX_POLLS)
 
-        def jobs(snapshot: Snapshot) -> Iterator[Job]:
+        def jobs(snapshot: Snapshot) -> Iterator[ObjectJob]:
             for source in snapshot.table(kinds.SOURCE):
                 if _may_follow(snapshot, source):
                     name = source.spec.name
@@ -68,7 +68,7 @@ class ImageUpdates(StackCalls):
                         open_rehearsals(snapshot, name),
                         [each.id for each in snapshot.releases.rehearsals_of(name)],  # one may fail before we look
                     )
-                    yield Job(f"images of {name}", partial(self._poll_and_sleep, source, slots), seen)
+                    yield ObjectJob(f"images of {name}", partial(self._poll_and_sleep, source, slots), seen)
 
         await run_jobs(self.store, (kinds.SOURCE, kinds.RELEASE, kinds.CLUSTER), jobs, supervisor)
 

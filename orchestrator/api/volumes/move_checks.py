@@ -19,7 +19,7 @@ from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import conflict_on, nodes_with, reported_by
 from orchestrator.core.volumes.directories import directories_on
-from orchestrator.core.volumes.groups import Group, Member, is_superseded
+from orchestrator.core.volumes.groups import Group, GroupedVolume, is_superseded
 from orchestrator.core.volumes.homes import is_lost, to_allow, where_lost
 from orchestrator.core.volumes.remedies import remedy_commands, volume_named
 from orchestrator.core.volumes.targets import Targets
@@ -82,7 +82,7 @@ def check_move(snapshot: Snapshot, users: Users, group: Group, target: Node) -> 
         )
 
 
-def _check_free(snapshot: Snapshot, node: Node, member: Member) -> None:
+def _check_free(snapshot: Snapshot, node: Node, member: GroupedVolume) -> None:
     name = member.name
     check_not_global(snapshot, name)
     if member.cause == control.STAY_CAUSE_MISSING:

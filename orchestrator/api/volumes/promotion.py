@@ -40,7 +40,7 @@ from orchestrator.core.volumes.remedies import remedy_commands, to_unpin, volume
 from orchestrator.core.volumes.removal import check_idle
 from orchestrator.core.volumes.removed_nodes import forget_primary
 from orchestrator.core.volumes.sets import promoted_with
-from orchestrator.core.volumes.stranded import Place, has_one_place, places_of, stranded
+from orchestrator.core.volumes.stranded import DataPlace, has_one_place, places_of, stranded
 from orchestrator.core.volumes.usage import mounts_volume
 
 
@@ -70,7 +70,7 @@ def releases_slots(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest
     return (request.empty or ":" in request.reference) and not (volume.home.node_id or has_one_place(snapshot, volume))
 
 
-def _places(snapshot: Snapshot, reference: str) -> list[Place]:
+def _places(snapshot: Snapshot, reference: str) -> list[DataPlace]:
     return places_named(snapshot, reference) if ":" in reference else places_of(snapshot, reference)
 
 

@@ -20,16 +20,16 @@ from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.directories import directories_of_service
 from orchestrator.core.volumes.homes import to_allow
 from orchestrator.core.volumes.slot_data import released, with_data
-from orchestrator.core.volumes.stranded import Place, places_of, stranded
+from orchestrator.core.volumes.stranded import DataPlace, places_of, stranded
 
 
-def places_named(snapshot: Snapshot, reference: str) -> list[Place]:
+def places_named(snapshot: Snapshot, reference: str) -> list[DataPlace]:
     """The places that `SERVICE[.SLOT]:PATH` or `SERVICE[.SLOT]:VOLUME` names. Raises NotFound."""
     owner, _, name = reference.partition(":")
     prefix, _, number = owner.rpartition(".")
     has_slot = bool(prefix) and number.isdecimal() and len(number) < 20 and snapshot.services.by_name(owner) is None
     service = find_service(snapshot, prefix if has_slot else owner)
-    directories = [Place(*each) for each in directories_of_service(snapshot, service)]
+    directories = [DataPlace(*each) for each in directories_of_service(snapshot, service)]
     if name.startswith("/"):
         found = [each for each in directories if each.data.name == normpath(name)]
     else:
@@ -41,7 +41,7 @@ def places_named(snapshot: Snapshot, reference: str) -> list[Place]:
     return found
 
 
-def release(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, places: Sequence[Place]) -> list[Change]:
+def release(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, places: Sequence[DataPlace]) -> list[Change]:
     """Lets the stranded slots among `places` start without that data. Raises NotFound, FailedPrecondition, InvalidArgument."""
     if not request.empty or request.own:
         empty = swarmctl("volume promote --empty {}", request.reference)

@@ -20,7 +20,7 @@ from swarm.v1.builds_pb2 import BuildOptions
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.images.transfers import CHUNK, chunks
-from orchestrator.client.builds.directories import Directory
+from orchestrator.client.builds.directories import ContextDirectory
 from orchestrator.client.builds.solving import Offer
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ def prepared(build: ImageBuild) -> Iterator[tuple[BuildOptions, Offer]]:
     options = BuildOptions()
     options.CopyFrom(build.options)
     options.file, options.ignore_times = as_text(build.file), bool(build.project)
-    directories: dict[str, Directory | None] = {}
+    directories: dict[str, ContextDirectory | None] = {}
     archive: Iterator[bytes] = iter(())
     text, dockerfile = build.text, ""
     if is_url(build.context):
@@ -143,15 +143,15 @@ def _checked(dockerfile: bytes, name: str) -> bytes:
     return dockerfile
 
 
-def context_directory(root: Path, dockerfile: str) -> Directory:
+def context_directory(root: Path, dockerfile: str) -> ContextDirectory:
     """`dockerfile` is an absolute path, or empty."""
     for name in ignore_file_names(dockerfile)[0 if dockerfile else 1 :]:
         if (root / name).is_file():
-            return Directory(root, Ignored(read_ignore_file((root / name).read_bytes())))
-    return Directory(root, Ignored([]))
+            return ContextDirectory(root, Ignored(read_ignore_file((root / name).read_bytes())))
+    return ContextDirectory(root, Ignored([]))
 
 
-def _key(directory: Directory | None, dockerfile: str, project: str) -> str:
+def _key(directory: ContextDirectory | None, dockerfile: str, project: str) -> str:
     """Each Dockerfile of a directory gets its own copy on the node, because it uses other files.
 
     Copies share files if their keys are equal up to the last colon."""

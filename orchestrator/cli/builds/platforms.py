@@ -42,14 +42,14 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True)
-class Part:
+class PlatformBuild:
     platform: str  # as the user wrote it
     host: ImageHost
 
 
 def plan_parts(
     client: Session, build: ImageBuild, *, publish: bool, placements: Sequence[Placement] = ()
-) -> list[Part]:
+) -> list[PlatformBuild]:
     """The parts of the image; none if the usual node builds it alone. Raises InvalidArgument, FailedPrecondition.
 
     `publish`: names without a registry become the swarm's own. `placements`: of the services that use it."""
@@ -78,7 +78,7 @@ def plan_parts(
     return parts
 
 
-def choose_parts(wanted: Sequence[str], hosts: Sequence[ImageHost]) -> tuple[list[Part], list[str]]:
+def choose_parts(wanted: Sequence[str], hosts: Sequence[ImageHost]) -> tuple[list[PlatformBuild], list[str]]:
     """The parts, and warnings. Without `wanted`, one part for each platform that is needed. Pure.
 
     A platform whose nodes are all down fails the build only if it was asked for, or is the only one."""
@@ -86,7 +86,7 @@ def choose_parts(wanted: Sequence[str], hosts: Sequence[ImageHost]) -> tuple[lis
         if len({show_platform(parse_platform(text)) for text in wanted}) < len(wanted):
             raise InvalidArgument(f"{', '.join(wanted)}: an image has one part for each architecture; name each once")
         try:
-            parts = [Part(text, ready_host(parse_platform(text), hosts)) for text in wanted]
+            parts = [PlatformBuild(text, ready_host(parse_platform(text), hosts)) for text in wanted]
         except FailedPrecondition as error:
             raise FailedPrecondition(f"the image cannot be built for {', '.join(wanted)}: {error}") from None
         return parts if len(hosts) > 1 or len(parts) > 1 else [], []
@@ -100,10 +100,10 @@ def choose_parts(wanted: Sequence[str], hosts: Sequence[ImageHost]) -> tuple[lis
         for host in needed
         if not host.node_id
     ]
-    return [Part(show_platform(host.platform), host) for host in needed if host.node_id], warnings
+    return [PlatformBuild(show_platform(host.platform), host) for host in needed if host.node_id], warnings
 
 
-def build_parts(client: Session, build: ImageBuild, parts: Sequence[Part], progress: str) -> BuildResult:
+def build_parts(client: Session, build: ImageBuild, parts: Sequence[PlatformBuild], progress: str) -> BuildResult:
     """Builds the parts, then publishes or pushes them as one image. Only a single pushed part has an image id.
 
     If one part fails, the others are cancelled, and no name moves."""
@@ -131,11 +131,11 @@ def build_parts(client: Session, build: ImageBuild, parts: Sequence[Part], progr
     return BuildResult(image_id=image_id, digest=next(iter(digests), ""), digests=digests, parts=results)
 
 
-def _build_all(client: Session, build: ImageBuild, parts: Sequence[Part], progress: str) -> list[BuildResult]:
+def _build_all(client: Session, build: ImageBuild, parts: Sequence[PlatformBuild], progress: str) -> list[BuildResult]:
     """The images have no names yet."""
     from concurrent.futures import ThreadPoolExecutor, as_completed
 
-    def build_one(part: Part, images: Caller[ImagesStub]) -> BuildResult:
+    def build_one(part: PlatformBuild, images: Caller[ImagesStub]) -> BuildResult:
         options = BuildOptions()
         options.CopyFrom(build.options)
         options.platform, options.push, options.tags[:] = part.platform, False, []
@@ -157,7 +157,7 @@ def _build_all(client: Session, build: ImageBuild, parts: Sequence[Part], progre
 
 
 def _push_index(
-    client: Session, tag: str, parts: Sequence[Part], sources: Sequence[tuple[str, str]], quiet: bool
+    client: Session, tag: str, parts: Sequence[PlatformBuild], sources: Sequence[tuple[str, str]], quiet: bool
 ) -> str:
     """Pushes each part as TAG-ARCHITECTURE, and their index as TAG. Returns the digest of the index."""
     index = PushIndexRequest(reference=tag, registry_auth=registry_auth(client, tag, None))

@@ -27,7 +27,7 @@ class _Step:
     last_lines: deque[str] = field(default_factory=lambda: deque(maxlen=LAST_LINES))
 
 
-class Progress:
+class BuildDisplay:
     """Titles are shortened to `width` columns. The output of commands is not."""
 
     def __init__(self, width: int) -> None:

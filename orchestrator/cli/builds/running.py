@@ -12,7 +12,7 @@ from swarm.basics.errors import SwarmError, Unavailable
 from swarm.v1.builds_pb2 import BuildOutput, BuildResult
 
 from orchestrator.cli.builds.inputs import ImageBuild, prepared
-from orchestrator.cli.builds.progress import Progress
+from orchestrator.cli.builds.progress import BuildDisplay
 from orchestrator.cli.formatting import output
 from orchestrator.client.builds.solving import Transferred, solve
 from orchestrator.wording.words import size
@@ -50,7 +50,7 @@ def build_image(
         if progress != "quiet":
             output.note(f"{label} {line}" if label else line)
 
-    steps, result = Progress(shutil.get_terminal_size().columns - len(label) - bool(label)), BuildResult()
+    steps, result = BuildDisplay(shutil.get_terminal_size().columns - len(label) - bool(label)), BuildResult()
     with noting_cancellation(), prepared(build) as (options, offer):
         images = images or client.images()
         try:
@@ -70,7 +70,7 @@ def build_image(
 
 
 def _files(
-    events: Iterable[BuildOutput | Transferred], steps: Progress, show: Callable[[str], None], result: BuildResult
+    events: Iterable[BuildOutput | Transferred], steps: BuildDisplay, show: Callable[[str], None], result: BuildResult
 ) -> Iterator[bytes]:
     """Shows the progress, yields the exported archive, and fills `result`."""
     is_complete = False

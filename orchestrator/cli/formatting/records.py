@@ -20,7 +20,7 @@ _SPELLED = {"id": "ID", "ip": "IP", "ipam": "IPAM", "ips": "IPs", "cpus": "CPUs"
 _MISSING = object()
 
 
-class Part(dict[str, Any]):
+class RecordPart(dict[str, Any]):
     """An object whose keys are final. Fields that it lacks are searched in `whole`."""
 
     def __init__(self, fields: Mapping[str, Any], whole: Any = None) -> None:
@@ -31,7 +31,7 @@ class Part(dict[str, Any]):
         return len(self) > 0 or isinstance(self.whole, Fields)  # `Global: {}` says that a service is global
 
 
-class Record(Part):
+class Record(RecordPart):
     """The object that a template starts from. A field that it does not have is an error."""
 
 
@@ -51,7 +51,7 @@ def paired(shown: Mapping[str, Any], ours: Any = None, times: Container[str] = (
         if not isinstance(value, dict):
             return value
         is_of_user = isinstance(own, UserKeys) or name == "Labels"
-        return UserKeys(sorted(value.items())) if is_of_user else Part(fields(value, own), own)
+        return UserKeys(sorted(value.items())) if is_of_user else RecordPart(fields(value, own), own)
 
     return Record(fields(shown, ours), ours)
 
@@ -80,7 +80,7 @@ def field_of(value: Any, name: str) -> Any:
 def labels_of(value: Any) -> Mapping[str, str] | None:
     """The labels of an object, or of the object behind a row. None if its kind has none."""
     labels = _found(value, "Labels")
-    if not isinstance(labels, Mapping) and isinstance(value, Part):
+    if not isinstance(labels, Mapping) and isinstance(value, RecordPart):
         return labels_of(value.whole)
     return labels if isinstance(labels, Mapping) else None
 
@@ -91,7 +91,9 @@ def in_go_spelling(value: Any) -> Any:
         return list(map(in_go_spelling, value))
     if isinstance(value, UserKeys) or not isinstance(value, Mapping):
         return value
-    return {name if isinstance(value, Part) else _spelled(name): in_go_spelling(each) for name, each in value.items()}
+    return {
+        name if isinstance(value, RecordPart) else _spelled(name): in_go_spelling(each) for name, each in value.items()
+    }
 
 
 def _spelled(name: str) -> str:
@@ -108,5 +110,5 @@ def _found(value: Any, name: str) -> Any:
     for key in value:
         if key.replace("_", "").lower() == sought:
             return value[key]
-    others = [value.whole] if isinstance(value, Part) else [value.get(member) for member in _MEMBERS]
+    others = [value.whole] if isinstance(value, RecordPart) else [value.get(member) for member in _MEMBERS]
     return next((found for each in others if (found := _found(each, name)) is not _MISSING), _MISSING)

@@ -68,7 +68,7 @@ def unused(managers: Managers, wanted: Iterable[control.Filter], *, every: bool)
     return [name for name in names if not is_superseded_volume(name)]
 
 
-class Copy(NamedTuple):
+class ListedCopy(NamedTuple):
     """A copy of a volume on one node."""
 
     volume: str
@@ -80,30 +80,30 @@ class Copy(NamedTuple):
         return f"{self.volume} (only its {'older contents' if self.is_leftover else 'unused copy'} on {self.node_name})"
 
 
-def unused_copies(managers: Managers, wanted: Sequence[control.Filter]) -> list[Copy]:
+def unused_copies(managers: Managers, wanted: Sequence[control.Filter]) -> list[ListedCopy]:
     """The copies that can be removed without losing data. The filter `node` means the node of the copy."""
     nodes = {each.value for each in wanted if each.key == "node"}
     volumes = all_volumes(managers, [each for each in wanted if each.key != "node"], sizes=False, quiet=True)
     return [
-        Copy(volume.spec.name, copy.node_id, copy.node_name)
+        ListedCopy(volume.spec.name, copy.node_id, copy.node_name)
         for volume in volumes
         for copy in volume.unused_copies
         if copy.superseded and (not nodes or nodes & {copy.node_id, copy.node_name})
     ]
 
 
-def leftovers(managers: Managers, wanted: Sequence[control.Filter]) -> list[Copy]:
+def leftovers(managers: Managers, wanted: Sequence[control.Filter]) -> list[ListedCopy]:
     """What moves have left behind, and can go without any loss. The filter `node` means the node that has it."""
     nodes = {each.value for each in wanted if each.key == "node"}
     return [
-        Copy(volume.spec.name, node.node_id, node.node_name, is_leftover=True)
+        ListedCopy(volume.spec.name, node.node_id, node.node_name, is_leftover=True)
         for volume in all_volumes(managers, list(wanted), sizes=False)
         for node in volume.nodes
         if node.leftover and (not nodes or nodes & {node.node_id, node.node_name})
     ]
 
 
-def remove_copy(managers: Managers, copy: Copy) -> int:
+def remove_copy(managers: Managers, copy: ListedCopy) -> int:
     """Returns how many bytes the copy had. Raises FailedPrecondition if it is needed by now."""
     request = control.RemoveVolumeRequest(name=copy.volume, node=copy.node_id, leftover=copy.is_leftover)
     return managers.call(

@@ -14,12 +14,12 @@ from orchestrator.client.caller import Caller
 from orchestrator.wording import words
 
 
-class Part(Protocol):
+class PartialResponse(Protocol):
     @property
     def waiting_for(self) -> str: ...
 
 
-PartT = TypeVar("PartT", bound=Part)
+PartT = TypeVar("PartT", bound=PartialResponse)
 
 
 def answers(

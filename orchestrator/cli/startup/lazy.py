@@ -34,7 +34,7 @@ REST_IS_COMMAND: dict[str, Any] = {"allow_interspersed_args": False}
 
 
 @dataclass(frozen=True, eq=False)
-class Entry:
+class CommandEntry:
     """The location of a command. `settings` are click's context settings."""
 
     target: str  # module:attribute; a module without a dot is in orchestrator.cli.commands
@@ -44,27 +44,27 @@ class Entry:
 
 
 @dataclass(frozen=True)
-class Group:
+class CommandGroup:
     """A group of commands below the top-level group."""
 
     help: str
-    commands: Mapping[str, Entry]
+    commands: Mapping[str, CommandEntry]
 
 
-def object_group(help_: str, module: str, noun: str, *, prefix: str = "") -> Group:
+def object_group(help_: str, module: str, noun: str, *, prefix: str = "") -> CommandGroup:
     """The usual commands for objects that are called `noun` (see `objects.generic`). If their module has commands for several
     kinds, their names begin with `prefix`."""
     commands = {
-        "create": Entry(f"{module}:{prefix}create", f"Create a {noun}"),
-        "ls": Entry(f"{module}:{prefix}ls", f"List {noun}s"),
-        "inspect": Entry(f"{module}:{prefix}inspect", f"Show details of {noun}s"),
-        "update": Entry(f"{module}:{prefix}update", f"Change {noun}s"),
-        "rm": Entry(f"{module}:{prefix}rm", f"Remove {noun}s"),
+        "create": CommandEntry(f"{module}:{prefix}create", f"Create a {noun}"),
+        "ls": CommandEntry(f"{module}:{prefix}ls", f"List {noun}s"),
+        "inspect": CommandEntry(f"{module}:{prefix}inspect", f"Show details of {noun}s"),
+        "update": CommandEntry(f"{module}:{prefix}update", f"Change {noun}s"),
+        "rm": CommandEntry(f"{module}:{prefix}rm", f"Remove {noun}s"),
     }
-    return Group(help_, commands)
+    return CommandGroup(help_, commands)
 
 
-def load(name: str, entry: Entry) -> Any:
+def load(name: str, entry: CommandEntry) -> Any:
     """Imports a command and prepares it to run."""
     module, _, attribute = entry.target.partition(":")
     with postponed(*RARELY_USED):
@@ -73,7 +73,7 @@ def load(name: str, entry: Entry) -> Any:
 
 
 @cache
-def _build(name: str, entry: Entry, found: Any) -> Any:
+def _build(name: str, entry: CommandEntry, found: Any) -> Any:
     if isinstance(found, typer.Typer):
         group = typer.main.get_group(found)  # get_command would add flags to install completion
         group.name = name
@@ -148,9 +148,9 @@ def _complete_words(parameter: Any) -> None:
 class LazyGroup(TyperGroup):
     """A group that is built from a table of entries. See the module."""
 
-    entries: Mapping[str, Entry]
+    entries: Mapping[str, CommandEntry]
 
-    def fill(self, entries: Mapping[str, Entry]) -> LazyGroup:
+    def fill(self, entries: Mapping[str, CommandEntry]) -> LazyGroup:
         """Sets the group's commands. Until a command runs, its placeholder has only a name and a line of help."""
         self.entries = entries
         for name, entry in entries.items():
@@ -167,7 +167,7 @@ class LazyGroup(TyperGroup):
         return name, command, rest
 
 
-def lazy_group(name: str, group: Group) -> LazyGroup:
+def lazy_group(name: str, group: CommandGroup) -> LazyGroup:
     """Builds a group that is a command of the group above it."""
     built = LazyGroup(
         name=name,

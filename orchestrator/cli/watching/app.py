@@ -22,13 +22,13 @@ VIEWS = tuple(COLUMNS)
 MAX_CELL, MAX_LAST_CELL = 30, 200  # characters; the line below the table shows a problem in full
 
 
-class Source(Protocol):
+class WatchSource(Protocol):
     def fetch(self, query: Query) -> ViewData: ...
 
     def close(self) -> None: ...
 
 
-class Table(DataTable[Text]):
+class WatchTable(DataTable[Text]):
     BINDINGS: ClassVar[list[BindingType]] = [Binding("enter", "select_cursor", "Open")]
 
 
@@ -55,7 +55,7 @@ class WatchApp(App[None]):
 
     def __init__(
         self,
-        source: Source,
+        source: WatchSource,
         command: Callable[..., Sequence[str]],
         shell: Callable[[Sequence[str]], None],
         *,
@@ -76,7 +76,7 @@ class WatchApp(App[None]):
     def compose(self) -> ComposeResult:
         self._summary = Static("Asking the managers…", id="summary")
         self._tabs = Static(id="tabs")
-        self._table = Table(cursor_type="row")
+        self._table = WatchTable(cursor_type="row")
         self._detail = Static(id="detail")
         self._field = Input(placeholder="Show only lines with this text; Enter keeps it, Esc clears it", id="filter")
         yield from (self._summary, self._tabs, self._table, self._detail, self._field)

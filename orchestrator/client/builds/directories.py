@@ -26,7 +26,7 @@ _STAMP = struct.Struct("<QQq")
 
 
 @dataclass(frozen=True)
-class Directory:
+class ContextDirectory:
     root: Path
     ignored: Ignored
 
@@ -47,7 +47,7 @@ def _identity(found: os.stat_result) -> bytes:
     return _STAMP.pack(found.st_dev, found.st_ino, found.st_ctime_ns)
 
 
-def list_files(directory: Directory, patterns: Sequence[str], now_ns: int) -> list[list[FileEntry]]:
+def list_files(directory: ContextDirectory, patterns: Sequence[str], now_ns: int) -> list[list[FileEntry]]:
     """The entries that the patterns name, by directory."""
     files = FileList()
     for path, found in directory.entries(patterns):

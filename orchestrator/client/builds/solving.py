@@ -20,7 +20,7 @@ from swarm.basics.errors import InvalidArgument
 from swarm.text.escaping import as_text
 from swarm.v1.builds_pb2 import BuildInput, BuildOptions, BuildOutput, ListFiles
 
-from orchestrator.client.builds.directories import Directory, list_files, list_messages, read_files
+from orchestrator.client.builds.directories import ContextDirectory, list_files, list_messages, read_files
 
 if TYPE_CHECKING:
     from swarm.v1.node_pb2_grpc import ImagesStub
@@ -38,7 +38,7 @@ _FOR_CALLER = ("step", "warning", "result", "files")
 class Offer:
     """What the node may ask for."""
 
-    directories: Mapping[str, Directory | None] = field(default_factory=dict)  # by context; None is an empty one
+    directories: Mapping[str, ContextDirectory | None] = field(default_factory=dict)  # by context; None is an empty one
     archive: Iterable[bytes] = ()  # the main context, if it is `archive:`
     secrets: Mapping[str, bytes] = field(default_factory=dict, repr=False)
     ssh_agents: Mapping[str, str] = field(default_factory=dict)  # the path of each one's socket

@@ -15,7 +15,7 @@ from swarm.v1.types_pb2 import Cluster
 from orchestrator.client.calls import PAGE_SIZE, listed
 from orchestrator.stacks.messages import check_request
 from orchestrator.stacks.model import CurrentObjects, Stack
-from orchestrator.stacks.plan import Plan
+from orchestrator.stacks.plan import StackPlan
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
@@ -63,7 +63,7 @@ def read_swarm(managers: Caller[ControlStub], *wanted: control.Filter) -> tuple[
 
 
 def check_with_managers(
-    managers: Caller[ControlStub], stack: Stack, plan: Plan, built: Iterable[str] = ()
+    managers: Caller[ControlStub], stack: Stack, plan: StackPlan, built: Iterable[str] = ()
 ) -> control.CheckStackResponse:
     """What the managers would refuse, and which contents differ."""
     request = check_request(stack, plan, secrets.token_bytes(32))

@@ -32,11 +32,11 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
-from orchestrator.core.controllers.majority import Standing, is_short, needed_members, standings_of
+from orchestrator.core.controllers.majority import MemberHealth, health_of_members, is_short, needed_members
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.queries.pods import main_of
-from orchestrator.core.queries.quorums import is_member, member_id, peers_of
+from orchestrator.core.queries.quorums import forms_quorum, member_id, peers_of
 from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.services.update_defaults import config_of, follows_rollback_settings, to_set_parallelism
 from orchestrator.core.services.verdicts import failed_task
@@ -93,7 +93,7 @@ class Gap(NamedTuple):
     is_starting: bool = True
 
 
-class Holder(NamedTuple):
+class BlockingSlot(NamedTuple):
     """A slot that keeps a task from stopping."""
 
     name: str
@@ -110,7 +110,7 @@ class Disruptions:
     idle: Collection[SlotKey] = ()
     empties_node: bool = False  # the caller will stop all tasks of the node
     reboots_node: bool = False  # and it cannot stop them in turn
-    _standings: list[Standing] | None = field(default=None, init=False)
+    _standings: list[MemberHealth] | None = field(default=None, init=False)
 
     def take(self, task: Task) -> bool:
         """Whether the task may stop now. If so, its slot counts from now on."""
@@ -123,11 +123,13 @@ class Disruptions:
             self._gaps.append(Gap(task, task.node_id))
         return True
 
-    def holding(self, task: Task) -> list[Holder]:
+    def holding(self, task: Task) -> list[BlockingSlot]:
         """The slots that keep `task` from stopping. Empty if it may stop."""
         if self._is_member:
             return self._holding_members(task)
-        found = [Holder(name_of_task(each), _stays_down(self.state, each)) for each in self._holding_replicas(task)]
+        found = [
+            BlockingSlot(name_of_task(each), _stays_down(self.state, each)) for each in self._holding_replicas(task)
+        ]
         return found or self._holding_peers(task)
 
     def next_at(self) -> float | None:
@@ -135,14 +137,14 @@ class Disruptions:
         standings = self.standings() if self._has_peers else ()
         return earliest(each.settles_at for each in standings if each.settles_at > self.state.now)
 
-    def standings(self) -> list[Standing]:
+    def standings(self) -> list[MemberHealth]:
         if self._standings is None:
-            self._standings = standings_of(self.state)
+            self._standings = health_of_members(self.state)
         return self._standings
 
     @cached_property
     def _is_member(self) -> bool:
-        return is_member(self.state.snapshot, self.state.service)
+        return forms_quorum(self.state.snapshot, self.state.service)
 
     @cached_property
     def _has_peers(self) -> bool:
@@ -154,30 +156,32 @@ class Disruptions:
             node.spec.availability == AVAILABILITY_DRAIN for node in snapshot.nodes
         )
 
-    def _holding_members(self, task: Task) -> list[Holder]:
+    def _holding_members(self, task: Task) -> list[BlockingSlot]:
         state, standings = self.state, self.standings()
         if not serves(state, task) or task.canary:
             return []
         if state.is_shutting_down(task):
             others = (each for each in standings if each.member.node_id != task.node_id)
-            return [Holder(each.member.name, False) for each in others if each.is_changing and not each.is_healthy]
+            return [
+                BlockingSlot(each.member.name, False) for each in others if each.is_changing and not each.is_healthy
+            ]
         stopping = {member_id(task)}
         if self.reboots_node:
             stopping.update(each.member.id for each in standings if each.member.node_id == task.node_id)
         is_lasting = is_short(standings, stopping)
         return [
-            Holder(each.member.name, is_lasting and not each.is_changing, each.is_healthy)
+            BlockingSlot(each.member.name, is_lasting and not each.is_changing, each.is_healthy)
             for each in needed_members(standings, stopping)
         ]
 
-    def _holding_peers(self, task: Task) -> list[Holder]:
+    def _holding_peers(self, task: Task) -> list[BlockingSlot]:
         state = self.state
         if not (self._has_peers and self._protects(task)) or state.is_shutting_down(task):
             return []
         others = [each for each in self.standings() if each.is_changing and each.member.id != member_id(task)]
         if len(others) < (config_of(state.service).parallelism or 1) or not _is_drained(state.snapshot, task):
             return []
-        return [Holder(each.member.name, False, each.is_healthy) for each in others]
+        return [BlockingSlot(each.member.name, False, each.is_healthy) for each in others]
 
     def _holding_replicas(self, task: Task) -> list[Task]:
         """The newest tasks of the slots that the update's parallelism counts."""
@@ -247,7 +251,7 @@ def _last_node(slot: Slot) -> str:
 
 def holding_on(
     snapshot: Snapshot, task: Task, now: float, *, in_reboot: bool = False, alone: bool = False
-) -> list[Holder]:
+) -> list[BlockingSlot]:
     """What keeps a task from leaving its node, `alone` or like the others there. `now` is the wall-clock time."""
     service = snapshot.services.get(task.service_id)
     revision = None if service is None else snapshot.revisions.get(service.revision_id)
@@ -266,7 +270,7 @@ def lasting_hold(snapshot: Snapshot, service: Service, now: float) -> Hold | Non
     """Why an update, a rollback, a drain or a move waits, unless only for tasks that are starting.
 
     `now` is the wall-clock time."""
-    revision, has_quorum = snapshot.revisions.get(service.revision_id), is_member(snapshot, service)
+    revision, has_quorum = snapshot.revisions.get(service.revision_id), forms_quorum(snapshot, service)
     if revision is None or main_of(snapshot, service.id) is not None:
         return None
     state = ServiceState(snapshot, service, revision, now)
@@ -302,7 +306,7 @@ def _due_change(state: ServiceState, slot: Slot, *, has_quorum: bool) -> str:
 def to_repair(state: ServiceState, missing: str) -> str:
     """The advice if the quorum needs the member `missing`. Without the label, the service's parallelism would hold next."""
     service = state.service
-    own = [each for each in standings_of(state) if each.member.service.id == service.id]
+    own = [each for each in health_of_members(state) if each.member.service.id == service.id]
     count = 1 + sum(not each.is_healthy for each in own)
     parallelism = count if count > (config_of(service).parallelism or 1) else None
     in_rollback = follows_rollback_settings(service)

@@ -18,7 +18,7 @@ from swarm.specs.scheduling.modes import current_replicas, mode_name
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState
-from orchestrator.core.queries.quorums import Member, MemberId, keeps_majority, members_in, peers_of
+from orchestrator.core.queries.quorums import MemberId, QuorumMember, keeps_majority, members_in, peers_of
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, is_rollback
 from orchestrator.core.services.update_defaults import config_of, monitor_period
 from orchestrator.core.services.verdicts import failed_task, update_failure
@@ -29,16 +29,16 @@ SETTLE_TIME = 5.0  # seconds after a member has stopped, moved or started, in wh
 _UP = (NodeCondition.OK, NodeCondition.DRAINING, NodeCondition.DATA_MOVING)
 
 
-class Standing(NamedTuple):
+class MemberHealth(NamedTuple):
     """How a member counts."""
 
-    member: Member
+    member: QuorumMember
     is_healthy: bool  # and not about to stop
     is_changing: bool
     settles_at: float = 0.0  # wall-clock time; until then it is changing in any case
 
 
-def needed_members(standings: Sequence[Standing], stopping: Collection[MemberId]) -> list[Standing]:
+def needed_members(standings: Sequence[MemberHealth], stopping: Collection[MemberId]) -> list[MemberHealth]:
     """The members that keep those in `stopping` from stopping now. Empty if they may.
 
     If they are too many even for a healthy quorum, they hold each other."""
@@ -51,24 +51,24 @@ def needed_members(standings: Sequence[Standing], stopping: Collection[MemberId]
     return [each for each in others if each.is_changing]
 
 
-def is_short(standings: Sequence[Standing], stopping: Collection[MemberId]) -> bool:
+def is_short(standings: Sequence[MemberHealth], stopping: Collection[MemberId]) -> bool:
     """Whether they could not stop even if all changes ended well."""
-    hoped = [Standing(each.member, each.is_healthy or each.is_changing, False) for each in standings]
+    hoped = [MemberHealth(each.member, each.is_healthy or each.is_changing, False) for each in standings]
     return bool(needed_members(hoped, stopping))
 
 
-def standings_of(state: ServiceState) -> list[Standing]:
+def health_of_members(state: ServiceState) -> list[MemberHealth]:
     """The standings of the service's slots and of their peers. Empty unless its tasks are or may be members."""
-    found: list[Standing] = []
+    found: list[MemberHealth] = []
     for service in peers_of(state.snapshot, state.service):
         revision = state.snapshot.revisions[service.revision_id]
         own = state if service.id == state.service.id else ServiceState(state.snapshot, service, revision, state.now)
         members = list(members_in(state.snapshot, service))
-        found += (_standing(own, member, len(members)) for member in members)
+        found += (_member_health(own, member, len(members)) for member in members)
     return found
 
 
-def _standing(state: ServiceState, member: Member, slots: int) -> Standing:
+def _member_health(state: ServiceState, member: QuorumMember, slots: int) -> MemberHealth:
     service, settles_at = state.service, _settles_at(state, member)
     serving = [task for task in member.tasks if is_serving(task) and state.node_condition(task) in _UP]
     serving = [task for task in serving if not task.verdict.failure]
@@ -76,10 +76,10 @@ def _standing(state: ServiceState, member: Member, slots: int) -> Standing:
     shrinks = mode_name(service.spec) == "replicated" and not service.waiting and slots > current_replicas(service)
     is_replaced = not is_healthy and (bool(serving) or _is_on_its_way(state, member))
     is_changing = is_replaced or shrinks or settles_at > state.now or _fails_update(state, member, slots)
-    return Standing(member, is_healthy, is_changing, settles_at)
+    return MemberHealth(member, is_healthy, is_changing, settles_at)
 
 
-def _is_on_its_way(state: ServiceState, member: Member) -> bool:
+def _is_on_its_way(state: ServiceState, member: QuorumMember) -> bool:
     """Whether its old task is stopping, its volumes are moving, or its new task is starting without trouble."""
     wanted = [task for task in member.tasks if is_wanted(task)]
     if any(not is_wanted(task) and not state.is_released(task) for task in member.tasks):
@@ -94,12 +94,12 @@ def _is_on_its_way(state: ServiceState, member: Member) -> bool:
     )
 
 
-def _homes(state: ServiceState, member: Member) -> list[types.VolumeHome]:
+def _homes(state: ServiceState, member: QuorumMember) -> list[types.VolumeHome]:
     volumes = volumes_with_primary(state.snapshot, state.whole_spec, state.service.spec.name, member.slot)
     return [volume.home for volume in volumes]
 
 
-def _settles_at(state: ServiceState, member: Member) -> float:
+def _settles_at(state: ServiceState, member: QuorumMember) -> float:
     """The wall-clock time at which the member has settled after its last change.
 
     A new version must also outlive its monitor period, so that a bad one stops at the first member."""
@@ -117,7 +117,7 @@ def _settles_at(state: ServiceState, member: Member) -> float:
     return max(ends, default=0.0)
 
 
-def _fails_update(state: ServiceState, member: Member, slots: int) -> bool:
+def _fails_update(state: ServiceState, member: QuorumMember, slots: int) -> bool:
     """Whether the failure action is about to apply. The others must learn of that first (`failure_of_peer`)."""
     if (
         state.service.update_status.state != types.UPDATE_STATE_UPDATING

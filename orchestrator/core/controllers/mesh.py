@@ -1,7 +1,7 @@
 """Keeps `Cluster.mesh`: creates and removes it, rotates the keys, chooses the path MTU and the relay, and lists
 the nodes that cannot encrypt. Pure.
 
-A rotation raises `Mesh.step` through the phases of `mesh.Phase`. The step rises only when all live nodes have applied
+A rotation raises `Mesh.step` through the phases of `mesh.MeshPhase`. The step rises only when all live nodes have applied
 it. So two live nodes are at most one step apart, and each holds the key with which the other sends. All of this state is in
 the store, so a new leader continues a rotation.
 
@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm.basics.clock import seconds_of, timestamp
-from swarm.network.mesh import KEY_ROTATION, SMALLEST_PATH_MTU, Phase, phase_of
+from swarm.network.mesh import KEY_ROTATION, SMALLEST_PATH_MTU, MeshPhase, phase_of
 from swarm.specs.networking.networks import MAX_MTU
 from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_STATE_DOWN, NODE_STATE_READY, EncryptionSpec, Mesh, Node
 
@@ -42,7 +42,7 @@ def keep_mesh(snapshot: Snapshot, now: float) -> Decision:
         changed.mesh.path_mtu = _path_mtu(spec, snapshot.nodes) or changed.mesh.path_mtu
         changed.mesh.relay_id = _relay(changed.mesh.relay_id, snapshot.nodes)
         changed.mesh.cut_off[:] = sorted(node.number for node in snapshot.nodes if cannot_encrypt(node))
-        if phase_of(changed.mesh.step) is Phase.STEADY and (due_at := _due_at(changed.mesh, spec)) > now:
+        if phase_of(changed.mesh.step) is MeshPhase.STEADY and (due_at := _due_at(changed.mesh, spec)) > now:
             wake_at = due_at
     elif cluster.HasField("mesh"):
         changed = copy_of(cluster)
@@ -86,12 +86,12 @@ def _new_mesh(spec: EncryptionSpec, index: int, now: float) -> Mesh:
 
     Each step takes a log entry, so the index gives that step."""
     at = timestamp(now)
-    return Mesh(step=(index + 1) * len(Phase), rotated_at=at, stepped_at=at, rotations=spec.rotations)
+    return Mesh(step=(index + 1) * len(MeshPhase), rotated_at=at, stepped_at=at, rotations=spec.rotations)
 
 
 def _rotate(mesh: Mesh, spec: EncryptionSpec, nodes: Iterable[Node], now: float) -> None:
     """Takes the next step in `mesh`, if it is due."""
-    is_steady = phase_of(mesh.step) is Phase.STEADY
+    is_steady = phase_of(mesh.step) is MeshPhase.STEADY
     is_due = not is_steady or spec.rotations != mesh.rotations or _due_at(mesh, spec) <= now
     if not is_due or awaited_nodes(mesh, nodes):
         return
@@ -99,7 +99,7 @@ def _rotate(mesh: Mesh, spec: EncryptionSpec, nodes: Iterable[Node], now: float)
     mesh.stepped_at.CopyFrom(timestamp(now))
     if is_steady:
         mesh.rotations = spec.rotations
-    elif phase_of(mesh.step) is Phase.STEADY:
+    elif phase_of(mesh.step) is MeshPhase.STEADY:
         mesh.rotated_at.CopyFrom(mesh.stepped_at)
 
 

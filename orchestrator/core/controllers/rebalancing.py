@@ -35,13 +35,13 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.controllers.disruption import serves
-from orchestrator.core.controllers.majority import needed_members, standings_of
+from orchestrator.core.controllers.majority import health_of_members, needed_members
 from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.controllers.separation import separations
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.queries.node_filters import Demand, Refusals, whole_demand
-from orchestrator.core.queries.quorums import is_member, peers_of
+from orchestrator.core.queries.quorums import forms_quorum, peers_of
 from orchestrator.core.queries.tallies import NodeTally, tally
 from orchestrator.core.scheduler.members import destination_of
 from orchestrator.core.scheduler.spread import BranchKey, branches_of
@@ -60,7 +60,7 @@ class Move(NamedTuple):
 
 
 @dataclass
-class Plan:
+class MovePlan:
     """Planned moves. The parallelism of each service's updates allows those in `begin` now; those in `later` must wait."""
 
     begin: list[Move] = field(default_factory=list)
@@ -71,7 +71,7 @@ class Plan:
 
 def plan_moves(
     snapshot: Snapshot, services: Iterable[Service], now: float, *, with_volumes: Collection[str] = ()
-) -> Plan:
+) -> MovePlan:
     """Plans moves until no further one would help. `now` is the wall-clock time.
 
     `with_volumes`: the ids of the services whose slots may also move with their volumes, to get away from their peers."""
@@ -83,7 +83,7 @@ def plan_moves(
                 continue
             for task in [task for task in tasks if is_live(task)][:-1]:
                 _leave(tallies, task)  # count only its successor
-    plan = Plan()
+    plan = MovePlan()
     movable = [found for service in services if (found := _Movable.of(snapshot, service, tallies, now)) is not None]
     plan.under_way = any(found.under_way for found in movable)
     for own in (True, False):  # first spread each service, which often spreads the total load too
@@ -102,7 +102,7 @@ def plan_moves(
     groups: dict[str, list[Service]] = {}
     for service in services:
         peers = peers_of(snapshot, service)
-        if peers and (is_member(snapshot, service) or service.id in with_volumes) and _is_idle(service):
+        if peers and (forms_quorum(snapshot, service) or service.id in with_volumes) and _is_idle(service):
             groups.setdefault(peers[0].id, []).append(service)
     for group in groups.values():
         _separate(snapshot, group, with_volumes, plan, now)
@@ -114,11 +114,11 @@ def _is_idle(service: Service) -> bool:
 
 
 def _separate(
-    snapshot: Snapshot, group: Sequence[Service], with_volumes: Collection[str], plan: Plan, now: float
+    snapshot: Snapshot, group: Sequence[Service], with_volumes: Collection[str], plan: MovePlan, now: float
 ) -> None:
     """Adds the moves of some services that are peers."""
     state = ServiceState(snapshot, group[0], snapshot.revisions[group[0].revision_id], now)
-    standings = standings_of(state)
+    standings = health_of_members(state)
     members = [each.member for each in standings]
     allowed = {each.id for each in group if each.id in with_volumes or not keeps_data(each.spec.task)}
     is_moving = any(each.is_healthy and destination_of(snapshot, each) != each.node_id for each in members)
@@ -156,7 +156,12 @@ class _Movable:
     @classmethod
     def of(cls, snapshot: Snapshot, service: Service, tallies: dict[str, NodeTally], now: float) -> _Movable | None:
         revision = snapshot.revisions.get(service.revision_id)
-        if revision is None or not _is_idle(service) or is_member(snapshot, service) or not mode_of(service).may_move:
+        if (
+            revision is None
+            or not _is_idle(service)
+            or forms_quorum(snapshot, service)
+            or not mode_of(service).may_move
+        ):
             return None
         state = ServiceState(snapshot, service, revision, now)
         spec = state.whole_spec

@@ -17,7 +17,7 @@ from swarm.v1.types_pb2 import Node, Task
 
 from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.queries.node_filters import Refusals, whole_demand
-from orchestrator.core.queries.quorums import Member
+from orchestrator.core.queries.quorums import QuorumMember
 from orchestrator.core.queries.tallies import tally
 from orchestrator.core.scheduler.members import Crowds, destination_of
 from orchestrator.core.scheduler.spread import avoided_nodes
@@ -30,14 +30,14 @@ from orchestrator.core.volumes.slots import local_volumes
 
 
 class Separation(NamedTuple):
-    member: Member
+    member: QuorumMember
     task: Task
     node_id: str  # the new node
     has_volumes: bool
 
 
 def separations(
-    snapshot: Snapshot, members: Sequence[Member], movable: Sequence[Member], now: float
+    snapshot: Snapshot, members: Sequence[QuorumMember], movable: Sequence[QuorumMember], now: float
 ) -> Iterator[Separation]:
     """The moves in their order. Each of the `movable` members has at most one. `now` is the wall-clock time."""
     places = {each.id: destination_of(snapshot, each) for each in members}
@@ -62,11 +62,11 @@ def separations(
         yield Separation(member, member.serving, node_id, bool(_volumes(snapshot, member)))
 
 
-def _volumes(snapshot: Snapshot, member: Member) -> list[str]:
+def _volumes(snapshot: Snapshot, member: QuorumMember) -> list[str]:
     return list(local_volumes(snapshot, member.service.spec.task, with_fresh=False))
 
 
-def _can_move(snapshot: Snapshot, member: Member, peers: set[str]) -> bool:
+def _can_move(snapshot: Snapshot, member: QuorumMember, peers: set[str]) -> bool:
     """Whether the member can move to another node.
 
     It cannot if it has data in directories of the host, or if it would take other members along."""
@@ -81,7 +81,7 @@ def _can_move(snapshot: Snapshot, member: Member, peers: set[str]) -> bool:
     return not is_shared and len(peers.intersection(each.id for each in linked_services(snapshot, service))) <= 1
 
 
-def _fits(snapshot: Snapshot, member: Member, node: Node) -> bool:
+def _fits(snapshot: Snapshot, member: QuorumMember, node: Node) -> bool:
     demand, task = whole_demand(snapshot, member.service.id, member.service.spec.task), member.serving or Task()
     if not can_receive(node) or demand.static_refusal(node, Refusals()):
         return False

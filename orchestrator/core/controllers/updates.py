@@ -43,7 +43,7 @@ from orchestrator.core.controllers.pods.updates import after_pod_failure, failed
 from orchestrator.core.controllers.service_view import ServiceState, ServiceView, Slot
 from orchestrator.core.controllers.slots import begin_update
 from orchestrator.core.queries.isolated_nodes import is_from_original
-from orchestrator.core.queries.quorums import is_member, majority_of
+from orchestrator.core.queries.quorums import forms_quorum, majority_of
 from orchestrator.core.queries.restarts import restart_at
 from orchestrator.core.queries.update_status import IN_PROGRESS, complete, is_rollback, set_status
 from orchestrator.core.services.failure_actions import keeping_later_edits
@@ -146,7 +146,7 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
     if progress.dirty:
         due = [slot for slot in progress.dirty if view.watched_until is None or not is_healthy(slot.newest)]
         chosen = _chosen(view, _next_slots(view, slots, due), progress, parallelism(config, total))
-        if is_member(view.snapshot, service):
+        if forms_quorum(view.snapshot, service):
             chosen = max(chosen, _for_majority(view, slots, due), key=len)
         for slot in chosen:
             order = config.order or view.default_order or stack_rollback_order(view.snapshot, service)

@@ -28,7 +28,7 @@ from orchestrator.core.store.task_table import SlotKey, slot_key
 MemberId = tuple[str, SlotKey]  # the id of the service, and the slot
 
 
-class Member(NamedTuple):
+class QuorumMember(NamedTuple):
     service: Service
     key: SlotKey
     tasks: tuple[Task, ...] = ()  # all of the slot, oldest first
@@ -63,7 +63,7 @@ def majority_of(members: int) -> int:
     return members // 2 + 1
 
 
-def has_majority(members: Sequence[Member]) -> bool:
+def has_majority(members: Sequence[QuorumMember]) -> bool:
     return sum(each.is_healthy for each in members) >= majority_of(len(members))
 
 
@@ -76,7 +76,7 @@ def member_id(task: Task) -> MemberId:
     return task.service_id, slot_key(task)
 
 
-def is_member(snapshot: Snapshot, service: Service) -> bool:
+def forms_quorum(snapshot: Snapshot, service: Service) -> bool:
     """Whether the service's tasks are members of a quorum."""
     return quorum_of(service.spec) is not None and _has_members(snapshot, service)
 
@@ -103,12 +103,12 @@ def services_of(snapshot: Snapshot, quorum: Quorum) -> list[Service]:
     return sorted(found, key=lambda each: each.spec.name)
 
 
-def members_of(snapshot: Snapshot, quorum: Quorum) -> list[Member]:
+def members_of(snapshot: Snapshot, quorum: Quorum) -> list[QuorumMember]:
     """The members, by service and slot. Those of a stopped service count, and are not healthy."""
     return [member for service in services_of(snapshot, quorum) for member in members_in(snapshot, service)]
 
 
-def members_in(snapshot: Snapshot, service: Service) -> Iterator[Member]:
+def members_in(snapshot: Snapshot, service: Service) -> Iterator[QuorumMember]:
     """The slots of one service as members."""
     slots = dict(snapshot.tasks.slots(service.id))
     keys = [key for key, tasks in slots.items() if _is_kept(snapshot, service, tasks)]
@@ -117,7 +117,7 @@ def members_in(snapshot: Snapshot, service: Service) -> Iterator[Member]:
         keys += list(islice(missing, max(0, current_replicas(service) - len(keys))))
     for key in keys:
         tasks = tuple(task for task in slots.get(key, ()) if not task.canary)
-        yield Member(service, key, tasks, next((task for task in tasks if _serves(snapshot, task)), None))
+        yield QuorumMember(service, key, tasks, next((task for task in tasks if _serves(snapshot, task)), None))
 
 
 def _is_kept(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> bool:

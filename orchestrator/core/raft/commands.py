@@ -15,7 +15,7 @@ from swarm.basics.errors import InternalError, NotLeader, SwarmError, Unavailabl
 from orchestrator.core.consensus import Committed, StateMachine
 from orchestrator.core.raft import membership
 from orchestrator.core.raft.disk import DiskFull
-from orchestrator.core.raft.engine import Role
+from orchestrator.core.raft.engine import RaftRole
 from orchestrator.core.raft.handover import Handover
 from orchestrator.core.raft.proposals import Proposal, leadership_lost, overwritten
 
@@ -51,7 +51,7 @@ class Commands(Handover):
         """Takes the queued commands, a bounded number per tick.
 
         This overrides the library, which loses track of commands that it forwards to the leader (defect M)."""
-        if self.is_handing_over() and self.role is Role.LEADER:
+        if self.is_handing_over() and self.role is RaftRole.LEADER:
             return  # the commands stay queued until the handover has ended
         commands, taken = self.command_queue(), 0
         for _ in range(_TAKE_PER_TICK):
@@ -66,7 +66,7 @@ class Commands(Handover):
         self.links.post(_nothing)  # wake the next tick: the queue may hold more
 
     def _take_command(self, command: bytes, proposal: Proposal) -> None:
-        if self.role is not Role.LEADER:
+        if self.role is not RaftRole.LEADER:
             leader = self.leader_node
             where = f"manager {leader.id} does" if leader is not None else "no leader is known at the moment"
             proposal.end(NotLeader(f"this manager does not lead, {where}; nothing was written, repeat it"))
@@ -100,7 +100,7 @@ class Commands(Handover):
         The applied index advances before any callback runs, so a failing callback cannot make an entry apply twice
         (defect I).
         """
-        if self.role is not Role.LEADER:
+        if self.role is not RaftRole.LEADER:
             # Respond before applying: the leader and its client wait for this response, but nothing waits for the apply.
             self._sync()
             self._release_responses()
@@ -147,7 +147,7 @@ class Commands(Handover):
 
     def _expire_proposals(self) -> None:
         """Answers proposals of a lost leadership once their deadline has passed."""
-        if self.role is Role.LEADER or not self.waiting():
+        if self.role is RaftRole.LEADER or not self.waiting():
             return
         now = self.clock()
         for index, waiting in list(self.waiting().items()):

@@ -17,9 +17,9 @@ from orchestrator.core.consensus import StateMachine
 from orchestrator.core.raft import membership
 from orchestrator.core.raft.config import CompactionPolicy
 from orchestrator.core.raft.configurations import Configurations
-from orchestrator.core.raft.engine import MemberNode, Role
+from orchestrator.core.raft.engine import MemberNode, RaftRole
 from orchestrator.core.raft.proposals import leadership_lost
-from orchestrator.core.raft.snapshots import Snapshot, SnapshotStore
+from orchestrator.core.raft.snapshots import SnapshotFile, SnapshotStore
 from orchestrator.core.raft.surroundings import Background
 
 log = logging.getLogger(__name__)
@@ -58,7 +58,7 @@ class Compaction(Configurations):
     def installing(self) -> int | None:
         return self._installing.index if self._installing is not None else None
 
-    def start_snapshot_transfer(self, node_id: str, snapshot: Snapshot) -> bool:
+    def start_snapshot_transfer(self, node_id: str, snapshot: SnapshotFile) -> bool:
         return self.links.transmit_snapshot(node_id, snapshot, self.term)
 
     def _SyncObj__tryLogCompaction(self) -> None:
@@ -85,7 +85,7 @@ class Compaction(Configurations):
         index, term, configuration, produce = self.view()
         self._snapshot_busy, began = True, self.clock()
 
-        def work() -> Snapshot:
+        def work() -> SnapshotFile:
             snapshot = self.snapshots.write(index, term, configuration, produce())
             self.snapshots.remove_older(index)
             return snapshot
@@ -110,7 +110,7 @@ class Compaction(Configurations):
         assert entry is not None
         return index, entry[2], self.history.at(index), self.machine.capture()
 
-    def _compact(self, snapshot: Snapshot) -> None:
+    def _compact(self, snapshot: SnapshotFile) -> None:
         """Drops entries that the durable snapshot covers, but keeps some so that slow members need no snapshot."""
         self.snapshot = snapshot
         self.history.compacted(snapshot.index)
@@ -147,7 +147,7 @@ class Compaction(Configurations):
             return
         self._installing = offer
 
-        def work() -> Snapshot:
+        def work() -> SnapshotFile:
             snapshot = self.snapshots.received(name)
             self.machine.restore(snapshot.index, self.snapshots.chunks(snapshot))
             self.snapshots.remove_older(snapshot.index)
@@ -161,12 +161,12 @@ class Compaction(Configurations):
 
         self._background(work, installed)
 
-    def _installed(self, snapshot: Snapshot) -> None:
+    def _installed(self, snapshot: SnapshotFile) -> None:
         self.snapshot = snapshot
         ours = self.entry(snapshot.index)
         if ours is None or ours[2] != snapshot.term:
             self.journal.reset(snapshot.index, snapshot.term, snapshot.configuration)
-            self.history = membership.History(snapshot.index, snapshot.configuration)
+            self.history = membership.ConfigurationHistory(snapshot.index, snapshot.configuration)
         self.set_applied_index(snapshot.index)
         self.set_commit_index(max(self.commit_index, snapshot.index))
         for index in [known for known in self.waiting() if known <= snapshot.index]:
@@ -178,7 +178,7 @@ class Compaction(Configurations):
 
     def _acknowledge_snapshot(self, index: int) -> None:
         """Acknowledges entries up to `index`. They are applied, hence committed, hence equal to the leader's log."""
-        if self.leader_node is not None and self.role is Role.FOLLOWER:
+        if self.leader_node is not None and self.role is RaftRole.FOLLOWER:
             full = self._is_disk_full()
             response = pb.AppendResponse(term=self.term, success=True, match_index=index, disk_full=full)
             self._respond(self.leader_node, response)

@@ -15,7 +15,7 @@ from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.consensus import Committed
 from orchestrator.core.raft import membership
-from orchestrator.core.raft.engine import MemberNode, Role
+from orchestrator.core.raft.engine import MemberNode, RaftRole
 from orchestrator.core.raft.links import Links
 from orchestrator.core.raft.proposals import Proposal, Stage
 from orchestrator.core.raft.replication import Replication
@@ -58,7 +58,7 @@ class Configurations(Replication):
             proposal.end(error)
 
     def _begin_change(self, change: Change, proposal: Proposal) -> None:
-        if self.role is not Role.LEADER:
+        if self.role is not RaftRole.LEADER:
             raise Unavailable("this manager does not lead; nothing was changed, repeat it")
         if not self._is_ready() or self.history.current_index > self.commit_index:
             raise FailedPrecondition("another change of the managers is under way; repeat it when that has ended")

@@ -26,7 +26,7 @@ from swarm.v1 import raft_pb2 as pb
 from orchestrator.core.consensus import Leadership, StateMachine
 from orchestrator.core.raft import membership
 from orchestrator.core.raft.config import CompactionPolicy, Timings
-from orchestrator.core.raft.engine import MemberNode, Role, ticking
+from orchestrator.core.raft.engine import MemberNode, RaftRole, ticking
 from orchestrator.core.raft.framing import RESPONSE_KINDS
 from orchestrator.core.raft.journal import Journal
 from orchestrator.core.raft.links import Links
@@ -103,9 +103,9 @@ class Core(Quiet):
         if membership.voters(self.history.current) == {own.id}:
             self.election_deadline = 0.0  # there is no other voter to wait for
 
-    def _read_history(self, journal: Journal) -> membership.History:
+    def _read_history(self, journal: Journal) -> membership.ConfigurationHistory:
         start = self.snapshot.index if self.snapshot else journal[0][1]
-        history = membership.History(start, journal.base_configuration)
+        history = membership.ConfigurationHistory(start, journal.base_configuration)
         for command, index, _ in journal[:]:
             if index > start and (configuration := membership.decode(command)) is not None:
                 history.appended(index, configuration)
@@ -118,15 +118,15 @@ class Core(Quiet):
         with ticking(self.clock):
             self.links.deliver(0)
             self._decide_election(self.clock())
-            if self.role is Role.LEADER and not self.voter_nodes:
+            if self.role is RaftRole.LEADER and not self.voter_nodes:
                 self._sync()  # a single voter commits alone, so its entries must be durable first
             self.doTick(wait)
 
     def wait(self, longest: float) -> None:
         """Waits until an event arrives or something is due, at most `longest` seconds."""
         now = self.clock()
-        due = min(self.next_heartbeat(), self.commit_due_at) if self.role is Role.LEADER else self.election_deadline
-        alone_behind = self.role is Role.LEADER and not self.voter_nodes and self.commit_index < self.last_index
+        due = min(self.next_heartbeat(), self.commit_due_at) if self.role is RaftRole.LEADER else self.election_deadline
+        alone_behind = self.role is RaftRole.LEADER and not self.voter_nodes and self.commit_index < self.last_index
         may_apply = self.applied_index() < self.commit_index and not self.is_installing()
         may_ask = self._reads.waiting and self._is_ready()
         if alone_behind or may_apply or may_ask or self.journal.dirty:
@@ -137,13 +137,13 @@ class Core(Quiet):
         self.links.deliver(seconds)
 
     def _end_of_tick(self) -> None:
-        if self.role is Role.LEADER:
+        if self.role is RaftRole.LEADER:
             self._lead()
         else:
             self._reads.fail()
         self._sync()
         self._release_responses()
-        if self.role is Role.LEADER:
+        if self.role is RaftRole.LEADER:
             self._reads.settle(self._proven_sequence(), self.applied_index())
         self._watch_disks()
         self._watch_transfer()
@@ -154,7 +154,7 @@ class Core(Quiet):
         if not self.journal.dirty:
             return
         leader = self.leader_node
-        if self.role is Role.LEADER:
+        if self.role is RaftRole.LEADER:
             self.end_pause()  # the message below would end it for the followers
             peers = [node.id for node in self.peers()]
             message = pb.RaftMessage(append_entries=pb.AppendEntries(term=self.term, presence_only=True))
@@ -190,7 +190,7 @@ class Core(Quiet):
 
     def _is_ready(self) -> bool:
         own_entry = self.own_entry_index()
-        return self.role is Role.LEADER and own_entry is not None and self.applied_index() >= own_entry
+        return self.role is RaftRole.LEADER and own_entry is not None and self.applied_index() >= own_entry
 
     def is_current(self) -> bool:
         """See `Consensus.is_current`."""
@@ -199,7 +199,7 @@ class Core(Quiet):
 
     def refuses_entries(self) -> bool:
         """Whether this follower falls behind, because its disk is full."""
-        return self.role is Role.FOLLOWER and self._no_room_for is not None
+        return self.role is RaftRole.FOLLOWER and self._no_room_for is not None
 
     def _publish(self) -> None:
         leader = self.leader_node
@@ -208,7 +208,7 @@ class Core(Quiet):
         now = Leadership(
             self.term,
             leader.id if leader is not None else "",
-            self.role is Role.LEADER,
+            self.role is RaftRole.LEADER,
             self._is_ready(),
             removed=self.is_removed and leader is None,
         )
@@ -287,7 +287,7 @@ class Core(Quiet):
         if node in self.voter_nodes or node in self.learner_nodes:
             self.connected.add(node)
             self._resend_in_flight(node_id)
-            if self.role is Role.LEADER:
+            if self.role is RaftRole.LEADER:
                 self.set_next_heartbeat(0.0)
 
     def link_down(self, node_id: str) -> None:
@@ -298,7 +298,7 @@ class Core(Quiet):
 
     def peer_alive(self, node_id: str) -> None:
         """Counts a part of a large message from the leader as a heartbeat: the real heartbeats wait behind it."""
-        if self.leader_node is not None and self.leader_node.id == node_id and self.role is Role.FOLLOWER:
+        if self.leader_node is not None and self.leader_node.id == node_id and self.role is RaftRole.FOLLOWER:
             self._heard_leader(self.leader_node)
 
     def peer_reading(self, node_id: str) -> None:
@@ -307,12 +307,12 @@ class Core(Quiet):
         It cannot answer before it has all of the message. This proves nothing else.
         """
         node = self._node(node_id)
-        if self.role is Role.LEADER and node in self.last_response:
+        if self.role is RaftRole.LEADER and node in self.last_response:
             self.last_response[node] = self.clock()
 
     def peer_gone(self, node_id: str) -> None:
         """Handles a broken connection from another member. It matters only if that member is our leader."""
-        if self.leader_node is not None and self.leader_node.id == node_id and self.role is Role.FOLLOWER:
+        if self.leader_node is not None and self.leader_node.id == node_id and self.role is RaftRole.FOLLOWER:
             self._leader_connection_broke()
 
     def _resend_in_flight(self, node_id: str) -> None:
@@ -330,7 +330,7 @@ class Core(Quiet):
     # ---- leadership
 
     def _role_changed(self, old: int, new: int) -> None:
-        if old == Role.LEADER:
+        if old == RaftRole.LEADER:
             self._lost_leadership()
 
     def _SyncObj__onBecomeLeader(self) -> None:
@@ -353,7 +353,7 @@ class Core(Quiet):
 
     def read(self, done: Done) -> None:
         """Starts a linearizable read; see reads.py."""
-        if self.role is Role.LEADER:
+        if self.role is RaftRole.LEADER:
             self._reads.add(done)
         else:
             done(None)

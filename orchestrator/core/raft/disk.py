@@ -1,6 +1,6 @@
 """File operations for the journal and the snapshots, in one flat directory.
 
-File contents are durable only after `StoredFile.sync`, and file names only after `Directory.sync`. The simulator
+File contents are durable only after `StoredFile.sync`, and file names only after `RaftDirectory.sync`. The simulator
 replaces both classes by versions that lose, tear and reorder unsynced writes. Callers allocate space before they write,
 so a full disk raises `DiskFull` at a safe moment and never in the middle of a record.
 """
@@ -39,7 +39,7 @@ class StoredFile(Protocol):
     def close(self) -> None: ...
 
 
-class Directory(Protocol):
+class RaftDirectory(Protocol):
     """A flat directory."""
 
     def names(self) -> list[str]: ...

@@ -24,7 +24,7 @@ from typing import Any
 from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.raft import membership
-from orchestrator.core.raft.engine import Engine, MemberNode, Role
+from orchestrator.core.raft.engine import Engine, MemberNode, RaftRole
 
 log = logging.getLogger(__name__)
 
@@ -37,7 +37,7 @@ _UNREACHABLE_ELECTIONS = 3  # a member that was silent for this many election ti
 class Elections(Engine):
     """Decides when an election begins, and handles the votes. Runs on the tick thread."""
 
-    history: membership.History
+    history: membership.ConfigurationHistory
 
     def __init__(self, *arguments: Any) -> None:
         self._prevotes: set[str] | None = None  # members that would vote for us; None: we are not asking
@@ -98,9 +98,9 @@ class Elections(Engine):
         """Decides before each library tick whether this leader stays leader, or whether an election begins."""
         self._discount_own_stall(now)
         self.adjust_timings()
-        if self.role is Role.LEADER:
+        if self.role is RaftRole.LEADER:
             if not self._has_quorum(now):
-                self.set_role(Role.FOLLOWER)
+                self.set_role(RaftRole.FOLLOWER)
                 self.leader_node = None
             return
         slow = self._leader_is_slow(now)
@@ -137,7 +137,7 @@ class Elections(Engine):
         stall = now - last - self._extra_wait - self.timings.heartbeat
         if stall < self.timings.heartbeat * _STALL_HEARTBEATS:
             return
-        if self.role is Role.LEADER:
+        if self.role is RaftRole.LEADER:
             for node in self.last_response:
                 self.last_response[node] = min(now, self.last_response[node] + stall)
         elif self.election_deadline <= now:
@@ -214,7 +214,7 @@ class Elections(Engine):
             granted = (
                 may_vote
                 and request.term == self.term
-                and self.role is not Role.LEADER
+                and self.role is not RaftRole.LEADER
                 and self.voted_for in (None, node.id)
             )
             term = self.term
@@ -226,7 +226,7 @@ class Elections(Engine):
         self.send_message(node.id, pb.RaftMessage(vote=vote))
 
     def _has_live_leader(self) -> bool:
-        if self.role is Role.LEADER:
+        if self.role is RaftRole.LEADER:
             return True
         now = self.clock()
         return self._leader_is_slow(now) or (
@@ -240,12 +240,12 @@ class Elections(Engine):
             return
         majority = (len(self.voter_nodes) + 1) // 2 + 1
         if vote.prevote:
-            if self._prevotes is None or vote.asked_term != self._prevote_term or self.role is Role.LEADER:
+            if self._prevotes is None or vote.asked_term != self._prevote_term or self.role is RaftRole.LEADER:
                 return
             self._prevotes.add(node.id)
             if self._prevote_term == self.term + 1 and len(self._prevotes) + 1 >= majority:
                 self._allow_election()
-        elif self.role is Role.CANDIDATE and vote.asked_term == self.term == self._votes_term:
+        elif self.role is RaftRole.CANDIDATE and vote.asked_term == self.term == self._votes_term:
             self._votes.add(node.id)
             if len(self._votes) + 1 >= majority:
                 self._SyncObj__onBecomeLeader()
@@ -262,15 +262,15 @@ class Elections(Engine):
         self._prevotes, self._may_raise_term, self.is_removed = None, False, False
         self._postpone_election(now)
         self.leader_node = node
-        self.set_role(Role.FOLLOWER)
+        self.set_role(RaftRole.FOLLOWER)
 
     def _adopt_term(self, term: int) -> None:
         """Becomes a follower in a later term."""
         self.set_term(term, None)
         self._prevotes, self._may_raise_term, self._campaign_until = None, False, 0.0
-        if self.role is Role.LEADER:
+        if self.role is RaftRole.LEADER:
             self._postpone_election(self.clock())
-        self.set_role(Role.FOLLOWER)
+        self.set_role(RaftRole.FOLLOWER)
         self.leader_node = None
 
     # ---- connections
@@ -281,7 +281,7 @@ class Elections(Engine):
         During an election only members that replied recently count, because a stopped process keeps its connections.
         """
         connected = frozenset(node.id for node in set(self.connected))
-        if self._prevotes is None and self.role is not Role.CANDIDATE:
+        if self._prevotes is None and self.role is not RaftRole.CANDIDATE:
             return connected
         since = self.clock() - self.timings.election_max * _UNREACHABLE_ELECTIONS
         return frozenset(node_id for node_id in connected if self._heard.get(node_id, since - 1) >= since)

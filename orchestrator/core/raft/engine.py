@@ -48,7 +48,7 @@ log = logging.getLogger(__name__)
 _current = threading.local()
 
 
-class Role(enum.IntEnum):
+class RaftRole(enum.IntEnum):
     """The library's numbers for the roles."""
 
     FOLLOWER = 0
@@ -56,7 +56,7 @@ class Role(enum.IntEnum):
     LEADER = 2
 
 
-_ROLES = tuple(Role)  # faster than `Role(number)`; the role is read often
+_ROLES = tuple(RaftRole)  # faster than `RaftRole(number)`; the role is read often
 
 
 class MemberNode(Node):  # type: ignore[misc]
@@ -179,10 +179,10 @@ class Engine(SyncObj):  # type: ignore[misc]
         return self._SyncObj__votedForNodeId  # type: ignore[no-any-return]
 
     @property
-    def role(self) -> Role:
+    def role(self) -> RaftRole:
         return _ROLES[self._SyncObj__raftState]
 
-    def set_role(self, role: Role) -> None:
+    def set_role(self, role: RaftRole) -> None:
         self._SyncObj__setState(int(role))
 
     @property

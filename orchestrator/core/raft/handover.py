@@ -18,7 +18,7 @@ from swarm.v1 import raft_pb2 as pb
 from orchestrator.core.raft import room
 from orchestrator.core.raft.compaction import Compaction
 from orchestrator.core.raft.disk import DiskFull
-from orchestrator.core.raft.engine import MemberNode, Role
+from orchestrator.core.raft.engine import MemberNode, RaftRole
 from orchestrator.core.raft.proposals import Proposal
 
 log = logging.getLogger(__name__)
@@ -61,7 +61,7 @@ class Handover(Compaction):
         self, node_id: str | None, timeout: float, done: Callable[[SwarmError | None], None]
     ) -> None:
         """Hands leadership to a voter that has caught up. `done` gets None on success, or an error."""
-        if self.role is not Role.LEADER:
+        if self.role is not RaftRole.LEADER:
             done(Unavailable("this manager does not lead"))
             return
         if self._transfer is not None:
@@ -104,7 +104,7 @@ class Handover(Compaction):
     # ---- full disks
 
     def _watch_disks(self) -> None:
-        full = self.role is Role.LEADER and any(progress.disk_full for progress in self.progress.values())
+        full = self.role is RaftRole.LEADER and any(progress.disk_full for progress in self.progress.values())
         self.obstacle = room.obstacle(self._voters()) if full else ""
 
     def _no_room(self, proposal: Proposal, error: DiskFull) -> None:

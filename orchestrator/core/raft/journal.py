@@ -26,8 +26,8 @@ from pysyncobj.journal import Journal as LibraryJournal
 from swarm.basics.errors import InternalError, is_disk_full
 from swarm.v1 import raft_pb2 as pb
 
-from orchestrator.core.raft.disk import Directory, DiskFull, StoredFile
-from orchestrator.core.raft.records import Kind, Record, Scan, encode, encoded_size
+from orchestrator.core.raft.disk import DiskFull, RaftDirectory, StoredFile
+from orchestrator.core.raft.records import JournalRecord, Kind, Scan, encode, encoded_size
 from orchestrator.core.raft.replay import FIRST_INDEX, NO_OP, SUFFIX, Entry, JournalDamaged, Replay, Segment
 from orchestrator.core.raft.sealing import OVERHEAD_BYTES, Sealer
 
@@ -48,7 +48,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
 
     def __init__(
         self,
-        directory: Directory,
+        directory: RaftDirectory,
         configuration: pb.RaftConfiguration,
         *,
         sealer: Sealer | None = None,
@@ -248,16 +248,16 @@ class Journal(LibraryJournal):  # type: ignore[misc]
     # ---- writing
 
     def _record(self, kind: Kind, payload: bytes, index: int, term: int) -> None:
-        data = self._encoded(Record(kind, self._next_sequence, self._synced_sequence, index, term, payload))
+        data = self._encoded(JournalRecord(kind, self._next_sequence, self._synced_sequence, index, term, payload))
         self._next_sequence += 1
         self._pending.append(data)
         self._pending_bytes += len(data)
 
-    def _encoded(self, record: Record) -> bytes:
+    def _encoded(self, record: JournalRecord) -> bytes:
         if self._sealer is not None:
             payload = self._sealer.seal(record.payload, record.context)
             # Not `dataclasses.replace`: it costs as much as the encryption.
-            record = Record(
+            record = JournalRecord(
                 record.kind, record.sequence, record.synced, record.index, record.term, payload, sealed=True
             )
         return encode(record)
@@ -296,7 +296,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         """Creates the next segment. Raises DiskFull, and then the current one stays in use."""
         name, sequence = _name(self._next_sequence), self._next_sequence
         data = self._encoded(
-            Record(Kind.CHECKPOINT, sequence, sequence - 1, 0, checkpoint.term, checkpoint.SerializeToString())
+            JournalRecord(Kind.CHECKPOINT, sequence, sequence - 1, 0, checkpoint.term, checkpoint.SerializeToString())
         )
         size = ALLOCATION_STEP + (
             self._spare_bytes if self._file is not None else 0

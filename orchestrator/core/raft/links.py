@@ -16,7 +16,7 @@ from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.raft import membership
 from orchestrator.core.raft.engine import MemberNode
-from orchestrator.core.raft.snapshots import Snapshot
+from orchestrator.core.raft.snapshots import SnapshotFile
 
 _MAX_EVENTS_PER_WAIT = 256  # after these the tick continues: a flood of messages must not delay heartbeats
 
@@ -92,7 +92,7 @@ class Links(Transport):  # type: ignore[misc]
         """Passes a message to the link. False if there is no link."""
         raise NotImplementedError
 
-    def transmit_snapshot(self, node_id: str, snapshot: Snapshot, term: int) -> bool:
+    def transmit_snapshot(self, node_id: str, snapshot: SnapshotFile, term: int) -> bool:
         """Starts to send a snapshot beside the messages. `snapshot_transfer_ended` reports the result."""
         raise NotImplementedError
 

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from swarm.basics.ids import IdSource, is_id
 
-from orchestrator.core.raft.disk import Directory, DiskFull
+from orchestrator.core.raft.disk import DiskFull, RaftDirectory
 
 FILE = "log.id"
 
 
-def log_id(directory: Directory, ids: IdSource, *, created: bool) -> str:
+def log_id(directory: RaftDirectory, ids: IdSource, *, created: bool) -> str:
     """The id of the log in `directory`. `created`: its journal was created just now.
 
     Returns "" if the disk has no room for a new id. The next start tries again.

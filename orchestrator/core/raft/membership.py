@@ -12,7 +12,7 @@ appended. If its entry is truncated, the previous one is in force again. Each ch
 * A member is a node *and its log*. A manager that lost its files has also lost its vote and what it acknowledged. If it
   starts a new log, it is a new member: the old one must be removed first.
 
-The functions are pure. `History` remembers which entry holds which configuration.
+The functions are pure. `ConfigurationHistory` remembers which entry holds which configuration.
 """
 
 from __future__ import annotations
@@ -121,7 +121,7 @@ def without(configuration: pb.RaftConfiguration, node_id: str, reachable: frozen
     return changed
 
 
-class History:
+class ConfigurationHistory:
     """The configurations in the log, oldest first. The last one is in force."""
 
     def __init__(self, base_index: int, base: pb.RaftConfiguration) -> None:

@@ -17,7 +17,7 @@ from typing import Any
 from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.raft.commands import Commands
-from orchestrator.core.raft.engine import MemberNode, Role
+from orchestrator.core.raft.engine import MemberNode, RaftRole
 
 
 class Quiet(Commands):
@@ -89,7 +89,7 @@ class Quiet(Commands):
         """Makes a heartbeat due now. A follower asks its leader for it."""
         if not self.paused_until:
             return
-        if self.role is Role.LEADER:
+        if self.role is RaftRole.LEADER:
             self.set_next_heartbeat(0.0)
             return
         due, self.paused_until = self.paused_until, 0.0

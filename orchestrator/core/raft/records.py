@@ -37,7 +37,7 @@ class Kind(enum.IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Record:
+class JournalRecord:
     kind: Kind
     sequence: int
     synced: int
@@ -65,7 +65,7 @@ def encoded_size(payload: int) -> int:
     return -(-(HEADER_BYTES + payload) // _ALIGNMENT) * _ALIGNMENT
 
 
-def encode(record: Record) -> bytes:
+def encode(record: JournalRecord) -> bytes:
     length = len(record.payload)
     rest = _HEADER.pack(
         _MAGIC, length, 0, record.kind, SCHEMA, record.sealed, record.sequence, record.synced, record.index, record.term
@@ -75,7 +75,7 @@ def encode(record: Record) -> bytes:
     return b"".join((start, rest, record.payload, bytes(encoded_size(length) - HEADER_BYTES - length)))
 
 
-def _decode(data: bytes | memoryview, offset: int) -> Record | None:
+def _decode(data: bytes | memoryview, offset: int) -> JournalRecord | None:
     """The record at `offset`, or None if there is no complete one."""
     if offset + HEADER_BYTES > len(data):
         return None
@@ -92,7 +92,9 @@ def _decode(data: bytes | memoryview, offset: int) -> Record | None:
         return None
     if schema > SCHEMA or kind not in Kind.__members__.values():
         raise UnknownSchema(f"record {sequence} has schema {schema} and kind {kind}; this version knows up to {SCHEMA}")
-    return Record(Kind(kind), sequence, synced, index, term, bytes(data[offset + HEADER_BYTES : end]), bool(sealed))
+    return JournalRecord(
+        Kind(kind), sequence, synced, index, term, bytes(data[offset + HEADER_BYTES : end]), bool(sealed)
+    )
 
 
 @dataclass
@@ -103,7 +105,7 @@ class Scan:
     sequence: int  # expected of the next record
     end: int = 0
 
-    def __iter__(self) -> Iterator[Record]:
+    def __iter__(self) -> Iterator[JournalRecord]:
         view = memoryview(self.data)
         while (record := _decode(view, self.end)) is not None and record.sequence == self.sequence:
             yield record

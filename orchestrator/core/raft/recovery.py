@@ -25,7 +25,7 @@ from orchestrator.core.raft.commands import REGULAR
 from orchestrator.core.raft.disk import LocalDirectory
 from orchestrator.core.raft.journal import Journal
 from orchestrator.core.raft.sealing import sealer_from
-from orchestrator.core.raft.snapshots import Snapshot, SnapshotDamaged, SnapshotStore
+from orchestrator.core.raft.snapshots import SnapshotDamaged, SnapshotFile, SnapshotStore
 
 
 @dataclass(frozen=True)
@@ -104,7 +104,7 @@ def replay(state_directory: Path, machine: StateMachine, *, data_key: Path | byt
         journal._destroy()
 
 
-def _configuration(journal: Journal, snapshot: Snapshot | None) -> pb.RaftConfiguration:
+def _configuration(journal: Journal, snapshot: SnapshotFile | None) -> pb.RaftConfiguration:
     configuration = snapshot.configuration if snapshot is not None else journal.base_configuration
     for command, index, _ in journal[:]:
         if snapshot is None or index > snapshot.index:

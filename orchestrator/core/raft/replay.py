@@ -8,8 +8,8 @@ from dataclasses import dataclass, field, replace
 from swarm.basics.errors import FailedPrecondition, InternalError
 from swarm.v1 import raft_pb2 as pb
 
-from orchestrator.core.raft.disk import Directory
-from orchestrator.core.raft.records import Damaged, Kind, Record, Scan, UnknownSchema
+from orchestrator.core.raft.disk import RaftDirectory
+from orchestrator.core.raft.records import Damaged, JournalRecord, Kind, Scan, UnknownSchema
 from orchestrator.core.raft.sealing import Sealed, Sealer, open_sealed
 
 Entry = tuple[bytes, int, int]  # command, index, term: the library's order
@@ -33,7 +33,7 @@ class Segment:
 class Replay:
     """The state that the records describe, after `read`, which raises JournalDamaged."""
 
-    directory: Directory
+    directory: RaftDirectory
     sealer: Sealer | None
     segments: deque[Segment] = field(default_factory=deque)
     entries: list[Entry] = field(default_factory=list)
@@ -82,7 +82,7 @@ class Replay:
         finally:
             file.close()
 
-    def _replay(self, record: Record, name: str) -> None:
+    def _replay(self, record: JournalRecord, name: str) -> None:
         if record.sealed:
             try:
                 record = replace(record, payload=open_sealed(self.sealer, record.payload, record.context))

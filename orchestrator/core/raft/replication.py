@@ -22,8 +22,8 @@ from swarm.v1 import raft_pb2 as pb
 from orchestrator.core.raft import membership
 from orchestrator.core.raft.disk import DiskFull
 from orchestrator.core.raft.elections import Elections
-from orchestrator.core.raft.engine import MemberNode, Role
-from orchestrator.core.raft.snapshots import Snapshot
+from orchestrator.core.raft.engine import MemberNode, RaftRole
+from orchestrator.core.raft.snapshots import SnapshotFile
 
 log = logging.getLogger(__name__)
 
@@ -66,14 +66,14 @@ class PeerProgress:
     snapshot_not_before: float = 0.0
 
 
-class Conflict(InternalError):
+class CommittedEntryConflict(InternalError):
     """A leader contradicts a committed entry. The protocol has failed, so this member stops instead of hiding it."""
 
 
 class Replication(Elections):
     """Sends entries from the leader, and accepts them on a follower. Runs on the tick thread."""
 
-    snapshot: Snapshot | None
+    snapshot: SnapshotFile | None
 
     def __init__(self, *arguments: Any) -> None:
         self.progress: dict[str, PeerProgress] = {}
@@ -88,7 +88,7 @@ class Replication(Elections):
 
     # ---- implemented by subclasses
 
-    def start_snapshot_transfer(self, node_id: str, snapshot: Snapshot) -> bool:
+    def start_snapshot_transfer(self, node_id: str, snapshot: SnapshotFile) -> bool:
         raise NotImplementedError
 
     def configuration_appended(self, index: int, configuration: pb.RaftConfiguration) -> None:
@@ -189,7 +189,7 @@ class Replication(Elections):
         Some member still needs the entries after it. Members that do not lead, or know nothing about the others yet,
         return the last entry of the log.
         """
-        if self.role is not Role.LEADER:
+        if self.role is not RaftRole.LEADER:
             return self.last_index
         held = [self.last_index]
         for node in self.peers():
@@ -199,7 +199,7 @@ class Replication(Elections):
         return min(held)
 
     def _on_append_response(self, node: MemberNode, response: pb.AppendResponse) -> None:
-        if self.role is not Role.LEADER or response.term != self.term or node not in self.next_index:
+        if self.role is not RaftRole.LEADER or response.term != self.term or node not in self.next_index:
             return
         progress = self.progress.setdefault(node.id, PeerProgress())
         self.last_response[node] = max(self.last_response[node], self.clock())  # a pause sets it to its end
@@ -258,8 +258,8 @@ class Replication(Elections):
         if message.term < self.term:
             self._respond(node, pb.AppendResponse(term=self.term, sequence=message.sequence))
             return
-        if self.role is Role.LEADER:
-            raise Conflict(f"manager {node.id} leads term {message.term} as well as this one")
+        if self.role is RaftRole.LEADER:
+            raise CommittedEntryConflict(f"manager {node.id} leads term {message.term} as well as this one")
         self._heard_leader(node)
         if self.current_from is None and not message.presence_only:
             self.current_from = message.commit_index
@@ -347,7 +347,9 @@ class Replication(Elections):
     def _append_from(self, message: pb.AppendEntries, first: int) -> None:
         if first <= self.last_index:
             if first <= self.commit_index:
-                raise Conflict(f"the leader's entry {first} contradicts a committed one; this manager stops")
+                raise CommittedEntryConflict(
+                    f"the leader's entry {first} contradicts a committed one; this manager stops"
+                )
             self.log_truncated(first)
             self.journal.deleteEntriesFrom(first - self.base_index)
         start = first - message.previous_index - 1

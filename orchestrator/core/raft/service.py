@@ -20,7 +20,7 @@ from swarm.v1 import raft_pb2 as pb
 from swarm.v1 import raft_pb2_grpc as rpc
 
 from orchestrator.core.raft.framing import RESPONSE_KINDS, Reassembly, frames
-from orchestrator.core.raft.sessions import Session
+from orchestrator.core.raft.sessions import ResponseQueue
 from orchestrator.core.raft.snapshots import file_name
 from orchestrator.core.raft.transport import GrpcLinks, wanted_log
 
@@ -38,7 +38,7 @@ class RaftService(rpc.RaftServicer):
     ) -> AsyncIterator[pb.RaftFrame]:
         """Takes requests from one member, and sends our responses back."""
         node_id = self._caller(context)
-        session = Session(asyncio.get_running_loop())
+        session = ResponseQueue(asyncio.get_running_loop())
         self._links.open_session(node_id, session)
         reading = asyncio.create_task(self._read(node_id, request_iterator, session))
         try:
@@ -55,7 +55,7 @@ class RaftService(rpc.RaftServicer):
             await cancel_and_wait(reading)
             self._links.close_session(node_id, session)
 
-    async def _read(self, node_id: str, requests: AsyncIterator[pb.RaftFrame], session: Session) -> None:
+    async def _read(self, node_id: str, requests: AsyncIterator[pb.RaftFrame], session: ResponseQueue) -> None:
         reassembly = Reassembly()
         try:
             async for frame in requests:

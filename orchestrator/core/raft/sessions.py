@@ -11,7 +11,7 @@ from swarm.v1 import raft_pb2 as pb
 from orchestrator.core.raft.framing import BUNDLE_MESSAGES
 
 
-class Session:
+class ResponseQueue:
     """The queue of responses to one member, on the stream that it opened."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from swarm.basics.errors import FailedPrecondition, InternalError
 from swarm.v1 import raft_pb2 as pb
 
-from orchestrator.core.raft.disk import Directory, StoredFile
+from orchestrator.core.raft.disk import RaftDirectory, StoredFile
 from orchestrator.core.raft.sealing import OVERHEAD_BYTES, Sealed, Sealer, open_sealed
 
 SCHEMA = 1
@@ -43,7 +43,7 @@ class SnapshotDamaged(InternalError):
 
 
 @dataclass(frozen=True)
-class Snapshot:
+class SnapshotFile:
     """A complete snapshot on disk: the state after entry `index`, whose term is `term`."""
 
     name: str
@@ -68,7 +68,7 @@ class SnapshotStore:
     """The snapshots in a directory. Only the newest is used."""
 
     def __init__(
-        self, directory: Directory, sealer: Sealer | None = None, *, yield_cpu: Callable[[], None] = lambda: None
+        self, directory: RaftDirectory, sealer: Sealer | None = None, *, yield_cpu: Callable[[], None] = lambda: None
     ) -> None:
         """Keeps the snapshots in `directory`. `write` calls `yield_cpu` after each block, so that the other threads can run."""
         self._directory = directory
@@ -76,7 +76,7 @@ class SnapshotStore:
         self._yield_cpu = yield_cpu
         self._attempts = itertools.count()
 
-    def newest(self) -> Snapshot | None:
+    def newest(self) -> SnapshotFile | None:
         """The newest snapshot, or None. Removes unfinished files that a crash left behind. Raises SnapshotDamaged."""
         found = None
         for name in self._directory.names():
@@ -86,13 +86,15 @@ class SnapshotStore:
                 found = name
         return None if found is None else self.describe(found)
 
-    def write(self, index: int, term: int, configuration: pb.RaftConfiguration, chunks: Iterable[bytes]) -> Snapshot:
+    def write(
+        self, index: int, term: int, configuration: pb.RaftConfiguration, chunks: Iterable[bytes]
+    ) -> SnapshotFile:
         """Stores a snapshot and syncs it. This may take long, so do not call it on the tick thread. Raises DiskFull."""
         return self.write_as(file_name(index, term), index, term, configuration, chunks)
 
     def write_as(
         self, name: str, index: int, term: int, configuration: pb.RaftConfiguration, chunks: Iterable[bytes]
-    ) -> Snapshot:
+    ) -> SnapshotFile:
         """Like `write`, but with any file name."""
         header = pb.RaftSnapshotHeader(schema=SCHEMA, index=index, term=term, configuration=configuration)
         with self.receive(name) as incoming:
@@ -102,20 +104,20 @@ class SnapshotStore:
                 self._yield_cpu()
             incoming.add_block(_END, b"")
             incoming.finish()
-        return Snapshot(name, index, term, configuration)
+        return SnapshotFile(name, index, term, configuration)
 
     def receive(self, name: str) -> IncomingSnapshot:
         """Starts a new file. It counts only after `finish` has returned."""
         return IncomingSnapshot(self._directory, name, next(self._attempts), self._sealer)
 
-    def received(self, name: str) -> Snapshot:
+    def received(self, name: str) -> SnapshotFile:
         """Checks every block of a snapshot that came from another member. Raises SnapshotDamaged."""
         snapshot = self.describe(name)
         for _ in self.chunks(snapshot):
             pass
         return snapshot
 
-    def chunks(self, snapshot: Snapshot) -> Iterator[bytes]:
+    def chunks(self, snapshot: SnapshotFile) -> Iterator[bytes]:
         """The state's bytes, as `StateMachine.capture` yielded them. Raises SnapshotDamaged."""
         file = self._directory.open(snapshot.name)
         try:
@@ -142,7 +144,7 @@ class SnapshotStore:
                 yield kind, data
             number += 1
 
-    def parts(self, snapshot: Snapshot) -> tuple[int, Iterator[bytes]]:
+    def parts(self, snapshot: SnapshotFile) -> tuple[int, Iterator[bytes]]:
         """The decrypted size of the file, and its decrypted bytes in parts, for a transfer.
 
         The parts stay readable even if the file is removed meanwhile.
@@ -180,7 +182,7 @@ class SnapshotStore:
                 self._directory.remove(name)
         self._directory.sync()
 
-    def describe(self, name: str) -> Snapshot:
+    def describe(self, name: str) -> SnapshotFile:
         """Reads the file's header. Raises SnapshotDamaged."""
         file = self._directory.open(name)
         try:
@@ -195,7 +197,7 @@ class SnapshotStore:
                 f"snapshot {name} has schema {header.schema}, this version knows up to {SCHEMA}; "
                 "start this manager with the newer version"
             )
-        return Snapshot(name, header.index, header.term, header.configuration)
+        return SnapshotFile(name, header.index, header.term, header.configuration)
 
     @staticmethod
     def _read_block(file: StoredFile, name: str, offset: int) -> tuple[int, bytes, int]:
@@ -214,7 +216,7 @@ class SnapshotStore:
 class IncomingSnapshot:
     """A snapshot file that is being written."""
 
-    def __init__(self, directory: Directory, name: str, attempt: int, sealer: Sealer | None = None) -> None:
+    def __init__(self, directory: RaftDirectory, name: str, attempt: int, sealer: Sealer | None = None) -> None:
         self._directory = directory
         self._name = name
         self._temporary = f"{name}.{attempt}{_TEMPORARY}"  # a second transfer must not write into this

@@ -30,8 +30,8 @@ from swarm.v1 import raft_pb2_grpc as rpc
 from orchestrator.core.raft.engine import MemberNode
 from orchestrator.core.raft.framing import BUNDLE_MESSAGES, RESPONSE_KINDS, Reassembly, frames
 from orchestrator.core.raft.links import Links
-from orchestrator.core.raft.sessions import Session
-from orchestrator.core.raft.snapshots import Snapshot, SnapshotStore
+from orchestrator.core.raft.sessions import ResponseQueue
+from orchestrator.core.raft.snapshots import SnapshotFile, SnapshotStore
 
 log = logging.getLogger(__name__)
 
@@ -192,7 +192,7 @@ class GrpcLinks(Links):
         self.stuck_channels: list[grpc.Channel] = []  # see _Link._open_call
         self.clock = clock
         self._links: dict[str, _Link] = {}
-        self._sessions: dict[str, Session] = {}
+        self._sessions: dict[str, ResponseQueue] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
         self._pinged_at = self._late_until = 0.0
         self._is_pinging = False
@@ -267,7 +267,7 @@ class GrpcLinks(Links):
         link = self._links.get(node_id)
         return link is not None and link.probe.lives(timeout)
 
-    def transmit_snapshot(self, node_id: str, snapshot: Snapshot, term: int) -> bool:
+    def transmit_snapshot(self, node_id: str, snapshot: SnapshotFile, term: int) -> bool:
         link = self._links.get(node_id)
         if link is None or self.snapshots is None:
             return False
@@ -281,7 +281,7 @@ class GrpcLinks(Links):
             return False
         return True
 
-    def _send_snapshot(self, node: MemberNode, snapshot: Snapshot, term: int) -> None:
+    def _send_snapshot(self, node: MemberNode, snapshot: SnapshotFile, term: int) -> None:
         delivered = False
         try:
             assert self.snapshots is not None
@@ -355,7 +355,7 @@ class GrpcLinks(Links):
         if self.receiver is not None:
             self.receiver.snapshot_received(node_id, offer, name)
 
-    def open_session(self, node_id: str, session: Session) -> None:
+    def open_session(self, node_id: str, session: ResponseQueue) -> None:
         """Replaces an older stream of the same member."""
         before = self._sessions.get(node_id)
         self._sessions[node_id] = session
@@ -363,7 +363,7 @@ class GrpcLinks(Links):
             before.replaced = True
             before.changed.set()
 
-    def close_session(self, node_id: str, session: Session) -> None:
+    def close_session(self, node_id: str, session: ResponseQueue) -> None:
         if self._sessions.get(node_id) is session:
             del self._sessions[node_id]
             self.post(self._gone, node_id)

@@ -15,7 +15,7 @@ from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.homes import copies_of, users_of
 from orchestrator.core.volumes.slot_data import in_place_of
 from orchestrator.core.volumes.slots import volumes_of
-from orchestrator.core.volumes.stranded import Place, places_of
+from orchestrator.core.volumes.stranded import DataPlace, places_of
 
 
 def node_for_empty(snapshot: Snapshot, volume: Volume) -> Node | None:
@@ -47,7 +47,7 @@ def has_room(snapshot: Snapshot, node: Node, demand: Demand, task: Task) -> bool
     return demand.dynamic_refusal(tally(snapshot, node), task, Refusals()) is None
 
 
-def _other_data(snapshot: Snapshot, volume: Volume, places: Sequence[Place]) -> Iterator[str]:
+def _other_data(snapshot: Snapshot, volume: Volume, places: Sequence[DataPlace]) -> Iterator[str]:
     """The nodes where these slots have their other volumes and directories."""
     yield from (each.home.promoted_node_id or each.home.node_id for each in siblings(snapshot, volume))
     for place in places:

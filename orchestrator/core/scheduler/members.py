@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 
 from swarm.v1.types_pb2 import Node, Service
 
-from orchestrator.core.queries.quorums import Member, MemberId, is_member, members_in, peers_of
+from orchestrator.core.queries.quorums import MemberId, QuorumMember, forms_quorum, members_in, peers_of
 from orchestrator.core.scheduler.spread import Spread
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
@@ -19,7 +19,7 @@ from orchestrator.core.store.tables import zone_of
 from orchestrator.core.volumes.homes import volumes_with_primary
 
 
-def destination_of(snapshot: Snapshot, member: Member) -> str:
+def destination_of(snapshot: Snapshot, member: QuorumMember) -> str:
     """The node where the member will be when its move has ended. Empty if it has none yet."""
     spec = member.service.spec
     for volume in volumes_with_primary(snapshot, spec.task, spec.name, member.slot):
@@ -54,7 +54,7 @@ def ranking_for_move(
 
     The other members of a quorum count first, and then the service's other replicas."""
     places = destinations(snapshot, service)
-    crowds = Crowds(snapshot, places if is_member(snapshot, service) else {}, leaving)
+    crowds = Crowds(snapshot, places if forms_quorum(snapshot, service) else {}, leaving)
     replicas = (node_id for id_, node_id in places.items() if node_id and id_[0] == service.id and id_ not in leaving)
     spread = Spread(snapshot, service.spec.task.placement.spread, replicas)
     return lambda node: [*crowds.at(node), *spread.crowding(node)]

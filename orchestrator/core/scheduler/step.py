@@ -57,7 +57,7 @@ from orchestrator.core.queries.isolated_nodes import is_isolated_node, nodes_clo
 from orchestrator.core.queries.node_filters import Refusals, explain, explain_one, whole_demand
 from orchestrator.core.queries.pods import listed_sidecars, pod_of_task, sidecar_task, sidecars_of, whole_pod
 from orchestrator.core.queries.priority import has_low_priority
-from orchestrator.core.queries.quorums import MemberId, is_member, member_id
+from orchestrator.core.queries.quorums import MemberId, forms_quorum, member_id
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.scheduler.avoidance import break_deadlock
 from orchestrator.core.scheduler.members import Crowds, destinations
@@ -207,7 +207,7 @@ class _Group:
         self.closed = nodes_closed_to(self.snapshot, spec)
         self.demand = whole_demand(self.snapshot, self.revision.service_id, spec)
         service = self.snapshot.services.get(self.revision.service_id)
-        has_quorum = service is not None and is_member(self.snapshot, service)
+        has_quorum = service is not None and forms_quorum(self.snapshot, service)
         self.places = destinations(self.snapshot, service) if service and has_quorum else {}
         self.places.update((id_, node_id) for id_, node_id in self.members.items() if id_ in self.places)
 

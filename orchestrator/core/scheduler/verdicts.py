@@ -15,7 +15,7 @@ from orchestrator.core.volumes.companions import companions
 
 
 @dataclass(frozen=True)
-class Verdict:
+class PlacementVerdict:
     """Whether one node can take another task of a service.
 
     `refusal` completes a sentence that begins with the node. It is empty if the node can take another task."""
@@ -27,7 +27,7 @@ class Verdict:
     next: bool = False  # whether the scheduler would choose this node
 
 
-def verdicts(snapshot: Snapshot, service: Service, revision: ServiceRevision, now: float) -> Sequence[Verdict]:
+def verdicts(snapshot: Snapshot, service: Service, revision: ServiceRevision, now: float) -> Sequence[PlacementVerdict]:
     """One verdict for each node, in the order of their ids. `now` is the wall-clock time."""
     demand = whole_demand(snapshot, service.id, revision.spec.task)
     ports = [port for port in service.spec.ports if port.mode == PUBLISH_MODE_HOST and port.published_port]
@@ -40,7 +40,7 @@ def verdicts(snapshot: Snapshot, service: Service, revision: ServiceRevision, no
         refused[found.node.id] = explain_one(reason, refusals, demand) if reason is not None else ""
     chosen = _best([found for found in tallies if not refused[found.node.id]], snapshot, revision, now)
     return [
-        Verdict(
+        PlacementVerdict(
             found.node,
             found.by_service.get(service.id, 0),
             found.tasks,

@@ -35,7 +35,7 @@ def may_be_database(spec: types.ServiceSpec) -> bool:
     return not is_job(spec) and bool(written_data(spec))
 
 
-class Role(NamedTuple):
+class DataRole(NamedTuple):
     is_database: bool
     reason: str = ""  # empty if it writes no data
     is_guess: bool = False  # nothing but its data speaks for a database
@@ -59,34 +59,34 @@ def is_database(snapshot: Snapshot, service: types.Service) -> bool:
     return role_of(snapshot, service).is_database
 
 
-def role_of(snapshot: Snapshot, service: types.Service) -> Role:
+def role_of(snapshot: Snapshot, service: types.Service) -> DataRole:
     """Whether the service is a database, and why.
 
     A service that writes data is a database, unless something shows that it is an application."""
     spec = service.spec
     if not may_be_database(spec):
-        return Role(False)
+        return DataRole(False)
     if (said := label_of(spec, DATABASE_LABEL)) is not None:
-        return Role(said, f"its label {DATABASE_LABEL} says so")
+        return DataRole(said, f"its label {DATABASE_LABEL} says so")
     ports = {port for task in snapshot.tasks.of_service(service.id) for port in _ports_of(task)}
     published = {port.target_port for port in spec.ports}
     ports |= published
     if known := DATABASE_PORTS & ports:
-        return Role(True, f"it uses port {min(known)}")
+        return DataRole(True, f"it uses port {min(known)}")
     if sign := next(_signs_of_application(snapshot, service, ports), ""):
-        return Role(False, sign)
+        return DataRole(False, sign)
     is_like_site = bool(published) and published <= _WEB_PORTS | _FRAMEWORK_PORTS
-    return Role(True, f"it writes to {min(written_data(spec))}", is_guess=True, is_like_site=is_like_site)
+    return DataRole(True, f"it writes to {min(written_data(spec))}", is_guess=True, is_like_site=is_like_site)
 
 
-def expected_role(snapshot: Snapshot, service: types.Service) -> Role:
+def expected_role(snapshot: Snapshot, service: types.Service) -> DataRole:
     """The service's role as it is shown to users.
 
     A worker that has not run yet is protected like a database, but only until it shows that it opens no port."""
     role, spec = role_of(snapshot, service), service.spec
     is_unknown = not _has_been_seen(snapshot, service) and label_of(spec, DATABASE_LABEL) is None
     if role.is_database and is_unknown and not spec.ports and _is_like_worker(snapshot, spec):
-        return Role(False, "it is a background worker, unless it opens a port")
+        return DataRole(False, "it is a background worker, unless it opens a port")
     return role
 
 

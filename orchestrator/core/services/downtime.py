@@ -9,7 +9,7 @@ from swarm.specs.storage.writers import shared_mounts
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.pods import main_of, sidecars_of
-from orchestrator.core.queries.quorums import is_member
+from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.task_networks import is_ingress
 from orchestrator.core.services.revisions import meets, only_constrains, replaces
 from orchestrator.core.services.update_defaults import (
@@ -81,7 +81,7 @@ def _stops_all_tasks(snapshot: Snapshot, service: types.Service) -> bool:
     False if the user has chosen stop-first, and so knows it. The other members of a quorum keep serving."""
     spec, config = service.spec, effective_update(snapshot, service)
     is_chosen = spec.update.order and not (would_start_first(snapshot, service) and written_path(snapshot, service))
-    if is_member(snapshot, service) or is_chosen or config.order == types.UPDATE_ORDER_START_FIRST:
+    if forms_quorum(snapshot, service) or is_chosen or config.order == types.UPDATE_ORDER_START_FIRST:
         return False
     slots = snapshot.tasks.running(service.id)[0] if (replicas := replicas_of(spec)) is None else replicas
     return 0 < slots <= parallelism(config, slots)

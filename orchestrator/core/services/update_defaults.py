@@ -21,7 +21,7 @@ from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_PAUSED, UPDATE_STATE_ROLLBA
 
 from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.pods import main_of, sidecars_of
-from orchestrator.core.queries.quorums import is_member
+from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.task_networks import is_ingress
 from orchestrator.core.services.clients import clients_at
 from orchestrator.core.store import Snapshot
@@ -80,7 +80,7 @@ def default_order(snapshot: Snapshot, service: types.Service) -> types.UpdateOrd
     If it is unspecified, updates stop first, but rebalancing and the shutdown of a host start first. That suits a plain service
     too: nothing shows its clients, so it may serve requests although it looks like a worker."""
     spec = service.spec
-    if is_member(snapshot, service):
+    if forms_quorum(snapshot, service):
         return types.UPDATE_ORDER_STOP_FIRST  # two tasks of a slot would claim to be the same member
     if not has_safe_defaults(snapshot, spec):
         return types.UPDATE_ORDER_UNSPECIFIED

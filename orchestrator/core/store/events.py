@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 from swarm.basics.names import task_name
-from swarm.network.mesh import Phase, phase_of
+from swarm.network.mesh import MeshPhase, phase_of
 from swarm.specs.scheduling.modes import current_replicas, mode_name
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Release, ReleaseState
@@ -53,7 +53,7 @@ def _nothing(old: Any, new: Any, snapshot: Snapshot) -> Described:
 def _of_cluster(old: types.Cluster | None, new: types.Cluster | None, snapshot: Snapshot) -> Described:
     if old is None or new is None or not (old.HasField("mesh") and new.HasField("mesh")):
         return
-    if new.mesh.step != old.mesh.step and phase_of(new.mesh.step) is Phase.STEADY:
+    if new.mesh.step != old.mesh.step and phase_of(new.mesh.step) is MeshPhase.STEADY:
         yield "rotate-keys", {"name": new.spec.name}
 
 

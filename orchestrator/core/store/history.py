@@ -23,7 +23,7 @@ MAX_EVENTS = 2000  # of each action of each type of object
 _Kept = tuple[int, int, bytes]  # the index of the entry, the position among all events, the serialised event
 
 
-class History:
+class EventHistory:
     """The newest events of the swarm.
 
     All methods are safe on any thread. Events are kept serialised, which takes a fraction of a message's memory."""

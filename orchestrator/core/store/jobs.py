@@ -17,7 +17,7 @@ from orchestrator.core.store.store import Store
 PAUSE = 0.1  # seconds until a job that has returned may run again
 
 
-class Job(NamedTuple):
+class ObjectJob(NamedTuple):
     """The background work for one stored object.
 
     `run` is called again after an error, so it reads its object from the store."""
@@ -28,14 +28,17 @@ class Job(NamedTuple):
 
 
 async def run_jobs(
-    store: Store, watched: Sequence[Kind[Any]], jobs_of: Callable[[Snapshot], Iterable[Job]], supervisor: Supervisor
+    store: Store,
+    watched: Sequence[Kind[Any]],
+    jobs_of: Callable[[Snapshot], Iterable[ObjectJob]],
+    supervisor: Supervisor,
 ) -> None:
     """Keeps the jobs running that `jobs_of` lists, and cancels the others. Runs until cancelled.
 
     It asks again when a `watched` kind changes, and when a job returns. Two tasks with one name never overlap."""
-    running: dict[str, tuple[Job, asyncio.Task[None]]] = {}
+    running: dict[str, tuple[ObjectJob, asyncio.Task[None]]] = {}
 
-    async def supervised(job: Job) -> None:
+    async def supervised(job: ObjectJob) -> None:
         await supervisor.supervise(job.name, job.run)
         await asyncio.sleep(PAUSE)
 

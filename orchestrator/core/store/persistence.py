@@ -31,7 +31,7 @@ _LONGEST_FRAME = 64 * 1024 * 1024  # a greater length means that the stream is d
 
 
 @dataclass(frozen=True)
-class Request:
+class AppliedRequest:
     """A request that was applied: the index of its entry, and the objects that it wrote."""
 
     request_id: str
@@ -40,7 +40,7 @@ class Request:
 
 
 def dump(
-    snapshot: Snapshot, requests: Sequence[Request], events: Iterable[bytes] = (), audit: Iterable[bytes] = ()
+    snapshot: Snapshot, requests: Sequence[AppliedRequest], events: Iterable[bytes] = (), audit: Iterable[bytes] = ()
 ) -> Iterator[bytes]:
     """The stream of a snapshot. `events` is what `History.after` returns, and `audit` what `AuditLog.all` does."""
     level = levels.stored_level(snapshot.cluster)  # the release that the swarm came from must be able to read it
@@ -72,19 +72,19 @@ def dump(
     yield _frame_bytes(frame)
 
 
-def load(index: int, chunks: Iterable[bytes]) -> tuple[Snapshot, list[Request], list[bytes], list[bytes]]:
+def load(index: int, chunks: Iterable[bytes]) -> tuple[Snapshot, list[AppliedRequest], list[bytes], list[bytes]]:
     """Reads what `dump` wrote: the state, the requests, the events and the audit records.
 
     Raises InternalError if the stream is damaged, incomplete, or of a newer schema."""
     objects: list[StoreObject] = []
-    requests: list[Request] = []
+    requests: list[AppliedRequest] = []
     events: list[bytes] = []
     audit: list[bytes] = []
     for frame in _frames(chunks):
         levels.check_readable(frame.schema, "the snapshot")
         objects += [unwrap(stored) for stored in frame.objects]
         requests += [
-            Request(record.request_id, record.index, tuple(unwrap_key(key) for key in record.written))
+            AppliedRequest(record.request_id, record.index, tuple(unwrap_key(key) for key in record.written))
             for record in frame.requests
         ]
         events += frame.events

@@ -26,10 +26,10 @@ from orchestrator.core.store.changes import from_action
 from orchestrator.core.store.collector import WriteCounter, paused
 from orchestrator.core.store.encoding import wrap_key
 from orchestrator.core.store.events import events_of
-from orchestrator.core.store.history import History
+from orchestrator.core.store.history import EventHistory
 from orchestrator.core.store.kinds import Key, Kind, key_of
 from orchestrator.core.store.level6_quotas import check_level6_quotas
-from orchestrator.core.store.persistence import Request
+from orchestrator.core.store.persistence import AppliedRequest
 from orchestrator.core.store.snapshot import ObjectChange, Snapshot, Stamp, apply_changes
 from orchestrator.core.store.watch import DEFAULT_WATCH_LIMIT, Watch
 
@@ -46,11 +46,11 @@ class Store:
     def __init__(self, *, request_window: int = REQUEST_WINDOW, max_requests: int = MAX_REQUESTS) -> None:
         self._request_window, self._max_requests = request_window, max_requests
         self._snapshot = Snapshot()
-        self._requests: dict[str, Request] = {}
+        self._requests: dict[str, AppliedRequest] = {}
         self._request_order: deque[str] = deque()
         self._watches: set[Watch] = set()
         self._recordings: list[list[Snapshot]] = []
-        self.history = History()
+        self.history = EventHistory()
         self.audit = AuditLog()
         self._writes = WriteCounter()
         # Held while a snapshot is published and while a watch begins, so that a new watch misses no change.
@@ -127,7 +127,7 @@ class Store:
         written: tuple[Key, ...] = ()
         if entry.request_id:
             written = tuple(dict.fromkeys(key_of(effect.new) for effect in effects if effect.new is not None))
-            self._remember(Request(entry.request_id, index, written))
+            self._remember(AppliedRequest(entry.request_id, index, written))
         self._publish(snapshot, effects)
         self.history.add(index, entry.at, [*events_of(effects, snapshot), *entry.events])
         self.audit.add(entry.audit)
@@ -163,7 +163,7 @@ class Store:
                 for watch in tuple(self._watches):
                     watch.publish(snapshot, changes)
 
-    def _remember(self, request: Request) -> None:
+    def _remember(self, request: AppliedRequest) -> None:
         self._requests[request.request_id] = request
         self._request_order.append(request.request_id)
 

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import FailedPrecondition
 from swarm.rules import volume_versions as versions
-from swarm.rules.volume_versions import Relation, Source
+from swarm.rules.volume_versions import ContentsSource, Relation
 from swarm.specs.scheduling.schedules import show_time
 from swarm.specs.storage.volumes import copy_holders
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Contents, Node, Term, UsedVolume, Volume
@@ -177,7 +177,7 @@ def terms_of(found: Sequence[Candidate]) -> list[Term]:
 
 
 @dataclass(frozen=True)
-class Conflict:
+class ContentsConflict:
     """Why the contents of a node must not be used."""
 
     node_name: str
@@ -219,7 +219,7 @@ def may_conflict(snapshot: Snapshot, name: str, also: str = "") -> bool:
     return any(node.id not in ignored for node in related) or (volume is not None and volume.backup.HasField("newest"))
 
 
-def conflict_on(snapshot: Snapshot, name: str, node: Node) -> Conflict | None:
+def conflict_on(snapshot: Snapshot, name: str, node: Node) -> ContentsConflict | None:
     """Why tasks must not use the volume on this node. None if they may."""
     if not may_conflict(snapshot, name, node.id):
         return None
@@ -236,7 +236,7 @@ def conflict_on(snapshot: Snapshot, name: str, node: Node) -> Conflict | None:
         ours.volume_id, ours.generation = volume.id, max(ours.generation, volume.home.generation)
         ours.ClearField("contents_at")
     better = rivals(ours, [each for each in found if each is not chosen])
-    return Conflict(node_name(node), ours, chosen, better) if better or versions.is_left_behind(ours) else None
+    return ContentsConflict(node_name(node), ours, chosen, better) if better or versions.is_left_behind(ours) else None
 
 
 def adopted_contents(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
@@ -244,7 +244,13 @@ def adopted_contents(volume: Volume, found: Sequence[Candidate]) -> Candidate | 
     own, copy = (on_node(found, volume.home.node_id, own=is_own) for is_own in (True, False))
     with suppress(FailedPrecondition):  # the agent says that its copy is gone
         source = versions.choose(volume, own.contents if own else None, copy.contents if copy else None)
-        return own if source is Source.OWN or volume.home.filled else copy if source is Source.COPY else None
+        return (
+            own
+            if source is ContentsSource.OWN or volume.home.filled
+            else copy
+            if source is ContentsSource.COPY
+            else None
+        )
     return None
 
 

@@ -18,7 +18,7 @@ from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes.directories import directories_on
-from orchestrator.core.volumes.groups import MOVES, Cause, Group, Member, groups_of, is_superseded
+from orchestrator.core.volumes.groups import MOVES, Cause, Group, GroupedVolume, groups_of, is_superseded
 from orchestrator.core.volumes.slot_data import in_place_of, tasks_of_slot
 from orchestrator.core.volumes.slots import has_no_files
 from orchestrator.core.volumes.targets import Targets
@@ -108,7 +108,7 @@ def _names(snapshot: Snapshot, users: Users, node: Node) -> list[str]:
     return sorted(names.difference(node.discarded))
 
 
-def _why_stays(snapshot: Snapshot, member: Member, used: UsedVolume) -> Cause:
+def _why_stays(snapshot: Snapshot, member: GroupedVolume, used: UsedVolume) -> Cause:
     is_needed = any(user.is_kept for user in member.users)
     if member.cause in (control.STAY_CAUSE_SUPERSEDED, control.STAY_CAUSE_GLOBAL):
         return member.cause

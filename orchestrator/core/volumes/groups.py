@@ -38,7 +38,7 @@ MOVES = control.STAY_CAUSE_UNSPECIFIED
 
 
 @dataclass(frozen=True)
-class Member:
+class GroupedVolume:
     """The volume that one node has under a name."""
 
     name: str
@@ -50,7 +50,7 @@ class Member:
 @dataclass(frozen=True)
 class Group:
     node: Node
-    members: Sequence[Member]
+    members: Sequence[GroupedVolume]
 
     @property
     def names(self) -> list[str]:
@@ -102,21 +102,21 @@ def _binds(snapshot: Snapshot, users: Users, name: str) -> bool:
     return binds((snapshot.volumes.by_name(name) or Volume()).spec, *(each.spec for each in users.mounts(name)))
 
 
-def _member(snapshot: Snapshot, users: Users, node: Node, name: str) -> Member:
+def _member(snapshot: Snapshot, users: Users, node: Node, name: str) -> GroupedVolume:
     volume = snapshot.volumes.on_node(name, node.id) or Volume()
     is_home = volume.home.node_id == node.id
     if not is_home and is_superseded(snapshot, name, node):
-        return Member(name, (), control.STAY_CAUSE_SUPERSEDED)
+        return GroupedVolume(name, (), control.STAY_CAUSE_SUPERSEDED)
     is_used_elsewhere = any(user.node_id not in ("", node.id) for user in users.of(name))
     here = [user for user in users.of(name) if user.node_id == node.id or not is_used_elsewhere]
     is_namesake = volume.HasField("namesake") or (
         not is_home and (is_used_elsewhere or (not here and _has_namesakes(snapshot, name, node)))
     )
     if cause := _cause_in_mounts(snapshot, users, volume, name, node):
-        return Member(name, here, cause, is_namesake)
+        return GroupedVolume(name, here, cause, is_namesake)
     if not is_home and (volume.home.node_id or (is_namesake and not _may_move_alone(snapshot, volume, here))):
-        return Member(name, here, control.STAY_CAUSE_SHARED_NAME, is_namesake)
-    return Member(name, here, _cause_in_use(snapshot, here, volume, name, node), is_namesake)
+        return GroupedVolume(name, here, control.STAY_CAUSE_SHARED_NAME, is_namesake)
+    return GroupedVolume(name, here, _cause_in_use(snapshot, here, volume, name, node), is_namesake)
 
 
 def _cause_in_mounts(snapshot: Snapshot, users: Users, volume: Volume, name: str, node: Node) -> Cause:

@@ -33,7 +33,7 @@ MAY_REPLICATE = (
 )
 
 
-class Seat(NamedTuple):
+class MemberSlot(NamedTuple):
     """The member that uses a volume."""
 
     group: str  # the name of the group's first service
@@ -75,11 +75,11 @@ def volumes_by_quorum(snapshot: Snapshot) -> dict[Quorum, set[str]]:
     return {quorum: volumes_of(snapshot, quorum) for quorum in all_quorums(snapshot)}
 
 
-def seat_of(snapshot: Snapshot, volume: Volume) -> Seat | None:
+def member_using(snapshot: Snapshot, volume: Volume) -> MemberSlot | None:
     """The member that writes to the volume. None unless a declared or guessed member does."""
     for spec, slot in _writers(snapshot, volume):
         if peers := group_of(snapshot, spec):
-            return Seat(peers[0].name, spec.name, slot)
+            return MemberSlot(peers[0].name, spec.name, slot)
     return None
 
 

@@ -16,7 +16,7 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, Namesake, SlotData, UsedVolume,
 
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.volumes.contents import reported_by
-from orchestrator.core.volumes.groups import Group, Member, groups_of, lacks
+from orchestrator.core.volumes.groups import Group, GroupedVolume, groups_of, lacks
 from orchestrator.core.volumes.homes import set_primary
 from orchestrator.core.volumes.slot_data import with_data
 from orchestrator.core.volumes.users import Users
@@ -41,7 +41,7 @@ def sent_to(
         yield volume
 
 
-def _new_object(users: Users, group: Group, member: Member, id_: str) -> Volume:
+def _new_object(users: Users, group: Group, member: GroupedVolume, id_: str) -> Volume:
     labels = users.labels(member.name)
     volume = Volume(id=id_, spec=VolumeSpec(name=member.name, driver=DRIVER, labels=labels), model=VolumeSpec())
     if member.is_namesake:

@@ -27,7 +27,7 @@ from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.states import is_serving
 from orchestrator.core.volumes.contents import (
     Candidate,
-    Conflict,
+    ContentsConflict,
     best_first,
     candidates,
     conflict_on,
@@ -48,7 +48,7 @@ from orchestrator.core.volumes.homes import (
     users_of,
     where_lost,
 )
-from orchestrator.core.volumes.members import MAY_REPLICATE, STARTS_EMPTY, quorum_using, seat_of
+from orchestrator.core.volumes.members import MAY_REPLICATE, STARTS_EMPTY, member_using, quorum_using
 from orchestrator.core.volumes.waits import Way, awaits_data
 
 MAX_REMEDIES = 6
@@ -110,7 +110,7 @@ def _has_only_backups(volume: Volume, found: Sequence[Candidate]) -> bool:
 
 def _warning_of_loss(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> str:
     """What any of the remedies loses. Empty if the volume is not lost, and its service does not seem to replicate."""
-    may_replicate = seat_of(snapshot, volume)
+    may_replicate = member_using(snapshot, volume)
     if not may_replicate and not _is_lost(snapshot, volume):
         return ""
     loss = "tasks lose the writes that the chosen contents lack"
@@ -208,7 +208,7 @@ def to_set_copies(snapshot: Snapshot, volume: Volume, count: int, *, failover: s
     return origin_of(snapshot, volume.spec.labels).lasting(command)
 
 
-def waits_for_choice(snapshot: Snapshot, name: str, conflict: Conflict) -> Waiting:
+def waits_for_choice(snapshot: Snapshot, name: str, conflict: ContentsConflict) -> Waiting:
     """The status of a task whose volume has newer or diverged contents."""
     volume = volume_named(snapshot, name)
     may_end = conflict.may_be_late_report or volume.home.promoted_node_id
@@ -294,7 +294,7 @@ def _reuniting_commands(snapshot: Snapshot, task: Task, name: str, holder: Node,
         yield STARTS_EMPTY + empty
         return
     restore = swarmctl("volume restore --restart --node {} {} < ARCHIVE", node, name)
-    lead = f"{MAY_REPLICATE}Then, without" if seat_of(snapshot, volume) else "without"
+    lead = f"{MAY_REPLICATE}Then, without" if member_using(snapshot, volume) else "without"
     yield f"{lead} the writes since your archive: {restore}"
     yield f"without its contents: {empty}"
 

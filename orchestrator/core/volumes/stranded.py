@@ -35,19 +35,19 @@ _STRANDED_ON: WeakKeyDictionary[Snapshot, dict[str, set[str]]] = WeakKeyDictiona
 
 
 @dataclass(frozen=True)
-class Place:
+class DataPlace:
     """Where one slot has a volume or a directory."""
 
     service: Service
     data: SlotData
 
 
-def places_of(snapshot: Snapshot, name: str) -> list[Place]:
+def places_of(snapshot: Snapshot, name: str) -> list[DataPlace]:
     """The numbered slots that have a volume of this name on some node, or wait for it there."""
     return _places_by_volume(snapshot, [name])[name]
 
 
-def places_of_service(snapshot: Snapshot, service: Service, names: Collection[str]) -> Iterator[Place]:
+def places_of_service(snapshot: Snapshot, service: Service, names: Collection[str]) -> Iterator[DataPlace]:
     """The `places_of` these volumes that belong to the service."""
     return _places(snapshot, service, set(names).__contains__)
 
@@ -60,9 +60,9 @@ def stranded_on(snapshot: Snapshot, names: Collection[str]) -> dict[str, set[str
     return {name: known[name] for name in names}
 
 
-def _places_by_volume(snapshot: Snapshot, names: Collection[str]) -> dict[str, list[Place]]:
+def _places_by_volume(snapshot: Snapshot, names: Collection[str]) -> dict[str, list[DataPlace]]:
     """`places_of` for several volumes. It reads the mounts of a service once for all of them."""
-    found: dict[str, list[Place]] = {name: [] for name in names}
+    found: dict[str, list[DataPlace]] = {name: [] for name in names}
     services = {each.id: each for name in names for each in possible_users(snapshot, name)}
     for service in services.values():
         for place in _places(snapshot, service, found.__contains__):
@@ -76,19 +76,19 @@ def stranded_volumes(snapshot: Snapshot) -> set[str]:
     return {each.data.name for each in places if is_stranded(snapshot, each)}
 
 
-def _places(snapshot: Snapshot, service: Service, is_asked: Callable[[str], bool]) -> Iterator[Place]:
+def _places(snapshot: Snapshot, service: Service, is_asked: Callable[[str], bool]) -> Iterator[DataPlace]:
     yield from (each for each in _anonymous_places(snapshot, service) if is_asked(each.data.name))
     spec = TaskSpec() if service.removing else _with_sidecars(snapshot, service)
     sources = [each for each in local_volumes(snapshot, spec, with_fresh=False) if "{{" in each or is_asked(each)]
     for slot in slot_numbers(snapshot, service) if sources else ():
         if names := list(filter(is_asked, (in_slot(each, service.spec.name, slot) for each in sorted(sources)))):
-            yield from (Place(service, each) for each in _where(snapshot, in_place_of(service, slot), spec, names))
+            yield from (DataPlace(service, each) for each in _where(snapshot, in_place_of(service, slot), spec, names))
 
 
-def _anonymous_places(snapshot: Snapshot, service: Service) -> Iterator[Place]:
+def _anonymous_places(snapshot: Snapshot, service: Service) -> Iterator[DataPlace]:
     for each in () if service.removing else anonymous.of_service(snapshot, service):
         if slot := each.holder.slot:
-            yield Place(service, SlotData(slot=slot, name=each.name, node_id=each.node_id))
+            yield DataPlace(service, SlotData(slot=slot, name=each.name, node_id=each.node_id))
 
 
 def _with_sidecars(snapshot: Snapshot, service: Service) -> TaskSpec:
@@ -129,13 +129,13 @@ def has_one_place(snapshot: Snapshot, volume: Volume) -> bool:
     return not is_spread and len(nodes) <= 1
 
 
-def stranded(snapshot: Snapshot, places: Sequence[Place]) -> list[Place]:
+def stranded(snapshot: Snapshot, places: Sequence[DataPlace]) -> list[DataPlace]:
     """Those whose nodes are lost. If there are none, those that cannot run on their nodes for another reason."""
     lost = [each for each in places if _is_lost(snapshot, each)]
     return lost or [each for each in places if is_stranded(snapshot, each)]
 
 
-def is_stranded(snapshot: Snapshot, place: Place) -> bool:
+def is_stranded(snapshot: Snapshot, place: DataPlace) -> bool:
     """Whether the slot waits for the node, or its next task would."""
     if _is_lost(snapshot, place):
         return True
@@ -150,6 +150,6 @@ def is_stranded(snapshot: Snapshot, place: Place) -> bool:
     return is_kept_off and (not live or any(task.node_id != node.id for task in live))
 
 
-def _is_lost(snapshot: Snapshot, place: Place) -> bool:
+def _is_lost(snapshot: Snapshot, place: DataPlace) -> bool:
     node = snapshot.nodes.get(place.data.node_id)
     return node is None or node.status.state == NODE_STATE_DOWN

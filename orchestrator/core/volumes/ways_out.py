@@ -33,7 +33,7 @@ from orchestrator.core.volumes.homes import copies_of, to_allow, volumes_with_pr
 from orchestrator.core.volumes.members import caution, quorum_using
 from orchestrator.core.volumes.remedies import remedy_commands, to_move, to_unpin, volume_named, waits_for_move
 from orchestrator.core.volumes.slots import local_volumes, volumes_of
-from orchestrator.core.volumes.stranded import Place, has_one_place, is_stranded, places_of_service, stranded_on
+from orchestrator.core.volumes.stranded import DataPlace, has_one_place, is_stranded, places_of_service, stranded_on
 from orchestrator.core.volumes.waits import Way, awaits_data
 
 REMOVED = "was removed from the swarm"
@@ -91,7 +91,9 @@ def _waits(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData, probl
         names.append(in_slot(data.name, task.service_name, task.slot))
     of_directories = []
     for each in directories:
-        places = [Place(*other) for other in directories_of_service(snapshot, each.service) if str(other) == str(each)]
+        places = [
+            DataPlace(*other) for other in directories_of_service(snapshot, each.service) if str(other) == str(each)
+        ]
         slot = f".{task.slot}" if _is_ambiguous(snapshot, places, data.node_id) else ""
         of_directories.append(f"{each.service.spec.name}{slot}:{each.data.name}")
     empty = _to_release([*_named(snapshot, task, service, sorted(names)), *of_directories])
@@ -145,5 +147,5 @@ def _named(snapshot: Snapshot, task: Task, service: Service, names: Sequence[str
         yield f"{task.service_name}.{task.slot}:{name}" if own.get(name) and node_ids - {own[name]} else name
 
 
-def _is_ambiguous(snapshot: Snapshot, places: Sequence[Place], node_id: str) -> bool:
+def _is_ambiguous(snapshot: Snapshot, places: Sequence[DataPlace], node_id: str) -> bool:
     return any(each.data.node_id != node_id and is_stranded(snapshot, each) for each in places)

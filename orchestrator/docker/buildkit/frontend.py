@@ -44,7 +44,7 @@ _OWN_CACHE = "has no effect: this host builds with its own cache only"
 
 
 @dataclass(frozen=True)
-class Directory:
+class OfferedDirectory:
     """A directory that a client offers in a session."""
 
     session: str
@@ -53,11 +53,11 @@ class Directory:
 
 
 @dataclass(frozen=True)
-class Sources:
+class ClientSources:
     """What a build gets from its client."""
 
-    directories: Mapping[str, Directory]  # by the name of the context; "" is the main one
-    dockerfile: Directory | None  # None: it is in the context, which is an archive or a URL
+    directories: Mapping[str, OfferedDirectory]  # by the name of the context; "" is the main one
+    dockerfile: OfferedDirectory | None  # None: it is in the context, which is an archive or a URL
     upload: str = ""  # names the archive
 
 
@@ -158,11 +158,11 @@ def _url(place: str, subject: str) -> str:
     return place
 
 
-def sources_of(attributes: Mapping[str, str], session: str) -> Sources:
+def sources_of(attributes: Mapping[str, str], session: str) -> ClientSources:
     """`session` is that of the build. Directories that several builds share have sessions of their own."""
 
-    def directory(name: str, key: str = "") -> Directory:
-        return Directory(attributes.get(f"local-sessionid:{name}", session), name, key)
+    def directory(name: str, key: str = "") -> OfferedDirectory:
+        return OfferedDirectory(attributes.get(f"local-sessionid:{name}", session), name, key)
 
     directories = {
         name: directory(place.removeprefix(_LOCAL), attributes.get(f"sharedkey:localdir:{name}", ""))
@@ -174,10 +174,10 @@ def sources_of(attributes: Mapping[str, str], session: str) -> Sources:
         directories[""] = directory(attributes.get("contextkey", "context"))
     in_context = main and "dockerfilekey" not in attributes
     dockerfile = None if in_context else directory(attributes.get("dockerfilekey", "dockerfile"))
-    return Sources(directories, dockerfile, main if main.startswith(_UPLOAD) else "")
+    return ClientSources(directories, dockerfile, main if main.startswith(_UPLOAD) else "")
 
 
-def kept_as(directory: Directory, session_key: str, options: BuildOptions) -> str:
+def kept_as(directory: OfferedDirectory, session_key: str, options: BuildOptions) -> str:
     """The context that makes the node keep its copy of `directory` for the next build.
 
     Builds that share a directory use different files of it, so each gets a copy. Tags often differ from run to run."""

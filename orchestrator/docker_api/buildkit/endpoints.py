@@ -11,29 +11,29 @@ from swarm.http.messages import Document, RawStream
 
 from orchestrator.docker_api.buildkit import ID_HEADER, KEY_HEADER
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.router import Routes, streamed
+from orchestrator.docker_api.router import HttpRoutes, streamed
 
 if TYPE_CHECKING:
-    from orchestrator.docker_api.buildkit.sessions import Sessions
+    from orchestrator.docker_api.buildkit.sessions import BuildSessions
 
-routes = Routes()
+routes = HttpRoutes()
 
 # Most clients never build, so the modules with the stubs are imported late.
 
 
 @cache
-def _sessions() -> Sessions:
-    from orchestrator.docker_api.buildkit.sessions import Sessions
+def _sessions() -> BuildSessions:
+    from orchestrator.docker_api.buildkit.sessions import BuildSessions
 
-    return Sessions()
+    return BuildSessions()
 
 
 @routes.add("POST", "/grpc")
 async def grpc_connection(call: Call) -> Document:
-    from orchestrator.docker_api.buildkit.service import Connection
+    from orchestrator.docker_api.buildkit.service import BuildKitConnection
     from orchestrator.docker_api.buildkit.tunnels import serve
 
-    return _upgraded(lambda stream: serve(stream, Connection(call.node, _sessions()).add_to))
+    return _upgraded(lambda stream: serve(stream, BuildKitConnection(call.node, _sessions()).add_to))
 
 
 @routes.add("POST", "/session")

@@ -16,14 +16,14 @@ from swarm.concurrency.cancellation import cancel_and_wait
 from orchestrator.docker.buildkit.frontend import STORE
 from orchestrator.docker.images import failure, line_of
 from orchestrator.docker_api.buildkit import solving
-from orchestrator.docker_api.buildkit.sessions import Sessions
+from orchestrator.docker_api.buildkit.sessions import BuildSessions
 from orchestrator.docker_api.buildkit.updates import Updates
 from orchestrator.docker_api.call import Call
 
 FROM_SESSION, FROM_REQUEST = "client-session", "upload-request"
 
 
-async def build(call: Call, sessions: Sessions, attributes: Mapping[str, str]) -> AsyncGenerator[bytes, None]:
+async def build(call: Call, sessions: BuildSessions, attributes: Mapping[str, str]) -> AsyncGenerator[bytes, None]:
     """The parts of the response. `attributes` are the options of the query."""
     session, remote = call.query.get("session", ""), call.query.get("remote", "")
     if session:

@@ -16,7 +16,7 @@ from swarm.buildkit.gateway_pb2_grpc import LLBBridgeServicer, add_LLBBridgeServ
 from orchestrator.docker.buildkit import frontend
 from orchestrator.docker.buildkit.frontend import definition_of, source_identifier
 from orchestrator.docker_api.buildkit import ID_HEADER, KEY_HEADER, cache, solving
-from orchestrator.docker_api.buildkit.sessions import Sessions
+from orchestrator.docker_api.buildkit.sessions import BuildSessions
 from orchestrator.docker_api.buildkit.updates import Updates
 from orchestrator.docker_api.remote import Node
 
@@ -60,10 +60,10 @@ class Build:
         self.storing = asyncio.Lock()
 
 
-class Connection:
+class BuildKitConnection:
     """The services for one client. Its builds end with its connection."""
 
-    def __init__(self, node: Node, sessions: Sessions) -> None:
+    def __init__(self, node: Node, sessions: BuildSessions) -> None:
         self.node, self.sessions = node, sessions
         self._builds: dict[str, Build] = {}
 
@@ -117,7 +117,7 @@ async def _with_status(context: Context, work: Awaitable[T]) -> T:
 
 
 class _Control(ControlServicer):
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: BuildKitConnection) -> None:
         self._connection = connection
 
     async def ListWorkers(self, request: control.ListWorkersRequest, context: Any) -> control.ListWorkersResponse:
@@ -205,7 +205,7 @@ def _ref_of(context: Context) -> str:
 
 
 class _Bridge(LLBBridgeServicer):
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: BuildKitConnection) -> None:
         self._connection = connection
 
     async def Ping(self, request: gateway.PingRequest, context: Any) -> gateway.PongResponse:

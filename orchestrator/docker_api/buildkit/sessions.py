@@ -36,7 +36,7 @@ CLIENT = "the client of the build"
 _SEND_FILE = "/moby.filesync.v1.FileSend/DiffCopy"  # its stub sends packets
 
 
-class Session:
+class BuildSession:
     """Calls the client of a build. `key` is the same in all sessions about one directory of one client."""
 
     def __init__(self, channel: grpc.aio.Channel, key: str) -> None:
@@ -109,24 +109,24 @@ class Session:
             raise from_rpc(error, CLIENT) from error
 
 
-class Sessions:
+class BuildSessions:
     """The open sessions, by the id that the client chose."""
 
     def __init__(self) -> None:
-        self._known: dict[str, asyncio.Future[Session]] = {}
+        self._known: dict[str, asyncio.Future[BuildSession]] = {}
 
     async def hold(self, id_: str, key: str, stream: Stream) -> None:
         """Keeps a session until its connection closes."""
         async with calling(stream) as (channel, connection):
             future = self._future(id_)
             if not future.done():
-                future.set_result(Session(channel, key))
+                future.set_result(BuildSession(channel, key))
             try:
                 await asyncio.wait([connection])
             finally:
                 self._known.pop(id_, None)
 
-    async def get(self, id_: str) -> Session:
+    async def get(self, id_: str) -> BuildSession:
         """Waits for a session that the client is still opening. Raises Unavailable."""
         try:
             async with asyncio.timeout(SESSION_TIMEOUT):
@@ -135,7 +135,7 @@ class Sessions:
             self._known.pop(id_, None)
             raise Unavailable("the client has not opened the session that its build needs") from None
 
-    def _future(self, id_: str) -> asyncio.Future[Session]:
+    def _future(self, id_: str) -> asyncio.Future[BuildSession]:
         return self._known.setdefault(id_, asyncio.Future())
 
 

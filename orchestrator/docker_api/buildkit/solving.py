@@ -14,10 +14,10 @@ from swarm.v1.builds_pb2 import BuildOptions, StepProgress
 
 from orchestrator.docker.buildkit import frontend
 from orchestrator.docker.buildkit.files import followed
-from orchestrator.docker.buildkit.frontend import Directory
+from orchestrator.docker.buildkit.frontend import OfferedDirectory
 from orchestrator.docker.buildkit.progress import BuildProgress
 from orchestrator.docker_api.buildkit.conversation import Channel, converse
-from orchestrator.docker_api.buildkit.sessions import Sessions
+from orchestrator.docker_api.buildkit.sessions import BuildSessions
 from orchestrator.docker_api.remote import Node
 
 MAX_FILE_BYTES = 1 << 20  # of a Dockerfile or an ignore file
@@ -28,7 +28,7 @@ Emit = Callable[[StatusResponse], Awaitable[None]]
 
 
 async def build(
-    node: Node, sessions: Sessions, request: SolveRequest, attributes: Mapping[str, str], emit: Emit
+    node: Node, sessions: BuildSessions, request: SolveRequest, attributes: Mapping[str, str], emit: Emit
 ) -> str:
     """Returns the image's id, if the result is an image. `attributes` are the options of the frontend. Raises SwarmError."""
     export = frontend.export_of(request)
@@ -77,7 +77,7 @@ async def _chained(first: bytes, rest: AsyncGenerator[bytes, None]) -> AsyncGene
 class _Client:
     """The client of one build."""
 
-    def __init__(self, sessions: Sessions, session: str, sources: frontend.Sources) -> None:
+    def __init__(self, sessions: BuildSessions, session: str, sources: frontend.ClientSources) -> None:
         self._sessions, self._session, self._sources = sessions, session, sources
         self._ignored: dict[str, list[str]] = {}  # patterns, by context
 
@@ -106,7 +106,7 @@ class _Client:
         options.dockerfile = content
         return ignored
 
-    async def _read(self, directory: Directory, *names: list[str]) -> list[bytes | None]:
+    async def _read(self, directory: OfferedDirectory, *names: list[str]) -> list[bytes | None]:
         session = await self._sessions.get(directory.session)
         with session.listing(directory.name, only=[name for group in names for name in group]) as listing:
             return await listing.first_of(names, MAX_FILE_BYTES)

@@ -20,9 +20,9 @@ from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node import lookup
 from orchestrator.docker_api.node.images import TAR, new_name
 from orchestrator.docker_api.node.pipes import Pipe
-from orchestrator.docker_api.router import Routes, streamed
+from orchestrator.docker_api.router import HttpRoutes, streamed
 
-routes = Routes()
+routes = HttpRoutes()
 COMMIT_TIMEOUT = 1800.0  # seconds
 
 

@@ -26,9 +26,9 @@ from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node import lookup
 from orchestrator.docker_api.node.logs import lines_before
 from orchestrator.docker_api.node.monitor import Attachment, connect, resize_terminal
-from orchestrator.docker_api.router import Routes, frame, raw_stream
+from orchestrator.docker_api.router import HttpRoutes, frame, raw_stream
 
-routes = Routes()
+routes = HttpRoutes()
 KEYS = "ctrl-p,ctrl-q"
 ATTACH_TIMEOUT = 10.0  # seconds
 EXIT_TIMEOUT = 10.0  # seconds from the end of the output until the node shows the exit

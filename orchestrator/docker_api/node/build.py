@@ -25,9 +25,9 @@ from orchestrator.docker_api.buildkit import endpoints as buildkit
 from orchestrator.docker_api.buildkit.conversation import Channel, converse
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node.images import CHANGE_TIMEOUT
-from orchestrator.docker_api.router import Routes, streamed
+from orchestrator.docker_api.router import HttpRoutes, streamed
 
-routes = Routes()
+routes = HttpRoutes()
 QUIET_TEXTS = 100  # the last parts of the output, which a quiet build shows if it fails
 
 

@@ -18,12 +18,12 @@ from orchestrator.docker.images import as_typed, line_of
 from orchestrator.docker.loose import Loose
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.exec import Command, exec_routes
+from orchestrator.docker_api.exec import ExecInstance, exec_routes
 from orchestrator.docker_api.node import dropped_warnings, host_info, lookup
 from orchestrator.docker_api.node.images import check_platform
-from orchestrator.docker_api.router import Routes, error_response, streamed
+from orchestrator.docker_api.router import HttpRoutes, error_response, streamed
 
-routes = Routes()
+routes = HttpRoutes()
 CREATE_TIMEOUT = 300.0  # seconds; the root file system may be a copy of a large image
 STOP_TIMEOUT = 3600.0  # seconds at most, whatever grace period the client sets
 DAEMON_RESTART_TIMEOUT = 60.0  # seconds that `wait` gives swarmd to come back
@@ -34,7 +34,7 @@ _CONDITIONS = {
     "removed": containers.WAIT_CONDITION_REMOVED,
 }
 _PRUNED = ("label", "label!", "until")
-_commands: dict[str, Command] = {}
+_commands: dict[str, ExecInstance] = {}
 
 
 @routes.add("GET", "/containers/json")

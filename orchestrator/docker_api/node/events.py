@@ -14,10 +14,10 @@ from orchestrator.docker.events import FILTERS, is_wanted, shown_event
 from orchestrator.docker.images import line_of
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import state_of
-from orchestrator.docker_api.router import Routes, streamed
+from orchestrator.docker_api.router import HttpRoutes, streamed
 from orchestrator.docker_api.swarm.events import swarm_events
 
-routes = Routes()
+routes = HttpRoutes()
 LOCAL_TYPES = {"container", "image", "volume"}
 # No event of the swarm matches these filters, and managers refuse them.
 LOCAL_FILTERS = {*LOCAL_TYPES, "daemon", "label", "plugin"}

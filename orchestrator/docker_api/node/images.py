@@ -37,9 +37,9 @@ from orchestrator.docker.parts import Json
 from orchestrator.docker.times import moment
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import state_of
-from orchestrator.docker_api.router import Routes, streamed
+from orchestrator.docker_api.router import HttpRoutes, streamed
 
-routes = Routes()
+routes = HttpRoutes()
 TAR = "application/x-tar"
 CHANGE_TIMEOUT = 300.0  # seconds for changes of the store, which may wait for pulls
 MESSAGE_BYTES = 512 << 10  # of an uploaded archive, at least

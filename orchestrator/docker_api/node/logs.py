@@ -16,9 +16,9 @@ from swarm.v1 import node_pb2 as node
 from orchestrator.docker.containers import labels_of
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node import lookup
-from orchestrator.docker_api.router import Routes, frame, stream_type
+from orchestrator.docker_api.router import HttpRoutes, frame, stream_type
 
-routes = Routes()
+routes = HttpRoutes()
 _NUMBERS = {control.LOG_STREAM_STDOUT: 1, control.LOG_STREAM_STDERR: 2}
 
 

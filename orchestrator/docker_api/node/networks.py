@@ -29,10 +29,10 @@ from orchestrator.docker.networks import FILTERS, is_wanted, members, network_wa
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node.lookup import all_containers
-from orchestrator.docker_api.router import Routes
+from orchestrator.docker_api.router import HttpRoutes
 from orchestrator.docker_api.swarm import lookup, networks
 
-routes = Routes()
+routes = HttpRoutes()
 CHANGE_TIMEOUT = 120.0  # seconds
 _PRUNED = ("label", "label!", "until")
 

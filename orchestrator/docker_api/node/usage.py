@@ -24,9 +24,9 @@ from orchestrator.docker_api.call import JSON, Call
 from orchestrator.docker_api.node import lookup
 from orchestrator.docker_api.node.images import default_registry
 from orchestrator.docker_api.remote import acting
-from orchestrator.docker_api.router import Routes
+from orchestrator.docker_api.router import HttpRoutes
 
-routes = Routes()
+routes = HttpRoutes()
 PS_TIMEOUT = 10.0
 PS_OPTIONS = "-ef"
 

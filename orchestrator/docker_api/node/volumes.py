@@ -15,9 +15,9 @@ from swarm.v1 import node_pb2 as node
 from orchestrator.docker.parts import Json
 from orchestrator.docker.volumes import ANONYMOUS, FILTERS, is_dangling, is_wanted, read_volume, shown_volume
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.router import Routes
+from orchestrator.docker_api.router import HttpRoutes
 
-routes = Routes()
+routes = HttpRoutes()
 CHANGE_TIMEOUT = 300.0  # seconds
 
 

@@ -13,11 +13,11 @@ from orchestrator.docker import swarm_objects, swarm_specs
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import state_of
-from orchestrator.docker_api.router import Routes
+from orchestrator.docker_api.router import HttpRoutes
 from orchestrator.docker_api.swarm import lookup
 from orchestrator.docker_api.swarm.changes import in_sequence, index
 
-routes, membership = Routes(), Routes()
+routes, membership = HttpRoutes(), HttpRoutes()
 
 MEMBERSHIP_TIMEOUT = 900.0  # seconds for a slow host to initialize or join a swarm
 

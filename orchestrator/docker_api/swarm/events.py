@@ -11,10 +11,10 @@ from swarm.v1 import overview_pb2 as overview
 from orchestrator.client.aio import resumed
 from orchestrator.docker import swarm_objects
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.router import Routes, streamed
+from orchestrator.docker_api.router import HttpRoutes, streamed
 from orchestrator.docker_api.swarm import lookup
 
-routes = Routes()
+routes = HttpRoutes()
 
 
 @routes.add("GET", "/events")

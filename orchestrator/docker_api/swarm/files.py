@@ -10,11 +10,11 @@ from swarm.v1 import control_pb2 as control
 from orchestrator.docker import swarm_objects, swarm_specs
 from orchestrator.docker.parts import Json
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.router import Routes
+from orchestrator.docker_api.router import HttpRoutes
 from orchestrator.docker_api.swarm import lookup
 from orchestrator.docker_api.swarm.changes import in_sequence, index
 
-routes = Routes()
+routes = HttpRoutes()
 
 
 def _add(kind: str) -> None:

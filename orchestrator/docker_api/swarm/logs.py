@@ -17,10 +17,10 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.client.aio import resumed
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import Managers
-from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, stream_type, streamed
+from orchestrator.docker_api.router import STDERR, STDOUT, HttpRoutes, frame, stream_type, streamed
 from orchestrator.docker_api.swarm import lookup
 
-routes = Routes()
+routes = HttpRoutes()
 
 
 @routes.add("GET", "/services/{name}/logs")

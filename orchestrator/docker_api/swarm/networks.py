@@ -15,11 +15,11 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.docker import swarm_objects, swarm_specs
 from orchestrator.docker.parts import Json, ignored, parsing
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.router import Routes
+from orchestrator.docker_api.router import HttpRoutes
 from orchestrator.docker_api.swarm import lookup
 from orchestrator.docker_api.swarm.changes import retry_while_removing
 
-routes = Routes()
+routes = HttpRoutes()
 WARNINGS_TIMEOUT = 10.0  # seconds
 DETACH_TIMEOUT = 3.0  # seconds until the managers know that a container has just exited
 

@@ -21,9 +21,9 @@ from orchestrator.docker.loose import read_array
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker.plugins import as_docker, shown_plugin
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.router import Routes, document_of, error_response
+from orchestrator.docker_api.router import HttpRoutes, document_of, error_response
 
-routes = Routes()
+routes = HttpRoutes()
 CALL_TIMEOUT = 90.0  # seconds; the managers ask the registry and the nodes
 
 

@@ -31,12 +31,12 @@ from orchestrator.docker.service_spec import (
 )
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import state_of
-from orchestrator.docker_api.router import Routes
+from orchestrator.docker_api.router import HttpRoutes
 from orchestrator.docker_api.swarm import lookup
 from orchestrator.docker_api.swarm.changes import RESOLVE_TIMEOUT, in_sequence, index, retry_while_removing
 from orchestrator.docker_api.swarm.networks import repeated_warnings
 
-routes = Routes()
+routes = HttpRoutes()
 
 
 @routes.add("GET", "/services")

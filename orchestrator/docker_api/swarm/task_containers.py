@@ -21,11 +21,11 @@ from orchestrator.docker.parts import Json
 from orchestrator.docker.swarm_objects import Networks
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.exec import exec_routes
-from orchestrator.docker_api.router import Routes, streamed
+from orchestrator.docker_api.router import HttpRoutes, streamed
 from orchestrator.docker_api.swarm import lookup
 from orchestrator.docker_api.swarm.logs import logs_of
 
-routes, elsewhere = Routes(), Routes()
+routes, elsewhere = HttpRoutes(), HttpRoutes()
 
 # Endpoints for a single host. The swarm has its own commands for these.
 _NODE_ONLY = {

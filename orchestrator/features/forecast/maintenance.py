@@ -14,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Maintenance, Shortage
 
 from orchestrator.core.consensus import ConsensusStatus
-from orchestrator.core.controllers.disruption import Holder, holding_on
+from orchestrator.core.controllers.disruption import BlockingSlot, holding_on
 from orchestrator.core.controllers.progress import TaskCounts
 from orchestrator.core.images import catalog
 from orchestrator.core.images.holders import missing_holders
@@ -110,7 +110,7 @@ def _holds(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now
             yield _why_held(task, holding)
 
 
-def _why_held(task: types.Task, holding: Sequence[Holder]) -> str:
+def _why_held(task: types.Task, holding: Sequence[BlockingSlot]) -> str:
     name, first = name_of_task(task), holding[0]
     if not first.is_serving:
         return f"{name} must not stop while {first.name} does not serve"

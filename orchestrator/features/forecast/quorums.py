@@ -12,7 +12,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Effect
 from swarm.v1.types_pb2 import ServiceSpec
 
-from orchestrator.core.queries.quorums import Member, majority_of, members_of
+from orchestrator.core.queries.quorums import QuorumMember, majority_of, members_of
 from orchestrator.features.forecast.playing import Play
 from orchestrator.features.forecast.volumes import MORE_MANAGERS
 
@@ -43,7 +43,7 @@ def judge_member(play: Play, quorum: Quorum, effect: Effect, volumes: list[Effec
         effect.reason = f"its quorum {quorum.name} keeps only {left}, which is no majority"
 
 
-def _to_survive(play: Play, members: Sequence[Member]) -> str:
+def _to_survive(play: Play, members: Sequence[QuorumMember]) -> str:
     if len(members) < 3 or len(play.node_ids) > 1:
         return f"run {2 * len(play.node_ids) + 1} members, each on its own host"
     if not all(each.is_healthy for each in members):

@@ -28,7 +28,7 @@ _SOCKS_PORT = 1080
 _CONTAINER_BRIDGES = re.compile(r"docker0|docker_gwbridge|br-[0-9a-f]{12}|sw.*")  # Docker's and ours
 
 
-class Server(NamedTuple):
+class OutsideServer(NamedTuple):
     """A name server or a proxy."""
 
     address: IPv4Address | IPv6Address
@@ -47,11 +47,13 @@ class Machine:
     is_online: bool = True  # it has a default route
 
     @property
-    def dns(self) -> list[Server]:
-        return [Server(address, DNS_PORT, protocol) for address in self.name_servers for protocol in ("udp", "tcp")]
+    def dns(self) -> list[OutsideServer]:
+        return [
+            OutsideServer(address, DNS_PORT, protocol) for address in self.name_servers for protocol in ("udp", "tcp")
+        ]
 
     @property
-    def proxies(self) -> list[Server]:
+    def proxies(self) -> list[OutsideServer]:
         """Those that are given by an address, or as `localhost`."""
         return list(dict.fromkeys(filter(None, map(proxy_server, proxy_urls(self.proxy or {}).values()))))
 
@@ -91,11 +93,11 @@ def proxy_urls(variables: Mapping[str, str]) -> dict[str, SplitResult]:
     return urls
 
 
-def proxy_server(url: SplitResult) -> Server | None:
+def proxy_server(url: SplitResult) -> OutsideServer | None:
     """None if the URL has a host name, or is invalid."""
     with suppress(ValueError):
         address = ip_address("127.0.0.1" if url.hostname == "localhost" else url.hostname or "")
-        return Server(address, url.port or _DEFAULT_PORTS.get(url.scheme, _SOCKS_PORT))
+        return OutsideServer(address, url.port or _DEFAULT_PORTS.get(url.scheme, _SOCKS_PORT))
     return None
 
 

@@ -20,7 +20,7 @@ from swarm.host.python import python
 
 from orchestrator.lab import hosts, wiring
 from orchestrator.lab.layout import LabHost, LabLayout
-from orchestrator.lab.outside.machine import Machine, Server, proxy_server, proxy_urls
+from orchestrator.lab.outside.machine import Machine, OutsideServer, proxy_server, proxy_urls
 
 _PROXY = "proxy.json"  # in the lab's run directory; it also names the relays on the switch
 
@@ -63,11 +63,11 @@ def stop_proxy(run_directory: Path) -> None:
     hosts.kill(hosts.processes_with_argument(run_directory / _PROXY))
 
 
-def _on_loopback(servers: Iterable[Server]) -> Iterator[Server]:
+def _on_loopback(servers: Iterable[OutsideServer]) -> Iterator[OutsideServer]:
     return (server for server in servers if server.address.is_loopback)
 
 
-def _start(namespace: str, name: Path, addresses: Mapping[Server, str]) -> None:
+def _start(namespace: str, name: Path, addresses: Mapping[OutsideServer, str]) -> None:
     """Starts one relay for the servers whose address in the namespace is still free."""
     with ExitStack() as stack:
         opened = {server: _listen(stack, namespace, address, server) for server, address in addresses.items()}
@@ -79,7 +79,7 @@ def _start(namespace: str, name: Path, addresses: Mapping[Server, str]) -> None:
             )
 
 
-def _listen(stack: ExitStack, namespace: str, address: str, server: Server) -> socket.socket | None:
+def _listen(stack: ExitStack, namespace: str, address: str, server: OutsideServer) -> socket.socket | None:
     """A socket with the server's port and protocol. None if a relay has it already, or if the namespace lacks the address."""
     family, is_tcp = socket.AF_INET6 if ":" in address else socket.AF_INET, server.protocol == "tcp"
     try:

@@ -11,7 +11,7 @@ import logging
 
 from swarm.basics.clock import Clock, is_ahead, seconds_of
 from swarm.concurrency.timers import sleep_about
-from swarm.enrolment.renewal import Files
+from swarm.enrolment.renewal import CertificateStore
 from swarm.identity.keys import new_key_and_request
 from swarm.v1.types_pb2 import Cluster
 
@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 PERIOD = 5.0  # seconds
 
 
-async def keep_valid(keys: ManagerKeys, of_agent: Files, store: Store, clock: Clock) -> None:
+async def keep_valid(keys: ManagerKeys, of_agent: CertificateStore, store: Store, clock: Clock) -> None:
     """Runs until cancelled. With autolock, the manager and its agent each have a certificate."""
     while True:
         if (cluster := store.snapshot().cluster) is not None:
@@ -35,14 +35,14 @@ async def keep_valid(keys: ManagerKeys, of_agent: Files, store: Store, clock: Cl
         await sleep_about(PERIOD)
 
 
-def needs_earlier_date(files: Files, cluster: Cluster, now: float) -> bool:
+def needs_earlier_date(files: CertificateStore, cluster: Cluster, now: float) -> bool:
     """Not if this clock is before the swarm's creation, or if this manager's store has another CA."""
     tls = files.read()
     is_plausible = not is_ahead(seconds_of(cluster.meta.created_at), now)
     return tls.peer.is_premature(now) and is_plausible and tls.ca == cluster.ca.certificate_pem
 
 
-def sign_again(files: Files, cluster: Cluster, since: float, until: float) -> None:
+def sign_again(files: CertificateStore, cluster: Cluster, since: float, until: float) -> None:
     """Gives the same name and role a new key, and a certificate with these dates. Blocks."""
     peer, authority = files.read().peer, RootAuthority.from_cluster(cluster)
     keys = new_key_and_request(peer.name)

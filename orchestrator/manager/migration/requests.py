@@ -17,7 +17,7 @@ from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.requests import open_rehearsals
 from orchestrator.core.store import Change, Snapshot, copy_of, kinds, merge_changes
 from orchestrator.core.teams.sources import user_of
-from orchestrator.features.delivery.releases.history import History, saved, stack_changes
+from orchestrator.features.delivery.releases.history import ReleaseHistory, saved, stack_changes
 from orchestrator.features.delivery.requests.bases import rebase
 from orchestrator.features.delivery.requests.ledger import Ledger
 from orchestrator.features.delivery.requests.pushes import STATES, is_open
@@ -107,6 +107,6 @@ def _add_base(snapshot: Snapshot, name: str, request: Request, now: float, ids: 
     if rehearsal is None:
         return
     rebase(snapshot, name, request)
-    (history := History(snapshot, name, ids)).adopt(now)
+    (history := ReleaseHistory(snapshot, name, ids)).adopt(now)
     if any(each.number > rehearsal.rehearsal.previous for each in history.served):
         request.base.update(dict.fromkeys(request.base, 0))

@@ -20,10 +20,10 @@ from orchestrator.servers.maintenance.shortages import new_shortages
 from orchestrator.servers.maintenance.waiting import SETTLE_TIME, Waiter
 from orchestrator.servers.remote import Server
 from orchestrator.servers.upgrade import host
-from orchestrator.servers.upgrade.plan import Node
+from orchestrator.servers.upgrade.plan import ListedNode
 
 
-def in_order(nodes: Sequence[Node], found: Mapping[str, Boot], *, if_required: bool) -> list[Node]:
+def in_order(nodes: Sequence[ListedNode], found: Mapping[str, Boot], *, if_required: bool) -> list[ListedNode]:
     """Hosts that an interrupted command has rebooted come first, to wait for them. The leader is last."""
     wanted = {id_ for id_, boot in found.items() if boot.is_required or boot.is_fresh or not if_required}
     chosen = [node for node in nodes if node.id in wanted]
@@ -70,7 +70,7 @@ class Reboots:
     unlock_key: str = ""
     force: bool = False
 
-    def run(self, nodes: Sequence[Node]) -> None:
+    def run(self, nodes: Sequence[ListedNode]) -> None:
         """Raises SwarmError at the first host that may not stop or does not return."""
         for node in nodes:
             was_up, has_rebooted = self.state(node.id).is_up, is_done(self.found[node.id])
@@ -86,7 +86,7 @@ class Reboots:
         for node in nodes:
             boots.forget(self.servers[node.id])
 
-    def _reboot(self, node: Node) -> None:
+    def _reboot(self, node: ListedNode) -> None:
         try:
             if self._booting(node):  # or it has rebooted during the wait
                 boots.reboot(self.servers[node.id])
@@ -94,13 +94,13 @@ class Reboots:
             raise FailedPrecondition(f"{node.name} does not reboot, so later hosts are unchanged: {error}") from error
         self.waiter.until_done(node.name, partial(self._booting, node))
 
-    def _hold(self, node: Node) -> str:
+    def _hold(self, node: ListedNode) -> str:
         holds = list(self.state(node.id).holds)
         if not holds and (more := sorted(set(down_with(self.forecast(node.id))) - set(self.accepted))):
             holds = [f"{some_of(more)} would be down too"]
         return f"Waiting: {holds[0]} (--force does not wait)" if holds else ""
 
-    def _booting(self, node: Node) -> str:
+    def _booting(self, node: ListedNode) -> str:
         try:
             has_booted = boots.read_boot(self.servers[node.id]).id != self.found[node.id].id
         except Unavailable:
@@ -109,7 +109,7 @@ class Reboots:
             return f"Rebooting: {error}"
         return "" if has_booted else "Rebooting"
 
-    def _missing(self, node: Node, tolerated: Sequence[Shortage]) -> str:
+    def _missing(self, node: ListedNode, tolerated: Sequence[Shortage]) -> str:
         server = self.servers[node.id]
         if node.is_manager and self.unlock_key:
             host.unlock(server, self.unlock_key)

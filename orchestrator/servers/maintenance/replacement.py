@@ -37,7 +37,7 @@ _SSH_DESTINATION = re.compile(r"[@:,]|^\d+(\.\d+){3}$")  # never a node's name, 
 
 
 @dataclass(frozen=True)
-class Step:
+class ReplacementStep:
     """With `node`, it merges `change` into that node's spec, or removes the node. Otherwise it only waits."""
 
     text: str
@@ -128,40 +128,40 @@ def tolerated(old: Node | None, state: Maintenance) -> list[Shortage]:
     return [each for each in state.shortages if is_in_service or not each.involves_node]
 
 
-def next_step(old: Node, new: Node, state: Maintenance, *, is_given_up: bool) -> Step:
+def next_step(old: Node, new: Node, state: Maintenance, *, is_given_up: bool) -> ReplacementStep:
     """`state` is that of the old node. `is_given_up`: the user has agreed to remove it although it is down.
 
     Raises FailedPrecondition if it has data that cannot move."""
     if new.status.state != NODE_STATE_READY:
-        return Step(f"Waiting: {name_of(new)} is not ready")
+        return ReplacementStep(f"Waiting: {name_of(new)} is not ready")
     if is_out_of_service(old):
-        return Step(f"Waiting: {_unfit(old)}")
+        return ReplacementStep(f"Waiting: {_unfit(old)}")
     if is_down(old) and not is_given_up:
-        return Step(f"Waiting: {name_of(old)} has gone down; start it, or repeat the command to give it up")
+        return ReplacementStep(f"Waiting: {name_of(old)} has gone down; start it, or repeat the command to give it up")
     check_movable(state)
     if new.spec.labels.get(OLD_ID) != old.id:
-        return Step(f"Giving {name_of(new)} the labels of {name_of(old)}", new, inheritance(old, new))
+        return ReplacementStep(f"Giving {name_of(new)} the labels of {name_of(old)}", new, inheritance(old, new))
     if is_down(old):
         step = _demotion(old) or _promotion(new, state)
     else:
         step = _promotion(new, state) or _drain(old, state) or _demotion(old)
-    return step or Step(f"Removing {name_of(old)}", old)
+    return step or ReplacementStep(f"Removing {name_of(old)}", old)
 
 
-def _promotion(new: Node, state: Maintenance) -> Step | None:
+def _promotion(new: Node, state: Maintenance) -> ReplacementStep | None:
     if new.spec.labels.get(OLD_ROLE) != "manager" or (new.id in state.voters and new.role == NODE_ROLE_MANAGER):
         return None
-    return Step(f"Promoting {name_of(new)}", new, NodeSpec(desired_role=NODE_ROLE_MANAGER))
+    return ReplacementStep(f"Promoting {name_of(new)}", new, NodeSpec(desired_role=NODE_ROLE_MANAGER))
 
 
-def _drain(old: Node, state: Maintenance) -> Step | None:
+def _drain(old: Node, state: Maintenance) -> ReplacementStep | None:
     if old.spec.availability == AVAILABILITY_DRAIN and not state.remains:
         return None
     why = next((f": {text}" for text in (*state.holds, *state.remains)), "")
-    return Step(f"Draining{why}", old, NodeSpec(availability=AVAILABILITY_DRAIN))
+    return ReplacementStep(f"Draining{why}", old, NodeSpec(availability=AVAILABILITY_DRAIN))
 
 
-def _demotion(old: Node) -> Step | None:
+def _demotion(old: Node) -> ReplacementStep | None:
     if NODE_ROLE_MANAGER not in (old.role, old.spec.desired_role):
         return None
-    return Step(f"Demoting {name_of(old)}", old, NodeSpec(desired_role=NODE_ROLE_WORKER))
+    return ReplacementStep(f"Demoting {name_of(old)}", old, NodeSpec(desired_role=NODE_ROLE_WORKER))

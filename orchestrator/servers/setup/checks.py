@@ -25,7 +25,7 @@ MAX_CLOCK_ERROR = 60.0  # seconds; `doctor` reports smaller differences
 
 
 @dataclass(frozen=True)
-class Swarm:
+class JoinedSwarm:
     """The swarm that the hosts join. A new one has no id."""
 
     version: str
@@ -43,7 +43,7 @@ class Swarm:
         return next((MANAGER if role == types.NODE_ROLE_MANAGER else WORKER for role in roles), "")
 
 
-def problems(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
+def problems(host: Facts, wish: Wish, swarm: JoinedSwarm) -> Iterator[str]:
     """Each problem is a sentence with advice. One problem may cause the later ones, so the first counts."""
     if host.has_record and not host.state:
         yield "it is a member of a swarm, but swarmd does not answer; run `systemctl start swarmd` there"
@@ -78,7 +78,7 @@ def manager_warnings(host: Facts, address: str) -> Iterator[str]:
         )
 
 
-def network_warnings(host: Facts, wish: Wish, address: str, swarm: Swarm) -> Iterator[str]:
+def network_warnings(host: Facts, wish: Wish, address: str, swarm: JoinedSwarm) -> Iterator[str]:
     """What the user should know about a host that joins a running swarm at `address`."""
     managers = [node.description.address for node in swarm.nodes if node.role == types.NODE_ROLE_MANAGER]
     all_public = managers and all(is_public(ipaddress.ip_address(one)) for one in managers)
@@ -91,7 +91,7 @@ def network_warnings(host: Facts, wish: Wish, address: str, swarm: Swarm) -> Ite
             yield f'network "{network.spec.name}" ({network.subnet}) will hide addresses of {hidden} from it'
 
 
-def _of_member(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
+def _of_member(host: Facts, wish: Wish, swarm: JoinedSwarm) -> Iterator[str]:
     node = next((one for one in swarm.nodes if one.id == host.node_id), None)
     if node is None:
         yield "the swarm has removed this node; run `swarmctl swarm leave --force` there first"
@@ -133,7 +133,7 @@ def _of_system(host: Facts) -> Iterator[str]:
         yield "apt lacks Ubuntu's component universe, which has crun and buildah; run `add-apt-repository universe` there"
 
 
-def _of_newcomer(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
+def _of_newcomer(host: Facts, wish: Wish, swarm: JoinedSwarm) -> Iterator[str]:
     if abs(host.clock_ahead) > MAX_CLOCK_ERROR:
         direction = "ahead of" if host.clock_ahead > 0 else "behind"
         yield f"its clock is {abs(host.clock_ahead):.0f} s {direction} this machine's; synchronise both clocks"

@@ -10,13 +10,13 @@ from swarm.network.subnets import is_public
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.servers.hosts import Address, Facts
-from orchestrator.servers.setup.checks import Swarm, advertised_address, own_address, problems, translated_address
+from orchestrator.servers.setup.checks import JoinedSwarm, advertised_address, own_address, problems, translated_address
 from orchestrator.servers.setup.choices import address_choices, choose_roles
 from orchestrator.servers.setup.wishes import MANAGER, WORKER, Wish
 
 
 @dataclass(frozen=True)
-class Plan:
+class SetupPlan:
     facts: Facts
     wish: Wish
     role: str
@@ -54,8 +54,10 @@ def first_manager(wishes: Sequence[Wish]) -> Wish | None:
 
 
 def plan(
-    hosts: Mapping[Wish, Facts], swarm: Swarm, probe: Callable[[Mapping[Wish, Plan]], dict[Wish, str]] = lambda _: {}
-) -> tuple[dict[Wish, Plan], dict[Wish, str]]:
+    hosts: Mapping[Wish, Facts],
+    swarm: JoinedSwarm,
+    probe: Callable[[Mapping[Wish, SetupPlan]], dict[Wish, str]] = lambda _: {},
+) -> tuple[dict[Wish, SetupPlan], dict[Wish, str]]:
     """Returns the plans of the hosts that can take part, and the reasons of the others.
 
     `probe` says which hosts do not reach the others with these plans, and why. The first addresses that pass are taken."""
@@ -90,7 +92,7 @@ def plan(
         for wish, host in able.items():
             address = fixed[wish] or str(chosen.get(wish.destination, ""))
             role = swarm.role_of(host.node_id) or roles[wish.destination]
-            plans[wish] = Plan(host, wish, role, address, swarm.version)
+            plans[wish] = SetupPlan(host, wish, role, address, swarm.version)
         if refused or not (unreachable := probe(plans)):
             return plans, refused
         failures.append(({wish: one for wish, one in plans.items() if wish not in unreachable}, unreachable))

@@ -14,8 +14,8 @@ from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
 from swarm.basics.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, VXLAN_PORT, WIREGUARD_PORTS
 
 from orchestrator.servers.remote import Server
-from orchestrator.servers.setup.checks import Swarm, own_address
-from orchestrator.servers.setup.plan import Plan
+from orchestrator.servers.setup.checks import JoinedSwarm, own_address
+from orchestrator.servers.setup.plan import SetupPlan
 from orchestrator.servers.setup.wishes import MANAGER
 
 WATCH_TIMEOUT = 10  # seconds
@@ -58,7 +58,7 @@ for (@ARGV) {
 """
 
 
-def listing(swarm: Swarm) -> list[str]:
+def listing(swarm: JoinedSwarm) -> list[str]:
     """Lines that name all ports to open."""
     sides = {
         ", ".join(_OF_MANAGERS): "to the managers, from all hosts",
@@ -70,21 +70,21 @@ def listing(swarm: Swarm) -> list[str]:
     return ["A firewall of your provider must let these ports pass:", *rows]
 
 
-def _of_tunnels(swarm: Swarm) -> Iterator[str]:
+def _of_tunnels(swarm: JoinedSwarm) -> Iterator[str]:
     if not swarm.encrypted:
         yield f"{swarm.data_path_port or VXLAN_PORT}/udp"
     if swarm.encrypted or swarm.has_mesh:
         yield from (f"{port}/udp" for port in WIREGUARD_PORTS)
 
 
-def needed(plan: Plan, swarm: Swarm) -> dict[str, str]:
+def needed(plan: SetupPlan, swarm: JoinedSwarm) -> dict[str, str]:
     """The host's address for each port that the others must reach."""
     of_calls = (*(_OF_MANAGERS if plan.role == MANAGER else ()), f"{AGENT_PORT}/tcp")
     data_path = own_address(plan.facts, plan.wish.data_path_addr) or plan.address
     return dict.fromkeys(of_calls, plan.address) | dict.fromkeys(_of_tunnels(swarm), data_path)
 
 
-def senders(plans: Mapping[Server, Plan], swarm: Swarm) -> dict[Server, Server]:
+def senders(plans: Mapping[Server, SetupPlan], swarm: JoinedSwarm) -> dict[Server, Server]:
     """For each joining host, the one that tries its ports. They form a ring; `doctor` later tries the other pairs."""
     nat_nodes = {node.id for node in swarm.nodes if node.behind_nat}
     ring = [

@@ -15,8 +15,8 @@ from swarm.basics.names import ENROLMENT_PORT
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.servers.remote import Server
-from orchestrator.servers.setup.checks import Swarm, own_address
-from orchestrator.servers.setup.plan import Plan
+from orchestrator.servers.setup.checks import JoinedSwarm, own_address
+from orchestrator.servers.setup.plan import SetupPlan
 from orchestrator.servers.setup.wishes import Wish
 
 SSH_PORT = 22
@@ -38,14 +38,14 @@ probe() {{
 """
 
 
-class Peer(NamedTuple):
+class ProbedHost(NamedTuple):
     name: str
     address: str
     ssh_port: int = SSH_PORT
     host_key: str = ""  # empty if it is not known
 
 
-def peers_of(wish: Wish, plans: Mapping[Wish, Plan], swarm: Swarm) -> Iterator[Peer]:
+def peers_of(wish: Wish, plans: Mapping[Wish, SetupPlan], swarm: JoinedSwarm) -> Iterator[ProbedHost]:
     """What this host must reach: the other hosts of the command, and the running managers. Pure."""
     if wish.probe == "false":
         return
@@ -56,7 +56,7 @@ def peers_of(wish: Wish, plans: Mapping[Wish, Plan], swarm: Swarm) -> Iterator[P
         if other is own or is_exempt or not (own.joins or other.joins):
             continue
         ports = (int(port.partition("/")[0]) for port, program in host.ports.items() if program == "sshd")
-        peer = Peer(host.hostname, other.address, min(ports, default=SSH_PORT), host.host_key)
+        peer = ProbedHost(host.hostname, other.address, min(ports, default=SSH_PORT), host.host_key)
         yield peer
         if other.wish.data_path_addr and not wish.behind_nat and own.facts.node_id not in nat_nodes:
             yield peer._replace(address=own_address(host, other.wish.data_path_addr))
@@ -69,10 +69,10 @@ def peers_of(wish: Wish, plans: Mapping[Wish, Plan], swarm: Swarm) -> Iterator[P
             and node.status.state == types.NODE_STATE_READY
             and node.id not in named
         ):
-            yield Peer(node.description.hostname, node.description.address)
+            yield ProbedHost(node.description.hostname, node.description.address)
 
 
-def probe(server: Server, peers: Sequence[Peer]) -> str:
+def probe(server: Server, peers: Sequence[ProbedHost]) -> str:
     """Why the server cannot take part; empty if it reaches all peers. Raises the errors of `Server.run`."""
     if not peers:
         return ""

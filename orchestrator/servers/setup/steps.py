@@ -14,7 +14,7 @@ from swarm.specs.networking.firewall import parse_source
 from orchestrator.servers import hosts
 from orchestrator.servers.hosts import Facts
 from orchestrator.servers.remote import Server
-from orchestrator.servers.setup.plan import Plan
+from orchestrator.servers.setup.plan import SetupPlan
 
 SETTLE_TIMEOUT = 90.0  # seconds for a start or a join that is under way
 MEMBERSHIP_TIMEOUT = 960.0  # longer than that of the command on the host, so that it can report its error
@@ -54,7 +54,7 @@ def add_to_group(server: Server) -> None:
     server.run(["usermod", "--append", "--groups", SOCKET_GROUP, "--", server.user])
 
 
-def create(server: Server, plan: Plan, flags: Sequence[str]) -> None:
+def create(server: Server, plan: SetupPlan, flags: Sequence[str]) -> None:
     """`flags` are the settings of the swarm."""
     server.run([*hosts.SWARMCTL.split(), "swarm", "init", *flags, *plan.flags], timeout=MEMBERSHIP_TIMEOUT)
 
@@ -67,6 +67,6 @@ def source_address(server: Server, manager: str) -> str:
     return parse_source(found[1], server.name)
 
 
-def join(server: Server, plan: Plan, token: str, managers: Sequence[str]) -> None:
+def join(server: Server, plan: SetupPlan, token: str, managers: Sequence[str]) -> None:
     words = [*hosts.SWARMCTL.split(), "swarm", "join", "--token=@-", *plan.flags, "--", *managers]
     server.run(words, stdin=token.encode(), timeout=MEMBERSHIP_TIMEOUT)

@@ -15,7 +15,7 @@ from orchestrator.servers.installation import layout
 from orchestrator.servers.package import PackageTarget
 from orchestrator.servers.package.building import build_of
 from orchestrator.servers.remote import Server
-from orchestrator.servers.upgrade.plan import Host, Installed
+from orchestrator.servers.upgrade.plan import InspectedHost, Installed
 
 NEEDED_BYTES = 500 << 20  # for the package, its files and a snapshot
 TIMEOUT = 660.0  # seconds; longer than the timeouts of the commands, so that they can report their errors
@@ -24,7 +24,7 @@ _DAEMONS = f"^{layout.ROOT}/[^ ]+ -P ([^ ]+/swarmd|-m orchestrator.manager)( |$)
 _DESCRIBE = "-P -c 'from orchestrator.swarmctl import main; main()' version --format json"
 
 
-def read_host(server: Server) -> Host:
+def read_host(server: Server) -> InspectedHost:
     """Which node the server is, and what runs there. It also works while swarmd is down."""
     script = f"""
         echo "$(cat {layout.PACKAGED_VERSION})"
@@ -34,7 +34,7 @@ def read_host(server: Server) -> Host:
     return parse_host(server.run(script, timeout=TIMEOUT, check=False).out)
 
 
-def parse_host(text: str) -> Host:
+def parse_host(text: str) -> InspectedHost:
     packaged, processes, record, info = [*text.split("\n", 3), "", "", ""][:4]
     recorded = re.search(r'"node_id": *"(\w+)"', record)
     try:
@@ -42,7 +42,7 @@ def parse_host(text: str) -> Host:
     except ValueError:
         document = {}
     daemon, manager = (document.get("nodes") or [{}])[0], document.get("swarm") or {}
-    return Host(
+    return InspectedHost(
         node_id=daemon.get("node_id") or (recorded[1] if recorded else ""),
         daemon=daemon.get("version", ""),
         manager=manager["version"] if manager.get("leader_id") else "",
@@ -51,7 +51,7 @@ def parse_host(text: str) -> Host:
     )
 
 
-def with_installed(server: Server, host: Host) -> Host:
+def with_installed(server: Server, host: InspectedHost) -> InspectedHost:
     """Adds the versions that the host can switch between."""
 
     def installed(link: Path) -> Installed | None:

@@ -19,7 +19,7 @@ from swarm.rules.upgrade_routes import PREVIOUS_RELEASE, STOP_DAEMONS, check_swa
 
 
 @dataclass(frozen=True)
-class Node:
+class ListedNode:
     """A node as the managers see it."""
 
     id: str
@@ -38,9 +38,9 @@ class Node:
 
 
 @dataclass(frozen=True)
-class Swarm:
+class ListedSwarm:
     id: str
-    nodes: Sequence[Node]
+    nodes: Sequence[ListedNode]
     level: int
     unfinished: str = ""  # the version of the upgrade that holds the level
     autolock: bool = False
@@ -57,7 +57,7 @@ class Installed:
 
 
 @dataclass(frozen=True)
-class Host:
+class InspectedHost:
     """A node as it looks over ssh. A version is empty if there is none, or if the process does not answer."""
 
     node_id: str
@@ -68,33 +68,39 @@ class Host:
     packaged: str = ""  # the version of the installed package, whether it runs or not
     running: frozenset[str] = frozenset()  # the versions of the packages from which swarmd and the manager were started
 
-    def runs(self, version: str, node: Node) -> bool:
+    def runs(self, version: str, node: ListedNode) -> bool:
         """Whether the node is healthy in this version."""
         versions = {node.version, self.daemon, self.manager if node.is_manager else version, *self.running}
         return node.is_up and all(is_same(each, version) for each in versions)
 
 
 @dataclass(frozen=True)
-class Step:
-    node: Node
+class UpgradeStep:
+    node: ListedNode
     version: str
     directory: str = ""  # on the way back: where the version is
 
 
 @dataclass(frozen=True)
-class Plan:
-    batches: Sequence[Sequence[Step]]  # the steps of a batch run at the same time
+class UpgradePlan:
+    batches: Sequence[Sequence[UpgradeStep]]  # the steps of a batch run at the same time
     notes: Sequence[str]
     holds_level: bool = True  # afterwards
 
     @property
-    def steps(self) -> list[Step]:
+    def steps(self) -> list[UpgradeStep]:
         return [step for batch in self.batches for step in batch]
 
 
 def plan_upgrade(
-    swarm: Swarm, hosts: Mapping[str, Host], version: str, problems: Sequence[str], *, parallelism: int, force: bool
-) -> Plan:
+    swarm: ListedSwarm,
+    hosts: Mapping[str, InspectedHost],
+    version: str,
+    problems: Sequence[str],
+    *,
+    parallelism: int,
+    force: bool,
+) -> UpgradePlan:
     """`hosts` are by node id, and lack the nodes that are left out. `problems` are those of `status`.
 
     Raises FailedPrecondition."""
@@ -106,7 +112,7 @@ def plan_upgrade(
     if newer := [f"{node.name} ({node.version})" for node in swarm.nodes if _is_older(version, node.version)]:
         raise FailedPrecondition(f"{version} is older than {some_of(newer)}; use a newer swarmctl, or --package")
     steps = [
-        Step(node, version)
+        UpgradeStep(node, version)
         for node in swarm.nodes
         if (host := hosts.get(node.id)) and not (is_same(host.packaged, version) and host.runs(version, node))
     ]
@@ -118,10 +124,10 @@ def plan_upgrade(
         advice = "the swarm has problems; solve them first (see `swarmctl status`), or add --force"
         raise FailedPrecondition("\n  ".join((advice, *problems)))
     holds = bool(serving or swarm.unfinished)
-    return Plan(_batches(swarm, steps, parallelism, force=force), _notes(swarm, hosts, steps), holds)
+    return UpgradePlan(_batches(swarm, steps, parallelism, force=force), _notes(swarm, hosts, steps), holds)
 
 
-def check_levels(swarm: Swarm) -> None:
+def check_levels(swarm: ListedSwarm) -> None:
     """Raises FailedPrecondition if the swarm is too old for a rolling upgrade, or a node would not work during one."""
     check_swarm(swarm.level)
     old = [node for node in swarm.nodes if node.is_too_old]
@@ -132,7 +138,9 @@ def check_levels(swarm: Swarm) -> None:
         )
 
 
-def plan_rollback(swarm: Swarm, hosts: Mapping[str, Host], *, parallelism: int, force: bool) -> Plan:
+def plan_rollback(
+    swarm: ListedSwarm, hosts: Mapping[str, InspectedHost], *, parallelism: int, force: bool
+) -> UpgradePlan:
     """Takes back the hosts that got the package of the unfinished upgrade. Raises FailedPrecondition."""
     check_may_roll_back(swarm)
     steps, staying = [], []
@@ -150,22 +158,22 @@ def plan_rollback(swarm: Swarm, hosts: Mapping[str, Host], *, parallelism: int, 
                 f"version knows only {back.level}; to go back anyway, restore a snapshot from before"
             )
         elif back != host.current or not host.runs(back.version, node):
-            steps.append(Step(node, back.version, back.directory))
+            steps.append(UpgradeStep(node, back.version, back.directory))
     notes = _notes(swarm, hosts, steps)
     if staying:
         notes.append(f"No earlier version to go back to: {some_of([node.name for node in staying])}.")
     holds = len(hosts) < len(swarm.nodes) or all(node in staying for node in swarm.nodes if node.is_manager)
-    return Plan(_batches(swarm, steps, parallelism, force=force), notes, holds)
+    return UpgradePlan(_batches(swarm, steps, parallelism, force=force), notes, holds)
 
 
-def check_may_roll_back(swarm: Swarm) -> None:
+def check_may_roll_back(swarm: ListedSwarm) -> None:
     if not swarm.unfinished:
         raise FailedPrecondition(
             "there is no unfinished upgrade to roll back; to undo a finished one, restore the snapshot that it saved"
         )
 
 
-def check_may_finish(swarm: Swarm) -> None:
+def check_may_finish(swarm: ListedSwarm) -> None:
     """Workers that are down do not count: a later `swarm upgrade` takes them."""
     behind = [node for node in swarm.nodes if _is_older(node.version, swarm.unfinished)]
     if names := [node.name for node in behind if node.is_up or node.is_manager]:
@@ -176,7 +184,7 @@ def check_may_finish(swarm: Swarm) -> None:
         raise FailedPrecondition(f"the level rises only if every manager answers; start or remove {some_of(names)}")
 
 
-def check_quorum(swarm: Swarm, restarting: Node, repaired: Sequence[Node] = ()) -> None:
+def check_quorum(swarm: ListedSwarm, restarting: ListedNode, repaired: Sequence[ListedNode] = ()) -> None:
     """Raises FailedPrecondition if the restart would cost a quorum that a healthy swarm would keep.
 
     `repaired` will be up by then."""
@@ -190,7 +198,9 @@ def check_quorum(swarm: Swarm, restarting: Node, repaired: Sequence[Node] = ()) 
         )
 
 
-def _batches(swarm: Swarm, steps: Sequence[Step], parallelism: int, *, force: bool) -> list[list[Step]]:
+def _batches(
+    swarm: ListedSwarm, steps: Sequence[UpgradeStep], parallelism: int, *, force: bool
+) -> list[list[UpgradeStep]]:
     """Managers that are down come first, because they cost no quorum. The leader is the last manager, which saves elections."""
     ordered = sorted(steps, key=lambda step: (step.node.is_up, step.node.is_leader, step.node.name))
     managers = [step for step in ordered if step.node.is_manager]
@@ -203,7 +213,7 @@ def _batches(swarm: Swarm, steps: Sequence[Step], parallelism: int, *, force: bo
     return [*([step] for step in managers), *(workers[at : at + size] for at in range(0, len(workers), size))]
 
 
-def _notes(swarm: Swarm, hosts: Mapping[str, Host], steps: Sequence[Step]) -> list[str]:
+def _notes(swarm: ListedSwarm, hosts: Mapping[str, InspectedHost], steps: Sequence[UpgradeStep]) -> list[str]:
     notes = []
     if left_out := [node.name for node in swarm.nodes if node.id not in hosts]:
         notes.append(f"Left out: {some_of(left_out)}. Run this command again when they are back.")

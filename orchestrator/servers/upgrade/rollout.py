@@ -16,7 +16,14 @@ from orchestrator.servers.hosts import require_node
 from orchestrator.servers.installation import layout
 from orchestrator.servers.remote import Server, connected, each, fail
 from orchestrator.servers.upgrade import host, settings
-from orchestrator.servers.upgrade.plan import Host, Plan, Step, Swarm, check_quorum, is_same
+from orchestrator.servers.upgrade.plan import (
+    InspectedHost,
+    ListedSwarm,
+    UpgradePlan,
+    UpgradeStep,
+    check_quorum,
+    is_same,
+)
 
 POLL_INTERVAL = 0.5  # seconds
 
@@ -25,10 +32,10 @@ Then run the same command again, or `swarmctl swarm upgrade --rollback`. If no m
 `{layout.PACKAGED}/bin/swarmctl system install --use DIRECTORY`, with the old version's directory ({layout.PREVIOUS})."""
 
 
-class Managers(Protocol):
+class UpgradeManagers(Protocol):
     """Both raise SwarmError."""
 
-    def read(self) -> Swarm: ...
+    def read(self) -> ListedSwarm: ...
 
     def change(self, edit: Callable[[ClusterSpec], None]) -> None: ...
 
@@ -38,12 +45,12 @@ class Reached:
     """By node id."""
 
     servers: Mapping[str, Server]
-    hosts: Mapping[str, Host]
+    hosts: Mapping[str, InspectedHost]
 
 
 @contextmanager
 def reach(
-    swarm: Swarm, given: Sequence[str], assumed: Mapping[str, str], *, force: bool, only: Collection[str] = ()
+    swarm: ListedSwarm, given: Sequence[str], assumed: Mapping[str, str], *, force: bool, only: Collection[str] = ()
 ) -> Iterator[Reached]:
     """Logs in to the `given` destinations, and to the `assumed` one of every other node. `only` limits the nodes, by id.
 
@@ -52,9 +59,9 @@ def reach(
     names = {node.id: node.name for node in swarm.nodes}
     nodes = [node for node in swarm.nodes if not only or node.id in only]
     servers: dict[str, Server] = {}
-    hosts: dict[str, Host] = {}
+    hosts: dict[str, InspectedHost] = {}
 
-    def look(server: Server) -> Host:
+    def look(server: Server) -> InspectedHost:
         seen = host.read_host(server)
         if seen.node_id in names and assumed.get(seen.node_id) != server.name:
             require_node(server, seen.node_id, swarm.ca_pem)
@@ -91,9 +98,9 @@ def reach(
 class Rollout:
     """`switch` restarts one host in the version of its step. `say` shows a text about a node."""
 
-    managers: Managers
+    managers: UpgradeManagers
     servers: Mapping[str, Server]  # by node id
-    switch: Callable[[Server, Step], None]
+    switch: Callable[[Server, UpgradeStep], None]
     say: Callable[[str, str], None]
     unlock_key: str
     timeout: float  # seconds for a restarted host to return
@@ -101,7 +108,7 @@ class Rollout:
     now: Callable[[], float] = time.monotonic
     sleep: Callable[[float], None] = time.sleep
 
-    def run(self, plan: Plan, version: str) -> None:
+    def run(self, plan: UpgradePlan, version: str) -> None:
         """`version` is that of the upgrade, also on the way back. Raises SwarmError at the first batch that fails."""
         try:
             if plan.batches:
@@ -114,14 +121,14 @@ class Rollout:
             raise
         self.managers.change(settings.restore_heartbeat if plan.holds_level else settings.end)
 
-    def _run_batch(self, batch: Sequence[Step]) -> None:
+    def _run_batch(self, batch: Sequence[UpgradeStep]) -> None:
         if batch[0].node.is_manager and not self.force:  # another one may have failed since the plan was made
             check_quorum(self.managers.read(), batch[0].node)
         steps = {self.servers[step.node.id]: step for step in batch}
         _, failures = each(list(steps), lambda server: self._restart(server, steps[server]), parallel=len(steps))
         fail(failures, _STOPPED)
 
-    def _restart(self, server: Server, step: Step) -> None:
+    def _restart(self, server: Server, step: UpgradeStep) -> None:
         name = step.node.name
         self.say(name, f"switching to {step.version}…")
         self.switch(server, step)
@@ -133,7 +140,7 @@ class Rollout:
             self.sleep(POLL_INTERVAL)
         self.say(name, f"runs {step.version}")
 
-    def _missing(self, server: Server, step: Step) -> str:
+    def _missing(self, server: Server, step: UpgradeStep) -> str:
         """Why the host does not count as back yet, or "". Unlocks its manager."""
         try:
             if step.node.is_manager and self.unlock_key:

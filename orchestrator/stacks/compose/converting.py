@@ -34,12 +34,12 @@ from orchestrator.stacks.compose.finishing import dependencies, network_partner
 from orchestrator.stacks.compose.gaps import settle_gaps, stated_gaps
 from orchestrator.stacks.compose.keys import IPV4_ONLY, MODEL, PRE_STOP, SERVICE
 from orchestrator.stacks.compose.loading import Project
-from orchestrator.stacks.compose.mounts import Mounts
+from orchestrator.stacks.compose.mounts import ComposeMounts
 from orchestrator.stacks.compose.nodes import Node, Problems, plain
 from orchestrator.stacks.compose.openings import find_openings
 from orchestrator.stacks.compose.policy import policy_of
 from orchestrator.stacks.compose.pre_start import with_steps
-from orchestrator.stacks.compose.project_files import Deployed, Files, ProjectFiles
+from orchestrator.stacks.compose.project_files import Deployed, FileAccess, ProjectFiles
 from orchestrator.stacks.compose.shapes import Items, Names, Record, Shape, Table
 from orchestrator.stacks.compose.syntaxes import from_base64, joined, pair_words
 from orchestrator.stacks.compose.variables import variable_words
@@ -65,7 +65,7 @@ _NO_STRICTER = {
 def converted(
     project: Project,
     environment: Mapping[str, str],
-    files: Files,
+    files: FileAccess,
     problems: Problems,
     *,
     builds: bool = True,
@@ -272,7 +272,7 @@ def _mode(key: str, services: Mapping[str, Node]) -> str:
     return str((services[key].get("deploy") or {}).get("mode") or ("replicated-job" if ends else "replicated"))
 
 
-def _with_decrypted(build: Build, model: Node, files: Files, decrypter: Decrypter, problems: Problems) -> Build:
+def _with_decrypted(build: Build, model: Node, files: FileAccess, decrypter: Decrypter, problems: Problems) -> Build:
     """Files are read only if they have `x-sops: true`, because other commands than a build do not need them."""
     entries = model.value.get("secrets", Node({})).value.values()
     marked = {entry.get("file"): entry for entry in entries if entry.get("x-sops")}
@@ -287,7 +287,7 @@ def _with_decrypted(build: Build, model: Node, files: Files, decrypter: Decrypte
 
 
 def _file(
-    entry: Node, stack: str, environment: Mapping[str, str], files: Files, decrypter: Decrypter | None
+    entry: Node, stack: str, environment: Mapping[str, str], files: FileAccess, decrypter: Decrypter | None
 ) -> types.FileSpec:
     """Configs have no `decrypter`, because viewers can read them."""
     if entry.get("x-sops") and not (decrypter and "file" in entry.value):
@@ -325,7 +325,7 @@ class _Service:
         self, key: str, node: Node, project: Project, names: Names, *, mounted: ProjectFiles, problems: Problems
     ) -> None:
         self._key, self._node, self._project = key, node, project
-        self._mounts = Mounts(key, node, project, mounted, problems)
+        self._mounts = ComposeMounts(key, node, project, mounted, problems)
         self._names, self._problems, self._mounted = names, problems, mounted
         self._given: dict[str, tuple[Node, Any]] = {}  # by flag
 

@@ -18,7 +18,7 @@ from swarm.basics.names import STACK_LABEL
 
 from orchestrator.docker.loose import put, taken
 from orchestrator.docker.parts import CONTAINER_SPEC, SPAN, is_set
-from orchestrator.docker.table import FIELDS, MODES, UPDATE_DEFAULTS, Field
+from orchestrator.docker.table import FIELDS, MODES, UPDATE_DEFAULTS, DockerField
 
 SHARED = "shared"
 _DOCKERS_POOL = ipaddress.ip_network("10.0.0.0/8")  # for overlay networks without a subnet of their own
@@ -325,7 +325,7 @@ _WRITTEN: dict[str, Callable[[Any], Any]] = {
 }
 
 
-def _written(setting: Field, value: Any) -> Any:
+def _written(setting: DockerField, value: Any) -> Any:
     if setting.codec is SPAN:
         return span(value)
     convert = _WRITTEN.get(setting.compose.rpartition(".")[2])

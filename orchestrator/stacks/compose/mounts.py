@@ -24,7 +24,7 @@ from orchestrator.stacks.compose.syntaxes import joined
 _DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
 
 
-class Mounts:
+class ComposeMounts:
     """Each public method takes the key of a service that has its name, and yields flags with their values."""
 
     def __init__(self, key: str, service: Node, project: Project, files: ProjectFiles, problems: Problems) -> None:

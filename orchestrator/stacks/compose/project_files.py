@@ -44,7 +44,7 @@ Flags = Iterator[tuple[str, Sequence[str]]]  # of `service create`
 
 
 @dataclass(frozen=True)
-class Files:
+class FileAccess:
     """The user's files. The functions take absolute paths, and raise InvalidArgument, or MissingInput for a file
     that they cannot read."""
 
@@ -136,7 +136,7 @@ class ProjectFiles:
 
     project: Project
     builds: Sequence[Build]
-    files: Files
+    files: FileAccess
     deployed: Callable[[], Deployed]
     problems: Problems
     secrets: dict[str, types.FileSpec] = field(default_factory=dict)  # by name

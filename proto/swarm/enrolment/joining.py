@@ -27,7 +27,7 @@ from swarm.basics.errors import (
 )
 from swarm.basics.names import CLUSTER_PORT, ENROLMENT_PORT, MANAGER_TLS_NAME
 from swarm.concurrency.retry import Backoff, retry
-from swarm.enrolment.renewal import Files
+from swarm.enrolment.renewal import CertificateStore
 from swarm.identity.keys import check_issued, ders_of, new_key_and_request, pem_of
 from swarm.identity.peers import TlsFiles, TlsMaterial
 from swarm.identity.tokens import JoinToken, ca_digest, parse_token
@@ -99,7 +99,7 @@ async def join(
 
 
 async def store_certificate(
-    files: Files, key_pem: bytes, response: enrolment_pb2.JoinResponse, token: JoinToken
+    files: CertificateStore, key_pem: bytes, response: enrolment_pb2.JoinResponse, token: JoinToken
 ) -> None:
     """Checks it first. Raises SwarmError."""
     if token.digest not in map(ca_digest, ders_of(response.ca_pem)):

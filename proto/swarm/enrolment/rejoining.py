@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from swarm.basics.errors import from_rpc
 from swarm.basics.names import MANAGER_TLS_NAME
 from swarm.enrolment.joining import send_request, store_certificate
-from swarm.enrolment.renewal import CALL_TIMEOUT, Files
+from swarm.enrolment.renewal import CALL_TIMEOUT, CertificateStore
 from swarm.identity.keys import check_issued, new_key_and_request
 from swarm.identity.peers import TlsMaterial
 from swarm.identity.tokens import parse_token
@@ -29,7 +29,7 @@ from swarm.v1.enrolment_pb2 import RejoinRequest
 from swarm.v1.enrolment_pb2_grpc import EnrolmentStub
 
 
-async def rejoin(token: str, addresses: Sequence[str], files: Files) -> list[str]:
+async def rejoin(token: str, addresses: Sequence[str], files: CertificateStore) -> list[str]:
     """Replaces the key and the certificates in `files`. Returns the managers' cluster ports. Raises what `join` raises."""
     parsed = parse_token(token)
     request, key_pem = _request(files.read(), parsed.secret)
@@ -38,7 +38,7 @@ async def rejoin(token: str, addresses: Sequence[str], files: Files) -> list[str
     return list(response.managers)
 
 
-async def redate(address: str, files: Files) -> None:
+async def redate(address: str, files: CertificateStore) -> None:
     """Replaces a certificate that is not valid yet. `address` is a manager's enrolment port. Raises SwarmError."""
     old = files.read()
     request, key_pem = _request(old, "")

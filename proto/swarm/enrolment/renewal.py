@@ -47,7 +47,7 @@ def renewal_time(peer: Peer, draw: float) -> float:
     return peer.issued_at + lifetime * (0.5 + JITTER * (draw - 0.5))
 
 
-class Files(Protocol):
+class CertificateStore(Protocol):
     """Stores a key and its certificate, like `peers.TlsFiles`."""
 
     def read(self) -> TlsMaterial: ...
@@ -78,7 +78,7 @@ class Renewal:
 
     def __init__(
         self,
-        files: Files,
+        files: CertificateStore,
         managers: Callable[[], Sequence[str]],
         *,
         clock: Clock,

@@ -29,7 +29,7 @@ HOSTS = "240.0.0.0/8"  # of the hosts, for calls to and from nodes behind NAT
 TUNNELS = "241.0.0.0/8"  # the ends of the VXLAN tunnels
 
 
-class Phase(enum.IntEnum):
+class MeshPhase(enum.IntEnum):
     """`Mesh.step` passes these for each generation of keys. It rises when all live nodes have applied it."""
 
     STEADY = 0  # nodes have one key
@@ -38,19 +38,19 @@ class Phase(enum.IntEnum):
     SWITCH = 3  # they send with the next key; the step after this deletes the old one
 
 
-def phase_of(step: int) -> Phase:
-    return Phase(step % len(Phase))
+def phase_of(step: int) -> MeshPhase:
+    return MeshPhase(step % len(MeshPhase))
 
 
 def held_generations(step: int) -> tuple[int, ...]:
     """The generations of the keys that a node has at this step."""
-    generation = step // len(Phase)
-    return (generation,) if phase_of(step) is Phase.STEADY else (generation, generation + 1)
+    generation = step // len(MeshPhase)
+    return (generation,) if phase_of(step) is MeshPhase.STEADY else (generation, generation + 1)
 
 
 def sending_generation(step: int) -> int:
     """The generation of the key with which a node sends at this step."""
-    return (step + 1) // len(Phase)
+    return (step + 1) // len(MeshPhase)
 
 
 def slot_of(generation: int) -> int:

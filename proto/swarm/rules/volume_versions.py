@@ -62,7 +62,7 @@ class Relation(enum.Enum):
     UNRELATED = "unrelated"  # they only share the name, as the volumes of two replicas do
 
 
-class Source(enum.Enum):
+class ContentsSource(enum.Enum):
     """Which contents become the volume on its primary node."""
 
     OWN = enum.auto()  # the node's existing volume, or a new one
@@ -210,21 +210,21 @@ def on_primary(version: ContentsVersion, volume: Volume, epoch: int) -> Contents
     return in_term(version, term_of(volume, epoch), volume.home.supersedes)
 
 
-def choose(volume: Volume, own: Versioned | None, copy: Versioned | None) -> Source:
+def choose(volume: Volume, own: Versioned | None, copy: Versioned | None) -> ContentsSource:
     """Which contents the primary node adopts. `own`: its existing volume. `copy`: the node's complete copy.
 
     Raises FailedPrecondition if the managers count on a copy that is gone."""
     primary = volume.home
     if primary.keeps_own or (own is not None and own.volume_id == volume.id and own.generation >= primary.generation):
-        return Source.OWN
+        return ContentsSource.OWN
     if primary.HasField("contents_at") and not primary.contents_at.ToNanoseconds():
-        return Source.EMPTY
+        return ContentsSource.EMPTY
     # After a snapshot restore the volume may have a new id. The managers have then compared the copy's version.
     if copy is not None and (copy.volume_id == volume.id or (has_version(copy) and primary.HasField("contents_at"))):
-        return Source.COPY
+        return ContentsSource.COPY
     if primary.HasField("contents_at"):
         raise FailedPrecondition(f"this node no longer has its copy of the volume {volume.spec.name}")
-    return Source.OWN
+    return ContentsSource.OWN
 
 
 def summary(name: str, contents: Versioned) -> Contents:

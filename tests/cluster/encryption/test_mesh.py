@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 from swarm.basics.names import AGENT_PORT, WIREGUARD_PORTS
-from swarm.network.mesh import HOSTS, Phase, address_in, held_generations, port_of
+from swarm.network.mesh import HOSTS, MeshPhase, address_in, held_generations, port_of
 
 from agent.network.layout import bridge_name
 from orchestrator.lab import hosts, wiring
@@ -156,7 +156,7 @@ def test_a_rotation_ends_if_two_nodes_begin_to_talk_during_it(swarm: TestLab) ->
     Pair(swarm, "open", "w1", "w2").wait_connected()
 
     # m1 finishes the step with the handshakes, while w2 still waits for w1.
-    learn = step_of("m1") + Phase.LEARN
+    learn = step_of("m1") + MeshPhase.LEARN
     next_port = f"udp dport {port_of(held_generations(learn)[1])}"
     drop_incoming(swarm, "w2", from_m1, next_port)
     swarm.swarmctl("swarm", "rotate-keys", "--detach")

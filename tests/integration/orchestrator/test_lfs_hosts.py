@@ -20,7 +20,7 @@ from swarm.v1.types_pb2 import Cluster
 
 from orchestrator.core.store import Create, Store
 from orchestrator.features.delivery.sources import repository
-from orchestrator.features.delivery.sources.workspace import Workspace
+from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 from tests.integration.orchestrator.test_polling import within
 
 pytestmark = [pytest.mark.root, pytest.mark.slow]
@@ -121,7 +121,7 @@ async def logo(git: Host, team_id: str = "") -> bytes | str:
     spec = SourceSpec(name="shop", url=f"{git.url}/shop.git", username="ann", password="hush", ca_pem=ca)
     teams = [Create(Team(id=team_id, spec=TeamSpec(name="shop")))] if team_id else []
     snapshot = Store().snapshot().with_changes([Create(Cluster(id="c")), *teams])
-    with closing(Workspace(Path(tempfile.gettempdir()))) as workspace:
+    with closing(SourceWorkspace(Path(tempfile.gettempdir()))) as workspace:
         polled = await repository.poll(snapshot, Source(spec=spec, team_id=team_id), "", workspace)
         if polled.error or polled.refusal:
             return polled.error or f"refused: {polled.refusal}"

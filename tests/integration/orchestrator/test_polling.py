@@ -24,7 +24,7 @@ from orchestrator.features.delivery.sources import workspace
 from orchestrator.features.delivery.sources.confined import limits
 from orchestrator.features.delivery.sources.container import WORKSPACE_ON_HOST
 from orchestrator.features.delivery.sources.repository import Polled, poll
-from orchestrator.features.delivery.sources.workspace import Workspace
+from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 from tests.support.gitea import PASSWORD, USER, Gitea, Repository, gitea
 
 pytestmark = [pytest.mark.root, pytest.mark.slow]
@@ -37,19 +37,19 @@ def server() -> Iterator[Gitea]:
 
 
 @pytest.fixture
-def kept(tmp_path: Path) -> Iterator[Workspace]:
-    with closing(Workspace(tmp_path)) as empty:
+def kept(tmp_path: Path) -> Iterator[SourceWorkspace]:
+    with closing(SourceWorkspace(tmp_path)) as empty:
         yield empty
 
 
 async def polled(
-    repository: Repository, known: str = "", kept: Workspace | None = None, **fields: Any
+    repository: Repository, known: str = "", kept: SourceWorkspace | None = None, **fields: Any
 ) -> tuple[Polled, dict[str, bytes]]:
     """Also returns the files whose names have no leading dot."""
     login = {"username": USER, "password": PASSWORD, "ca_pem": repository.server.ca_file.read_text()}
     source, files = Source(spec=SourceSpec(name="shop", **{"url": repository.https_url, **login, **fields})), {}
     snapshot = Store().snapshot().with_changes([Create(Cluster(id="c"))])
-    with closing(Workspace(Path(tempfile.gettempdir()))) as new:
+    with closing(SourceWorkspace(Path(tempfile.gettempdir()))) as new:
         result = await poll(snapshot, source, known, kept or new)
         if result.tree and not result.refusal:
             with tarfile.open(fileobj=io.BytesIO(within(kept or new, "tar --create --hard-dereference ."))) as tar:
@@ -60,7 +60,7 @@ async def polled(
     return result, files
 
 
-def within(kept: Workspace, script: str) -> bytes:
+def within(kept: SourceWorkspace, script: str) -> bytes:
     """Runs it in the checkout."""
     entering = ["nsenter", f"--mount=/proc/{os.getpid()}/fd/{kept.namespace}"]
     return subprocess.check_output([*entering, "sh", "-ec", f"cd {WORKSPACE_ON_HOST}/files; {script}"], timeout=60)
@@ -142,7 +142,7 @@ def noise(seed: int, size: int = 400_000) -> str:
 
 @pytest.mark.parametrize("path", ["", "www"])
 async def test_only_what_is_new_is_fetched(
-    server: Gitea, kept: Workspace, monkeypatch: pytest.MonkeyPatch, path: str
+    server: Gitea, kept: SourceWorkspace, monkeypatch: pytest.MonkeyPatch, path: str
 ) -> None:
     write, relayed = asyncio.StreamWriter.write, []
 
@@ -174,7 +174,7 @@ async def test_only_what_is_new_is_fetched(
 async def test_a_kept_checkout_equals_a_new_one_and_only_changed_files_are_written(server: Gitea, kept) -> None:
     async def push(files: dict[str, str]) -> None:
         site.push(files)
-        with closing(Workspace(Path(tempfile.gettempdir()))) as new:
+        with closing(SourceWorkspace(Path(tempfile.gettempdir()))) as new:
             expected = await polled(site, kept=new)
             assert await polled(site, kept=kept) == expected and expected[1]
             assert within(kept, listing) == within(new, listing)
@@ -219,7 +219,7 @@ async def test_a_full_disk_below_the_workspace_deploys_no_half_written_file(serv
     site.push({"small": "1"})
     await run(["mount", "-t", "tmpfs", "-o", "size=4m", "small", tmp_path])
     try:
-        with closing(Workspace(tmp_path)) as kept:
+        with closing(SourceWorkspace(tmp_path)) as kept:
             assert (await polled(site, kept=kept))[1] == {"small": b"1"}
             site.push({"large": noise(0, 6_000_000)})
             result, _ = await polled(site, kept=kept)

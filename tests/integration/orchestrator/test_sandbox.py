@@ -18,7 +18,7 @@ from swarm.basics.errors import DeadlineExceeded, ResourceExhausted
 from orchestrator.features.delivery.sources import container, sandbox
 from orchestrator.features.delivery.sources.confined import limits
 from orchestrator.features.delivery.sources.sandbox import Mounted, Sandbox
-from orchestrator.features.delivery.sources.workspace import Workspace
+from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 from tests.support.waiting import TIMEOUT, until
 
 pytestmark = [pytest.mark.root, pytest.mark.slow]
@@ -123,7 +123,7 @@ async def test_a_poll_cannot_replace_the_checkout_and_a_deployment_can_only_read
         assert await box.run("probe", {"changes": changes}, {}, TIMEOUT) == 0, box.output
         return json.loads(box.output)
 
-    with closing(Workspace(tmp_path)) as workspace:
+    with closing(SourceWorkspace(tmp_path)) as workspace:
         allowed = ["open('a', 'w')", "open('../cache/b', 'w')"]
         assert await working(container.WHOLE, *allowed, "os.rename('../files', '../cache/files')") == allowed
         reading = "open('a')"

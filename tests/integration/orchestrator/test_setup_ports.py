@@ -13,9 +13,9 @@ from swarm.basics.errors import FailedPrecondition
 
 from orchestrator.cli.commands.swarm.over_ssh import Setup
 from orchestrator.servers import remote
-from orchestrator.servers.remote import Result, Server
+from orchestrator.servers.remote import ScriptResult, Server
 from orchestrator.servers.setup import ports
-from orchestrator.servers.setup.checks import Swarm
+from orchestrator.servers.setup.checks import JoinedSwarm
 from orchestrator.servers.setup.wishes import Wish
 from tests.support.nat import ONLY_SSH
 from tests.support.servers.site import NFTABLES
@@ -44,10 +44,10 @@ def run(name: str, *words: str) -> None:
 def _servers(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Their own firewalls admit only ssh."""
 
-    def call(server: Server, command: str, stdin: bytes, timeout: float) -> Result:
+    def call(server: Server, command: str, stdin: bytes, timeout: float) -> ScriptResult:
         words = inside(server.name, "sh", "-c", command)
         done = subprocess.run(words, input=stdin, capture_output=True, timeout=timeout, check=False)
-        return Result(done.returncode, *(data.decode().partition("\n")[2] for data in (done.stdout, done.stderr)))
+        return ScriptResult(done.returncode, *(data.decode().partition("\n")[2] for data in (done.stdout, done.stderr)))
 
     monkeypatch.setattr(Server, "_call", call)
     monkeypatch.setattr("orchestrator.cli.commands.swarm.over_ssh.probe", lambda *_: "")  # no sshd runs
@@ -70,7 +70,7 @@ def decide(*texts: str, address: str = "10.0.0.{}/24", **settings: int) -> bool:
     setup = Setup(texts, Wish(), None)
     for number, server in enumerate(setup.wishes, 1):
         setup.facts[server] = host(server.name, f"eth0={address.format(number)}")
-    return setup.decide(Swarm(setup.packages.version, **settings), dry_run=False)
+    return setup.decide(JoinedSwarm(setup.packages.version, **settings), dry_run=False)
 
 
 @pytest.mark.parametrize("address", ["10.0.0.{}/24", "fd00::{}/64"])

@@ -7,7 +7,7 @@ import pytest
 from orchestrator.cli import main
 from orchestrator.servers import hosts
 from orchestrator.servers.installation import layout
-from orchestrator.servers.remote import Result
+from orchestrator.servers.remote import ScriptResult
 from orchestrator.servers.upgrade import snapshots
 
 KEY = "SWMKEY-1-a+b/c"
@@ -17,7 +17,7 @@ class ThisHost:
     def run(self, script, *, stdin=b"", timeout=60, check=True):
         assert KEY not in script
         done = subprocess.run(["sh", "-ec", script], input=stdin, capture_output=True, timeout=timeout, check=check)
-        return Result(done.returncode, done.stdout.decode(), done.stderr.decode())
+        return ScriptResult(done.returncode, done.stdout.decode(), done.stderr.decode())
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from swarm.network.mesh import HOSTS, TUNNELS, address_in
 
 from agent.network.kernel import namespaces
 from agent.network.mesh.kernel import KernelWireGuard
-from agent.network.mesh.wireguard import Peer
+from agent.network.mesh.wireguard import WireGuardPeer
 
 NAMESPACE = Path("/run/netns/wireguard-test")
 NAME = "wgtest"  # stays down, so it sends nothing
@@ -24,12 +24,12 @@ PORT = 51999
 NODES = 3000
 
 
-def shown() -> dict[bytes, Peer]:
+def shown() -> dict[bytes, WireGuardPeer]:
     peers = {}
     for line in subprocess.check_output(["wg", "show", NAME, "dump"], text=True).splitlines()[1:]:
         key, _, endpoint, allowed, *_, keepalive = line.replace("(none)", "").split("\t")
         addresses = frozenset(cidr.removesuffix("/32") for cidr in allowed.split(",") if cidr)
-        peer = Peer(base64.b64decode(key), addresses, endpoint, int(keepalive.replace("off", "0")))
+        peer = WireGuardPeer(base64.b64decode(key), addresses, endpoint, int(keepalive.replace("off", "0")))
         peers[peer.public_key] = peer
     return peers
 
@@ -49,7 +49,7 @@ def check_settings(wireguard: KernelWireGuard) -> None:
     assert (device.private_key, device.port, device.peers) == (key, PORT, {})
     for fail in (
         lambda: wireguard.configure("missing", key, PORT),
-        lambda: wireguard.set_peers("missing", [Peer(os.urandom(32), frozenset())]),
+        lambda: wireguard.set_peers("missing", [WireGuardPeer(os.urandom(32), frozenset())]),
         lambda: wireguard.read("missing"),
     ):
         try:
@@ -62,11 +62,11 @@ def check_settings(wireguard: KernelWireGuard) -> None:
 
 
 def check_peers(wireguard: KernelWireGuard) -> None:
-    def expect(*peers: Peer) -> None:
+    def expect(*peers: WireGuardPeer) -> None:
         assert wireguard.read(NAME).peers == shown() == {peer.public_key: peer for peer in peers}, shown()
 
-    first = Peer(os.urandom(32), frozenset({"240.0.0.1", "241.0.0.1"}), "192.0.2.1:7000", keepalive=25)
-    second = Peer(os.urandom(32), frozenset({"240.0.0.2"}))
+    first = WireGuardPeer(os.urandom(32), frozenset({"240.0.0.1", "241.0.0.1"}), "192.0.2.1:7000", keepalive=25)
+    second = WireGuardPeer(os.urandom(32), frozenset({"240.0.0.2"}))
     wireguard.set_peers(NAME, [first, second])
     expect(first, second)
 
@@ -86,7 +86,9 @@ def check_peers(wireguard: KernelWireGuard) -> None:
     expect(relay)
 
     many = [
-        Peer(os.urandom(32), frozenset({address_in(HOSTS, number), address_in(TUNNELS, number)}), f"192.0.2.1:{number}")
+        WireGuardPeer(
+            os.urandom(32), frozenset({address_in(HOSTS, number), address_in(TUNNELS, number)}), f"192.0.2.1:{number}"
+        )
         for number in range(1, NODES + 1)
     ]
     with timed(f"add {NODES} peers"):

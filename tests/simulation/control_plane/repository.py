@@ -23,7 +23,7 @@ from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests import deploying
 from orchestrator.features.delivery.sources.repository import Polled
 from orchestrator.features.delivery.sources.workers import OnLog
-from orchestrator.features.delivery.sources.workspace import Workspace
+from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import merged
 
@@ -54,13 +54,15 @@ class Repository:
         self.commits[commit := _hash(len(self.commits))] = deepcopy(stack)
         return commit
 
-    async def poll(self, source: Source, known_commit: str, workspace: Workspace | None) -> Polled:
+    async def poll(self, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> Polled:
         if not self.commits:
             return Polled(error="the repository is empty")
         head = next(reversed(self.commits))
         return Polled(head, "" if head == known_commit else _hash(self.commits[head]))
 
-    async def deploy(self, source: Source, deployment_id: str, workspace: Workspace, on_log: OnLog) -> tuple[int, str]:
+    async def deploy(
+        self, source: Source, deployment_id: str, workspace: SourceWorkspace, on_log: OnLog
+    ) -> tuple[int, str]:
         stack = deepcopy(self.commits[self.newest.commit])
         self.builds += 1
         await on_log("Building\n", 0)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from swarm.basics.clock import duration
-from swarm.network.mesh import KEY_ROTATION, Phase, phase_of
+from swarm.network.mesh import KEY_ROTATION, MeshPhase, phase_of
 from swarm.v1.types_pb2 import TASK_STATE_PENDING, Network, NetworkSpec
 
 from orchestrator.core.controllers import mesh
@@ -12,7 +12,7 @@ from orchestrator.core.store import Create, Remove, kinds
 from tests.simulation.control_plane.mesh_agents import MeshWorld
 from tests.simulation.control_plane.world import service_spec
 
-ROTATION = len(Phase)  # steps
+ROTATION = len(MeshPhase)  # steps
 
 
 def encrypted(seed: int = 1, nodes: int = 4) -> MeshWorld:
@@ -47,7 +47,7 @@ def test_live_nodes_keep_each_others_keys_whatever_fails(seed: int) -> None:
     for node_id in [agent.node_id for agent in world.agents.values() if not agent.reachable]:
         world.heal(node_id)
     world.run(60)
-    assert world.mesh.step > 2 * ROTATION and phase_of(world.mesh.step) is Phase.STEADY
+    assert world.mesh.step > 2 * ROTATION and phase_of(world.mesh.step) is MeshPhase.STEADY
     assert world.connected == set(world.meshed)
     assert {(agent.step, len(agent.keys)) for agent in world.meshed.values()} == {(world.mesh.step, 1)}
 

@@ -14,7 +14,7 @@ from orchestrator.core.store import Create, kinds
 from orchestrator.features.delivery.sources import budget
 from orchestrator.features.delivery.sources.repository import Polled
 from orchestrator.features.delivery.sources.workers import OnLog
-from orchestrator.features.delivery.sources.workspace import Workspace
+from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 from tests.simulation.control_plane.test_requests import RequestWorld
 
 SIZE, NAMES = 64 << 10, "abcdef"
@@ -25,12 +25,12 @@ class Repositories:
 
     def __init__(self) -> None:
         self.heads = dict.fromkeys(NAMES, "1")
-        self.waiting: dict[str, Workspace] = {}
+        self.waiting: dict[str, SourceWorkspace] = {}
         self.deployed: list[tuple[str, bytes]] = []
         self.fetches: Counter[str] = Counter()
         self.most_bytes = 0
 
-    async def poll(self, source: Source, known_commit: str, workspace: Workspace) -> Polled:
+    async def poll(self, source: Source, known_commit: str, workspace: SourceWorkspace) -> Polled:
         if (head := self.heads[source.id]) == known_commit:
             return Polled(head)
         os.pwrite(workspace.image, head.encode() * SIZE, 0)
@@ -38,7 +38,9 @@ class Repositories:
         self.fetches[source.id] += 1
         return Polled(head, head)
 
-    async def deploy(self, source: Source, deployment_id: str, workspace: Workspace, on_log: OnLog) -> tuple[int, str]:
+    async def deploy(
+        self, source: Source, deployment_id: str, workspace: SourceWorkspace, on_log: OnLog
+    ) -> tuple[int, str]:
         await asyncio.sleep(5)
         self.most_bytes = max(self.most_bytes, sum(each.bytes_on_disk for each in self.waiting.values()))
         self.deployed.append((source.id, os.pread(self.waiting.pop(source.id).image, 2 * SIZE, 0)))

@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 import pytest
 from swarm.basics.errors import InternalError
-from swarm.network.mesh import Phase, port_of
+from swarm.network.mesh import MeshPhase, port_of
 
 from agent.network.mesh.plane import RETRY_INTERVAL
 from tests.simulation.network.node import ENCRYPTED, LOCAL, STANDALONE, TASKS, Node
@@ -88,10 +88,10 @@ def test_the_kernel_follows_the_newest_view(simulate, seed: int, trouble: str) -
 
 def test_a_closed_port_stops_a_rotation_until_it_opens(simulate) -> None:
     async def history(node: Node) -> None:
-        node.step, node.kernel.mesh.blocked_port = Phase.LEARN, port_of(1)
+        node.step, node.kernel.mesh.blocked_port = MeshPhase.LEARN, port_of(1)
         await node.apply(node.next_view(complete=True))
         await asyncio.sleep(60)
-        assert node.reported.step < Phase.LEARN
+        assert node.reported.step < MeshPhase.LEARN
         node.kernel.mesh.blocked_port = 0
         await asyncio.sleep(3)
         node.check()

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from swarm.basics.errors import OutcomeUnknown
 
 from orchestrator.core.consensus import Committed
-from orchestrator.core.raft.engine import Role
+from orchestrator.core.raft.engine import RaftRole
 from orchestrator.core.raft.proposals import Outcome, Proposal
 from tests.simulation.raft.hosts import Host, RudeCaller
 from tests.support.linearizability import Operation
@@ -48,7 +48,7 @@ class Clients:
         world, rng = self._world, self._world.rng
         host = world.hosts[rng.choice(sorted(world.hosts))]
         if rng.random() < 0.03 and host.core is not None and host.paused_until <= world.now:
-            if host.core.role is not Role.LEADER:
+            if host.core.role is not RaftRole.LEADER:
                 host.links.post(host.core.check_leader)
             self._read(host)
 

@@ -17,11 +17,11 @@ from swarm.v1 import raft_pb2 as pb
 from orchestrator.core.raft import records, snapshots
 from orchestrator.core.raft.core import Core
 from orchestrator.core.raft.elections import Elections
-from orchestrator.core.raft.engine import MemberNode, Role
+from orchestrator.core.raft.engine import MemberNode, RaftRole
 from orchestrator.core.raft.journal import Journal
 from orchestrator.core.raft.proposals import Proposal
 from orchestrator.core.raft.replication import Replication
-from orchestrator.core.raft.snapshots import Snapshot, SnapshotDamaged, SnapshotStore
+from orchestrator.core.raft.snapshots import SnapshotDamaged, SnapshotFile, SnapshotStore
 from tests.simulation.raft import more_defects as more
 from tests.simulation.raft.virtual_disk import VirtualDirectory, VirtualFile
 
@@ -43,7 +43,7 @@ def commit_over_unverified_tail() -> Iterator[None]:
     def remember(self: Replication, node: MemberNode, message: pb.AppendEntries) -> None:
         self.leader_commit = message.commit_index  # type: ignore[attr-defined]
         original(self, node, message)
-        if message.term == self.term and self.role is Role.FOLLOWER:
+        if message.term == self.term and self.role is RaftRole.FOLLOWER:
             take_all(self, 0)
 
     with _patched(Replication, "_on_append_entries", remember):
@@ -100,7 +100,7 @@ def votes_by_message() -> Iterator[None]:
     original = Elections._on_vote
 
     def counted(self: Elections, node: MemberNode, vote: pb.Vote) -> None:
-        if self.role is Role.CANDIDATE and vote.granted and not vote.prevote:
+        if self.role is RaftRole.CANDIDATE and vote.granted and not vote.prevote:
             self.vote_messages = getattr(self, "vote_messages", 0) + 1  # type: ignore[attr-defined]
             self._votes.add(f"message {self.vote_messages}")  # type: ignore[attr-defined]
         original(self, node, vote)
@@ -153,7 +153,7 @@ def no_checksums() -> Iterator[None]:
         end = offset + records.HEADER_BYTES + length
         if magic != records._MAGIC or end > len(data):
             return original(data, offset)
-        return records.Record(
+        return records.JournalRecord(
             records.Kind(kind), sequence, synced, index, term, bytes(data[offset + records.HEADER_BYTES : end])
         )
 
@@ -166,7 +166,7 @@ def damaged_snapshot_ignored() -> Iterator[None]:
     """H: snapshots are renamed before they are synced, and one that cannot be read is an empty state."""
     original = SnapshotStore.chunks
 
-    def forgiving(self: SnapshotStore, snapshot: Snapshot) -> Iterator[bytes]:
+    def forgiving(self: SnapshotStore, snapshot: SnapshotFile) -> Iterator[bytes]:
         try:
             yield from original(self, snapshot)
         except SnapshotDamaged:
@@ -216,7 +216,7 @@ def reads_without_proof() -> Iterator[None]:
     """L: who believes to lead answers from its own state."""
 
     def read(self: Core, done: Callable[[int | None], None]) -> None:
-        done(self.applied_index() if self.role is Role.LEADER else None)
+        done(self.applied_index() if self.role is RaftRole.LEADER else None)
 
     with _patched(Core, "read", read):
         yield

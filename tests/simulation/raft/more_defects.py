@@ -80,8 +80,10 @@ def no_learners() -> Iterator[None]:
 def members_known_when_applied() -> Iterator[None]:
     """N: after a start, a change of the members counts once its entry is applied, not because it is in the log."""
 
-    def read(self: Core, journal: Journal) -> membership.History:
-        return membership.History(self.snapshot.index if self.snapshot else journal[0][1], journal.base_configuration)
+    def read(self: Core, journal: Journal) -> membership.ConfigurationHistory:
+        return membership.ConfigurationHistory(
+            self.snapshot.index if self.snapshot else journal[0][1], journal.base_configuration
+        )
 
     def apply(self: Core, command: bytes, index: int) -> Any:
         configuration = membership.decode(command)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.raft import membership
-from orchestrator.core.raft.engine import Role
+from orchestrator.core.raft.engine import RaftRole
 
 if TYPE_CHECKING:
     from tests.simulation.raft.world import World
@@ -64,7 +64,7 @@ class Rules:
             core = self._world.hosts[name].core
             if core is None:
                 continue
-            if core.role is Role.LEADER:
+            if core.role is RaftRole.LEADER:
                 self._check_leader(name, core)
             self._check_members(name, core)
             self._check_committed(name, core)
@@ -111,7 +111,7 @@ class Rules:
             if self._committed.setdefault(index, (entry[2], entry[0])) != (entry[2], entry[0]):
                 self._world.violated(f"{name} committed another entry {index} than others did")
         self._commit_seen[name] = commit
-        if core.role is Role.LEADER and self._world.hosts[name].leadership is not None:
+        if core.role is RaftRole.LEADER and self._world.hosts[name].leadership is not None:
             self._check_complete(name, core)
 
     def _check_complete(self, name: str, core: Any) -> None:
@@ -133,7 +133,7 @@ class Rules:
 
     def judge(self) -> None:
         world = self._world
-        leader = next(h for h in world.hosts.values() if h.core is not None and h.core.role is Role.LEADER)
+        leader = next(h for h in world.hosts.values() if h.core is not None and h.core.role is RaftRole.LEADER)
         for m in leader.core.history.current.members:
             if world.hosts[m.node_id].machine.registers != leader.machine.registers:
                 world.violated(f"{m.node_id} and {leader.name} applied the same entries and hold different states")

@@ -24,7 +24,7 @@ from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.consensus import Committed, Member
 from orchestrator.core.raft import membership
-from orchestrator.core.raft.engine import MemberNode, Role, prepare_library, ticking
+from orchestrator.core.raft.engine import MemberNode, RaftRole, prepare_library, ticking
 from orchestrator.core.raft.proposals import Proposal
 from tests.simulation.raft.hosts import COMPACTION, TIMINGS, Host
 from tests.simulation.raft.network import BOMB, Bytes, VirtualLinks
@@ -204,8 +204,8 @@ class StockCore:
         return getattr(self.member, f"_SyncObj__{name}")
 
     @property
-    def role(self) -> Role:
-        return Role(self._of("raftState"))
+    def role(self) -> RaftRole:
+        return RaftRole(self._of("raftState"))
 
     @property
     def term(self) -> int:
@@ -249,7 +249,7 @@ class StockCore:
 
     def _is_ready(self) -> bool:
         own_entry = self._of("noopIDx")
-        return self.role is Role.LEADER and own_entry is not None and self.applied_index() >= own_entry
+        return self.role is RaftRole.LEADER and own_entry is not None and self.applied_index() >= own_entry
 
 
 def _answers(proposal: Proposal) -> Callable[[Any, int], None]:

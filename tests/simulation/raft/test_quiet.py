@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from swarm.v1 import raft_pb2 as pb
 
-from orchestrator.core.raft.engine import Role
+from orchestrator.core.raft.engine import RaftRole
 from tests.simulation.raft import world
 from tests.simulation.raft.hosts import TIMINGS, Host
 from tests.simulation.raft.test_scenarios import settled
@@ -55,7 +55,7 @@ def cut_off(made: world.World, lost: Host) -> None:
 
 
 def leads(*hosts: Host) -> Callable[[], bool]:
-    return lambda: any(host.core.role is Role.LEADER for host in hosts)
+    return lambda: any(host.core.role is RaftRole.LEADER for host in hosts)
 
 
 def test_idle_members_exchange_one_heartbeat_in_each_quiet_period(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -63,7 +63,7 @@ def test_idle_members_exchange_one_heartbeat_in_each_quiet_period(monkeypatch: p
     sent = sent_during(made, 20 * TIMINGS.quiet, monkeypatch)
     assert sent.keys() == {"append_entries", "append_response"}
     assert 2 * 18 <= sent["append_entries"] <= 2 * 20
-    assert leader.core.role is Role.LEADER
+    assert leader.core.role is RaftRole.LEADER
 
 
 def test_all_members_count_as_reachable_throughout_a_pause() -> None:
@@ -115,7 +115,7 @@ def test_a_follower_that_cannot_reach_the_leader_does_not_depose_it() -> None:
     made.network.cut(leader.name, one.name, both=True)
     one.links.post(one.core.check_leader)
     made.idle(5)
-    assert (leader.core.role, leader.core.term, other.core.leader_node.id) == (Role.LEADER, term, leader.name)
+    assert (leader.core.role, leader.core.term, other.core.leader_node.id) == (RaftRole.LEADER, term, leader.name)
 
 
 def test_leadership_is_handed_over_during_a_pause() -> None:

@@ -14,7 +14,7 @@ from swarm.v1 import raft_pb2 as pb
 from orchestrator.core.consensus import Committed, Member
 from orchestrator.core.raft import framing, membership, replication
 from orchestrator.core.raft.config import CompactionPolicy
-from orchestrator.core.raft.engine import Role
+from orchestrator.core.raft.engine import RaftRole
 from orchestrator.core.raft.proposals import Outcome, Proposal
 from tests.simulation.raft import world
 from tests.simulation.raft.hosts import Host
@@ -69,7 +69,7 @@ def test_a_member_that_was_cut_off_from_a_new_leader_needs_no_snapshot() -> None
         for host in (leader, other):
             made.network.cut(host.name, away.name, both=True)
         made.faults.transfer(other.name)
-        while other.core.role is not Role.LEADER:
+        while other.core.role is not RaftRole.LEADER:
             made.step(faults=False, clients=False)
         for _ in range(200):  # longer than a batch is waited for
             made.step(faults=False)
@@ -105,7 +105,7 @@ def test_leadership_is_handed_to_a_member_that_answers(silent: int) -> None:
     leader.links.post(leader.core.transfer_leadership, None, 0.5, lambda _: None)
     for _ in range(10):
         made.step(faults=False, clients=False)
-    assert (others[1 - silent].core.role, others[1 - silent].core.term) == (Role.LEADER, term + 1)
+    assert (others[1 - silent].core.role, others[1 - silent].core.term) == (RaftRole.LEADER, term + 1)
 
 
 def test_members_that_are_often_too_busy_to_hear_answers_elect_a_leader_soon(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -117,7 +117,7 @@ def test_members_that_are_often_too_busy_to_hear_answers_elect_a_leader_soon(mon
         monkeypatch.setattr(host.core, "is_receiving", lambda looks=looks: next(looks) % 8 == 0)
         made.network.cut(leader.name, host.name, both=True)
     began = made.now
-    while Role.LEADER not in (one.core.role, other.core.role):
+    while RaftRole.LEADER not in (one.core.role, other.core.role):
         made.step(faults=False, clients=False)
         assert made.now - began < 2.0
 
@@ -203,7 +203,7 @@ def test_a_leader_that_did_not_run_does_not_take_old_answers_for_later_ones() ->
         made.network.cut(leader.name, other.name, both=True)
     while made.now <= leader.paused_until + 2.0:
         made.step(faults=False, clients=False)
-    assert leader.core.role is not Role.LEADER
+    assert leader.core.role is not RaftRole.LEADER
 
 
 def test_who_may_not_stand_for_election_notices_the_silence_all_the_same(monkeypatch: pytest.MonkeyPatch) -> None:

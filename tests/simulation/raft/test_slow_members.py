@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from orchestrator.core.raft import adaptive_timeouts
-from orchestrator.core.raft.engine import Role
+from orchestrator.core.raft.engine import RaftRole
 from tests.simulation.raft import world
 from tests.simulation.raft.hosts import TIMINGS, Host
 from tests.simulation.raft.test_scenarios import settled
@@ -46,7 +46,7 @@ def leaders_lost(made: world.World, seconds: float) -> int:
         made.step(faults=False)
         if leader is None:
             leader = made.leader()
-        elif leader.core is None or leader.core.role is not Role.LEADER:
+        elif leader.core is None or leader.core.role is not RaftRole.LEADER:
             lost, leader = lost + 1, None
     return lost
 
@@ -58,7 +58,7 @@ def seconds_without_leader(made: world.World) -> float:
     others = [host for host in made.hosts.values() if host is not leader]
     for other in others:
         made.network.cut(leader.name, other.name, both=True)
-    while not any(host.core.role is Role.LEADER for host in others):
+    while not any(host.core.role is RaftRole.LEADER for host in others):
         made.step(faults=False)
         assert made.now - began < 60
     return made.now - began
@@ -101,7 +101,7 @@ def test_a_leader_that_stands_still_is_replaced_although_its_kernel_accepts_conn
     made, leader, *others = settled()
     leader.paused_until = float("inf")
     began = made.now
-    while not any(host.core.role is Role.LEADER for host in others):
+    while not any(host.core.role is RaftRole.LEADER for host in others):
         made.step(faults=False, clients=False)
         assert made.now - began < LONGEST_ELECTION
 

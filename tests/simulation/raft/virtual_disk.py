@@ -75,7 +75,7 @@ class _Contents:
 
 
 class VirtualDirectory:
-    """Implements `orchestrator.core.raft.disk.Directory`."""
+    """Implements `orchestrator.core.raft.disk.RaftDirectory`."""
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng

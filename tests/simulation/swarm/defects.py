@@ -14,7 +14,7 @@ from orchestrator.core.controllers.disruption import Disruptions
 from orchestrator.core.objects import in_use
 from orchestrator.core.queries.requests import open_rehearsals
 from orchestrator.features.delivery.releases import crashes
-from orchestrator.features.delivery.releases.history import History
+from orchestrator.features.delivery.releases.history import ReleaseHistory
 from orchestrator.features.delivery.requests import approval, deploying, rollbacks, states
 from tests.simulation.swarm import rules
 
@@ -64,7 +64,7 @@ DEFECTS = {
     "earlier-release-is-blamed": Defect(
         rules.UNDOES_EXACTLY, 48, [(crashes, "_began_later", _NEVER), (crashes, "_running", _still_has_revisions)]
     ),
-    "one-way-is-forgotten": Defect(rules.WAY_BACK, 12, [(History, "one_way_since", _returning(None))]),
+    "one-way-is-forgotten": Defect(rules.WAY_BACK, 12, [(ReleaseHistory, "one_way_since", _returning(None))]),
     "secret-of-update-is-removed": Defect(rules.WAY_BACK, 15, [(in_use, "_is_updating", _NEVER)]),
     "older-request-undoes-repair": Defect(
         rules.NOTHING_OLDER, 10, [(module, "changed_since", _NOTHING) for module in (approval, deploying)]

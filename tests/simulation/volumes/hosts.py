@@ -12,11 +12,11 @@ from swarm.basics.errors import FailedPrecondition
 from swarm.rules import volume_versions
 from swarm.rules.feature_levels import SUPPORTED
 from swarm.rules.reports import fit_description, is_cut
-from swarm.rules.volume_versions import Source
+from swarm.rules.volume_versions import ContentsSource
 from swarm.v1.types_pb2 import HeldVolume, NodeDescription, Successor, UsedVolume, Volume
 
 from agent.volumes.copies import About, copied_to
-from agent.volumes.history import History
+from agent.volumes.history import VersionHistory
 from agent.volumes.replication.generations import is_succeeded, must_keep, on_primary
 from agent.volumes.replication.reporting import order_for_cutting
 
@@ -32,7 +32,7 @@ class Disk:
     directories: dict[str, Files] = field(default_factory=dict)  # by path
 
 
-class Notes(History):
+class Notes(VersionHistory):
     """The agent's notes, in memory."""
 
     def __init__(self, disk: Disk, rng: random.Random) -> None:
@@ -89,14 +89,14 @@ class Host:
         was_put_back = (own is None or not own.volume_id) and disk.volumes.get(name)
         if volume.home.filled and not (self.is_primary(volume) or was_put_back):
             raise FailedPrecondition("the volume is missing")
-        source = Source.OWN if volume.home.filled else volume_versions.choose(volume, own, kept and kept[0])
-        taken = own if source is Source.OWN and own is not None and name in disk.volumes else About()
-        if source is not Source.OWN:
+        source = ContentsSource.OWN if volume.home.filled else volume_versions.choose(volume, own, kept and kept[0])
+        taken = own if source is ContentsSource.OWN and own is not None and name in disk.volumes else About()
+        if source is not ContentsSource.OWN:
             self.remove(name)
             disk.copies.pop(name, None)
-        if source is Source.COPY:
+        if source is ContentsSource.COPY:
             taken, disk.volumes[name], disk.used_at[name] = kept[0], kept[1], now
-        disk.notes[name] = on_primary(taken, volume, epoch, is_copy=source is Source.COPY)
+        disk.notes[name] = on_primary(taken, volume, epoch, is_copy=source is ContentsSource.COPY)
         if name in disk.volumes and not disk.notes[name].version.branches:
             self.history.before_writes(name)
 

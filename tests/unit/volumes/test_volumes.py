@@ -30,7 +30,7 @@ from agent.host.layout import Directories
 from agent.services.volumes import NodeVolumesService
 from agent.volumes import store
 from agent.volumes.copies import About, write_about
-from agent.volumes.history import History
+from agent.volumes.history import VersionHistory
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.store import VolumeStore
 from orchestrator.api.listing import MAX_PAGE
@@ -372,7 +372,7 @@ def test_a_down_node_is_not_asked(swarm: Swarm) -> None:
     assert 'node "w1" does not answer: it is down' in swarm.run("volume", "ls").errors
 
 
-@pytest.mark.parametrize("step", [(VolumeStore, "keep"), (VolumeStore, "_touch"), (History, "restored")])
+@pytest.mark.parametrize("step", [(VolumeStore, "keep"), (VolumeStore, "_touch"), (VersionHistory, "restored")])
 def test_a_restore_on_a_full_disk_loses_no_files(swarm: Swarm, step: tuple[type, str]) -> None:
     path = swarm.make("w1", "data")
     archive = swarm.run("volume", "backup", "data").output

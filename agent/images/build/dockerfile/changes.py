@@ -9,7 +9,7 @@ from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.instruction import located
 from swarm.builds.dockerfile.limits import Budget
 from swarm.builds.dockerfile.parsing import read_instructions
-from swarm.builds.dockerfile.reading import Reader, decode
+from swarm.builds.dockerfile.reading import DockerfileReader, decode
 
 from agent.images.build.dockerfile.settings import SETTINGS
 from agent.images.build.dockerfile.state import State
@@ -21,7 +21,7 @@ _FILE = "--change"
 
 def apply_changes(config: Mapping[str, Any], changes: Sequence[str]) -> dict[str, Any]:
     """The `config` object of an image after the changes. Raises InvalidArgument."""
-    reader = Reader(decode("\n".join(changes).encode(errors="surrogatepass"), _FILE), _FILE)
+    reader = DockerfileReader(decode("\n".join(changes).encode(errors="surrogatepass"), _FILE), _FILE)
     state = State(Scratch(), "", dict(config), reader.escape, Budget())
     for instruction in read_instructions(reader):
         with located(instruction.location):

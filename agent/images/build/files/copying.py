@@ -27,7 +27,7 @@ from agent.images.build.graph import Copy, MakeDirectory, Selection, Text
 _PIECE = 16 << 20  # between two checkpoints
 
 
-class Place(NamedTuple):
+class CopyDestination(NamedTuple):
     """What a copy reads from the tree below it. Its own files may change both, for example with another /etc/passwd."""
 
     destination: str
@@ -45,17 +45,17 @@ async def copy(operation: Copy, sources: Sequence[Path], target: Path) -> None:
                 await unpacking.unpack(archive, target / destination, copier.owner, operation.mode)
 
 
-async def place_of_patch(operation: Copy, below: Path) -> Place:
+async def place_of_patch(operation: Copy, below: Path) -> CopyDestination:
     """`below` is the tree without the base. Raises SwarmError."""
 
-    def work(_: Checkpoint) -> Place:
-        return Place(follow(str(below), clean(operation.destination)), _owner(operation, below))
+    def work(_: Checkpoint) -> CopyDestination:
+        return CopyDestination(follow(str(below), clean(operation.destination)), _owner(operation, below))
 
     with file_errors([below]):
         return await in_thread(work)
 
 
-async def copy_patch(operation: Copy, patch: Patch, place: Place, source: Path, target: Path) -> None:
+async def copy_patch(operation: Copy, patch: Patch, place: CopyDestination, source: Path, target: Path) -> None:
     """Like `copy`, if `target` has the base of the patch."""
 
     def work(checkpoint: Checkpoint) -> None:

@@ -85,7 +85,7 @@ class Digests:
                     return None
                 size = status.st_size if stat.S_ISREG(status.st_mode) else 0
                 details = f"{status.st_uid} {status.st_gid} {'-' if ignore_times else status.st_mtime_ns} {content}"
-                found[name] = patches.File(status.st_mode, size, first, details)
+                found[name] = patches.PatchFile(status.st_mode, size, first, details)
             return found if patches.size_of(found.values()) >= patches.MIN_BYTES else None
 
         with file_errors([root]):

@@ -23,7 +23,7 @@ MAX_FILES = 250_000  # two listings are in memory, with about 300 bytes for each
 _BYTES_PER_FILE = 4096
 
 
-class File(NamedTuple):
+class PatchFile(NamedTuple):
     mode: int
     size: int  # 0 unless it is a regular file
     first_name: str  # of its hard links, if that is another one
@@ -34,7 +34,7 @@ class File(NamedTuple):
         return stat.S_IFMT(self.mode)
 
 
-Listing = dict[str, File]  # by their paths in the copied directory, parents first
+Listing = dict[str, PatchFile]  # by their paths in the copied directory, parents first
 
 
 class Patch(NamedTuple):
@@ -42,7 +42,7 @@ class Patch(NamedTuple):
     size: int
 
 
-def size_of(files: Iterable[File]) -> int:
+def size_of(files: Iterable[PatchFile]) -> int:
     """About the bytes that they take on a disk."""
     return sum(file.size + _BYTES_PER_FILE for file in files)
 
@@ -98,6 +98,6 @@ def write_listing(listing: Listing, path: Path) -> None:
 def read_listing(path: Path) -> Listing | None:
     """Returns None if it is missing or damaged. Blocks."""
     try:
-        return {name: File(*fields) for name, fields in json.loads(path.read_bytes()).items()}
+        return {name: PatchFile(*fields) for name, fields in json.loads(path.read_bytes()).items()}
     except (OSError, ValueError, TypeError, AttributeError):
         return None

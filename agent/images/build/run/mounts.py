@@ -12,12 +12,12 @@ from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.host import durable
 
 from agent.images.build import graph
-from agent.images.build.cache import BuildCache, Entry
+from agent.images.build.cache import BuildCache, CacheEntry
 from agent.images.build.client import BuildClient
 from agent.images.build.files import roots
 from agent.images.build.keys import mount_key
 from agent.images.build.retention import CACHE_MOUNT
-from agent.images.build.sources import Sources
+from agent.images.build.sources import BuildSources
 from agent.images.storage.rootfs import copy_tree
 from agent.runtime.interface import BindMount, TmpfsMount
 
@@ -25,7 +25,7 @@ from agent.runtime.interface import BindMount, TmpfsMount
 class RunMounts:
     """The mounts of one build."""
 
-    def __init__(self, cache: BuildCache, sources: Sources, client: BuildClient) -> None:
+    def __init__(self, cache: BuildCache, sources: BuildSources, client: BuildClient) -> None:
         self._cache = cache
         self._sources = sources
         self._client = client
@@ -86,7 +86,7 @@ class RunMounts:
         # All steps take their locks in the same order, so that no two wait for each other.
         for key in sorted({key for mount, key in keys.items() if mount.sharing == "locked"}):
             await stack.enter_async_context(self._cache.lock(f"locked {key}"))
-        entries: dict[str, Entry] = {}
+        entries: dict[str, CacheEntry] = {}
         for mount, key in keys.items():
             if key not in entries:
                 entries[key] = await self._cache_entry(mount, key)
@@ -94,7 +94,7 @@ class RunMounts:
                 await asyncio.to_thread(durable.sync, entries[key].directory)
         return [_bind(entries[key].files, mount.target, read_only=mount.read_only) for mount, key in keys.items()]
 
-    async def _cache_entry(self, mount: graph.CacheMount, key: str) -> Entry:
+    async def _cache_entry(self, mount: graph.CacheMount, key: str) -> CacheEntry:
         async with self._cache.lock(key):
             if entry := self._cache.take(key, unused=mount.sharing == "private"):
                 return entry

@@ -80,7 +80,7 @@ class IncomingList:
             self._limits.check(files=self._count, list_bytes=len(self.listing))
 
 
-class Changes(NamedTuple):
+class ListingChanges(NamedTuple):
     removed: list[FileEntry]  # of the old list; files come before their directory
     added: list[int]  # positions in the new list. A changed file is removed and added
 
@@ -114,7 +114,7 @@ def _refusal(entry: FileEntry, problem: str) -> InvalidArgument:
     return InvalidArgument(f"{os.fsdecode(entry.path[:200])!r} in the build context {problem}")
 
 
-def changes(old: Sequence[FileEntry], new: Sequence[FileEntry]) -> Changes:
+def changes(old: Sequence[FileEntry], new: Sequence[FileEntry]) -> ListingChanges:
     """What turns a copy of `old` into one of `new`. Directories stay, even if their mode or time differs."""
     left = {entry.path: entry for entry in old}
     added = []
@@ -124,7 +124,7 @@ def changes(old: Sequence[FileEntry], new: Sequence[FileEntry]) -> Changes:
             del left[entry.path]
         else:
             added.append(position)
-    return Changes(list(reversed(left.values())), added)
+    return ListingChanges(list(reversed(left.values())), added)
 
 
 def forget_content(entry: FileEntry) -> None:

@@ -50,7 +50,7 @@ FROZEN_READ = 0.02  # seconds after which a freeze reads no further busy pieces
 FROZEN_TIMEOUT = 0.5  # seconds for which a freeze waits for a slow disk
 
 
-class Verdict(enum.Enum):
+class ComparisonVerdict(enum.Enum):
     RIGHT = enum.auto()  # or there is nothing to compare with
     WRONG = enum.auto()
     BUSY = enum.auto()
@@ -63,15 +63,15 @@ class Suspect:
     is_busy: bool = False
 
 
-def judge(copy: bytes, before: Reading, after: Reading, frozen: tuple[bytes, bytes] | None = None) -> Verdict:
+def judge(copy: bytes, before: Reading, after: Reading, frozen: tuple[bytes, bytes] | None = None) -> ComparisonVerdict:
     """Judges the checksum of a piece in the `copy` that a round has made. The volume's piece was read `before` and `after`
     that round, and perhaps at both ends of its freeze."""
     if frozen is not None:
         # A writer that is not frozen leaves no instant to compare with. Those on the host are not, nor those with `--before`.
-        return Verdict.WRONG if frozen[0] and frozen[0] == frozen[1] != copy else Verdict.RIGHT
+        return ComparisonVerdict.WRONG if frozen[0] and frozen[0] == frozen[1] != copy else ComparisonVerdict.RIGHT
     if not after.checksum or copy in (before.checksum, after.checksum):
-        return Verdict.RIGHT
-    return Verdict.WRONG if before == after else Verdict.BUSY
+        return ComparisonVerdict.RIGHT
+    return ComparisonVerdict.WRONG if before == after else ComparisonVerdict.BUSY
 
 
 @dataclass(eq=False)
@@ -245,8 +245,8 @@ class Comparison:
         # As rsync reads: if only the page cache still has the right bytes, the copy has them too, and must keep them.
         for piece, reading in zip(unmatched, await self._read(unmatched, cached=True), strict=True):
             verdict = judge(copy[piece], suspects[piece].reading, reading, self._frozen.get(piece))
-            if verdict is not Verdict.RIGHT:
-                left[piece] = Suspect(reading, self.clock.monotonic(), is_busy=verdict is Verdict.BUSY)
+            if verdict is not ComparisonVerdict.RIGHT:
+                left[piece] = Suspect(reading, self.clock.monotonic(), is_busy=verdict is ComparisonVerdict.BUSY)
         return left
 
     def _with_differences(self, new: Sequence[bytes], differing: int) -> ComparisonRecord:

@@ -42,7 +42,7 @@ def top(context: typer.Context, target: ContainerOrTask, *, node: OnNode = "") -
     client = session(context)
     if found := container_named(client, node, target):
         check_running(found[1])
-    response = Usage(client, node, [target]).sample(processes=True)
+    response = UsageReader(client, node, [target]).sample(processes=True)
     for notice in response.notices:
         output.note(notice)
     rows = [
@@ -81,7 +81,7 @@ def stats(
     options: StatsFlags,
 ) -> None:
     """Show the resource usage of running tasks and containers: CPU, memory, network, disk and processes."""
-    usage = Usage(session(context), options.node, targets or [])
+    usage = UsageReader(session(context), options.node, targets or [])
     if options.format == "table" and output.is_terminal():
         before = _first_table(usage, clear=not options.no_stream)
         if options.no_stream:
@@ -107,7 +107,7 @@ def stats(
         before = now
 
 
-def _first_table(usage: Usage, *, clear: bool) -> inside.LookResponse:
+def _first_table(usage: UsageReader, *, clear: bool) -> inside.LookResponse:
     """Prints the rows of each node as soon as it has sent both samples. Returns the second sample."""
     now = inside.LookResponse()
     with closing(usage.parts()) as earlier:
@@ -132,7 +132,7 @@ def _first_table(usage: Usage, *, clear: bool) -> inside.LookResponse:
     return now
 
 
-class Usage:
+class UsageReader:
     """The resource usage of the targets: containers of one host, and tasks. Without targets: all tasks, and all
     containers of the host."""
 

@@ -15,7 +15,7 @@ from swarm.v1.overview_pb2 import Forecast, ForecastRequest
 from orchestrator.cli import completion
 from orchestrator.cli.commands.maintenance.common import MaintenanceFlags, read_forecast, read_state
 from orchestrator.cli.commands.service.rebalance import RebalanceFlags, move_tasks
-from orchestrator.cli.commands.swarm.upgrade import Managers, SshDestinations, destinations
+from orchestrator.cli.commands.swarm.upgrade import ManagerCalls, SshDestinations, destinations
 from orchestrator.cli.formatting.plans import show
 from orchestrator.cli.invocation import session
 from orchestrator.cli.progress.flags import show_warnings
@@ -27,7 +27,7 @@ from orchestrator.servers.maintenance import boots
 from orchestrator.servers.maintenance.reboots import Reboots, down_with, downtime, in_order, is_done
 from orchestrator.servers.maintenance.waiting import Waiter
 from orchestrator.servers.remote import each, fail
-from orchestrator.servers.upgrade.plan import Swarm
+from orchestrator.servers.upgrade.plan import ListedSwarm
 from orchestrator.servers.upgrade.rollout import Reached, reach
 from orchestrator.wording.words import plural
 
@@ -65,14 +65,14 @@ def reboot(
     if not client.may_change():
         raise PermissionDenied("only administrators can reboot nodes")
     named = {get_node(client.control(), resolve_self(client.control(), one)).id for one in nodes or ()}
-    swarm = Managers(context).read()
+    swarm = ManagerCalls(context).read()
     with reach(swarm, options.ssh or (), destinations(target, swarm), force=options.force, only=named) as reached:
         swarm = replace(swarm, nodes=[node for node in swarm.nodes if options.all_ or node.id in named])
         show_warnings(f"ssh does not reach {node.name}" for node in swarm.nodes if node.id not in reached.servers)
         _run(context, swarm, reached, options, timeout)
 
 
-def _run(context: typer.Context, swarm: Swarm, reached: Reached, options: RebootFlags, timeout: float) -> None:
+def _run(context: typer.Context, swarm: ListedSwarm, reached: Reached, options: RebootFlags, timeout: float) -> None:
     def forecast(node_id: str) -> Forecast:
         return read_forecast(context, ForecastRequest(reboot=node_id))
 
@@ -94,7 +94,7 @@ def _run(context: typer.Context, swarm: Swarm, reached: Reached, options: Reboot
     if not options.is_confirmed():
         return
     accepted = {name for one in forecasts.values() for name in down_with(one)}
-    key, state = Managers(context).unlock_key() if swarm.autolock else "", partial(read_state, context)
+    key, state = ManagerCalls(context).unlock_key() if swarm.autolock else "", partial(read_state, context)
     with HostProgress(node.name for node in nodes) as progress:
         waiter = Waiter(progress.say, timeout)
         Reboots(reached.servers, found, state, forecast, accepted, waiter, key, options.force).run(nodes)

@@ -31,7 +31,7 @@ from orchestrator.servers.maintenance.replacement import is_down
 from orchestrator.servers.maintenance.shortages import new_shortages
 from orchestrator.servers.maintenance.waiting import SETTLE_TIME, Waiter
 from orchestrator.servers.remote import fail
-from orchestrator.servers.setup.checks import Swarm
+from orchestrator.servers.setup.checks import JoinedSwarm
 from orchestrator.servers.setup.wishes import MANAGER, WORKER, Wish, parse_wish
 from orchestrator.wording.objects import identity_of, name_of
 
@@ -76,7 +76,7 @@ def replace(
     show_warnings(each.problem for each in read_state(context, new.id).shortages)
 
 
-def _join(context: typer.Context, swarm: Swarm, reference: str, host: str, options: ReplaceFlags) -> types.Node:
+def _join(context: typer.Context, swarm: JoinedSwarm, reference: str, host: str, options: ReplaceFlags) -> types.Node:
     """The server joins as a paused worker, so that it gets no tasks before it has its labels."""
     if (wish := parse_wish(host, Wish())).availability or (wish.role and not wish.behind_nat):
         raise InvalidArgument(f"{host}: the new host takes the old one's place; leave out role and availability")
@@ -106,7 +106,7 @@ def _join(context: typer.Context, swarm: Swarm, reference: str, host: str, optio
 
 
 def _agree(
-    context: typer.Context, swarm: Swarm, old: types.Node | None, new: types.Node, options: ReplaceFlags
+    context: typer.Context, swarm: JoinedSwarm, old: types.Node | None, new: types.Node, options: ReplaceFlags
 ) -> None:
     """Shows the plan and asks. Ends a dry run."""
     if old is not None:

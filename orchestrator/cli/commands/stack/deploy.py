@@ -23,7 +23,7 @@ from orchestrator.cli.commands.stack.images import Built, build_images, check_im
 from orchestrator.cli.commands.stack.manual_changes import undone_changes
 from orchestrator.cli.commands.stack.submitting import (
     WITHOUT_REGISTRY,
-    Attempt,
+    DeploymentAttempt,
     failure_of,
     recording_failure,
     submit,
@@ -46,7 +46,7 @@ from orchestrator.stacks.checks import left_over, left_over_warnings, line_refus
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, execute, leave_timeout, refuse
 from orchestrator.stacks.hooks import drop_phases
 from orchestrator.stacks.model import CurrentObjects, Stack
-from orchestrator.stacks.plan import Plan, plan
+from orchestrator.stacks.plan import StackPlan, plan
 from orchestrator.stacks.replicas import keep_replicas
 
 _ABOUT_ROLES = (
@@ -88,7 +88,7 @@ def deploy(context: typer.Context, name: ProjectName = "", *, options: DeployFla
 
     A service starts when those that it depends on run and are healthy.
     """
-    attempt = Attempt(name)
+    attempt = DeploymentAttempt(name)
     with recording_failure(context, attempt, is_request=not options.rehearse_only):
         wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
         stack = read_stack(
@@ -101,12 +101,12 @@ def deploy_stack(
     context: typer.Context,
     stack: Stack,
     options: DeployFlags,
-    attempt: Attempt | None = None,
+    attempt: DeploymentAttempt | None = None,
     *,
     needs_registry: bool = False,
 ) -> None:
     """All steps after the files were read. `needs_registry` is as in `DeployStackRequest`."""
-    attempt = attempt or Attempt()
+    attempt = attempt or DeploymentAttempt()
     attempt.failure = "it was refused"
     asked, made = clone_request(options, stack), session(context)
     managers = made.control()
@@ -187,7 +187,7 @@ def _logins(managers: Managers, stack: Stack) -> dict[str, types.LoginSpec | Non
 
 
 def _warnings(
-    managers: Managers, stack: Stack, planned: Plan, current: CurrentObjects, options: DeployFlags
+    managers: Managers, stack: Stack, planned: StackPlan, current: CurrentObjects, options: DeployFlags
 ) -> list[str]:
     found = [*planned.warnings, *([] if options.prune else left_over_warnings(stack, current))]
     if not options.rehearse_only:
@@ -198,7 +198,7 @@ def _warnings(
 
 def _plan_again(
     managers: Managers, stack: Stack, current: CurrentObjects, options: DeployFlags, *, shown: list[str]
-) -> Plan:
+) -> StackPlan:
     """Refuses and warns about what has changed since the first plan."""
     planned = plan(stack, current, prune=options.prune)
     refuse(planned.refusals, NOTHING_DEPLOYED)
@@ -216,7 +216,9 @@ def _complete(
         asked.policy.SetInParent()
 
 
-def _check_first(managers: Managers, stack: Stack, planned: Plan, current: CurrentObjects, *, builds: bool) -> None:
+def _check_first(
+    managers: Managers, stack: Stack, planned: StackPlan, current: CurrentObjects, *, builds: bool
+) -> None:
     names = [name for build in stack.builds for name in (build.image, *build.tags)] if builds else []
     checked = check_with_managers(managers, stack, planned, names)
     refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)

@@ -27,7 +27,7 @@ from orchestrator.client.stacks.current import check_with_managers, read_current
 from orchestrator.stacks.checks import left_over, line_refusals, policy_refusals
 from orchestrator.stacks.hooks import drop_phases, keep_order
 from orchestrator.stacks.model import KINDS, CurrentObjects, Kind, Stack
-from orchestrator.stacks.plan import Create, Plan, Remove, Step, Update, plan, removals
+from orchestrator.stacks.plan import Create, Remove, StackPlan, Step, Update, plan, removals
 from orchestrator.stacks.replicas import keep_replicas
 from orchestrator.wording.spec_diff import changed_fields
 
@@ -89,7 +89,7 @@ def _policy_lines(stored: stacks.Stack, new: stacks.ReleasePolicy) -> Iterator[s
             yield f"  ~ {_POLICY_KEYS.get(field, field)}"
 
 
-def _checked(managers: Managers, stack: Stack, planned: Plan) -> control.CheckStackResponse:
+def _checked(managers: Managers, stack: Stack, planned: StackPlan) -> control.CheckStackResponse:
     """The managers' check of the stack. If the user may not ask for it, secrets count as unchanged."""
     try:
         return check_with_managers(managers, stack, planned)

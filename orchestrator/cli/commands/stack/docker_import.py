@@ -22,7 +22,7 @@ from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.docker_swarm import DockerSwarm, StackFiles, stacks_of
 from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
-from orchestrator.stacks.compose.project_files import Files
+from orchestrator.stacks.compose.project_files import FileAccess
 
 API = "/v1.41"  # the first version with jobs; all later engines answer it too, up to those of 2026
 TIMEOUT = 30.0  # seconds for each read
@@ -80,7 +80,9 @@ def _deploy_problems(directory: Path, name: str, stack: StackFiles) -> list[str]
     problems = Problems()
     workspace = Workspace(directory.absolute(), {}, read_text_if_there)
     try:
-        converted(load([COMPOSE_FILE], workspace, problems, name=name), {}, Files(lambda path: b"a secret"), problems)
+        converted(
+            load([COMPOSE_FILE], workspace, problems, name=name), {}, FileAccess(lambda path: b"a secret"), problems
+        )
     except InvalidArgument as error:
         return [*str(error).splitlines(), *problems.warnings]
     return problems.warnings

@@ -12,11 +12,11 @@ from swarm.text.escaping import visible
 from orchestrator.cli.invocation import Managers
 from orchestrator.client.stacks.current import check_with_managers
 from orchestrator.stacks.model import CurrentObjects, Stack
-from orchestrator.stacks.plan import Plan
+from orchestrator.stacks.plan import StackPlan
 
 
 def confirm_empty_volumes(
-    managers: Managers, stack: Stack, planned: Plan, current: CurrentObjects, agreed: Sequence[str] = ()
+    managers: Managers, stack: Stack, planned: StackPlan, current: CurrentObjects, agreed: Sequence[str] = ()
 ) -> Sequence[str]:
     """Asks on a terminal, unless the user has `agreed` to the same. Returns what they have agreed to.
 

@@ -21,7 +21,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli.invocation import Managers
 from orchestrator.client.stacks.current import check_with_managers
 from orchestrator.stacks.model import CurrentObjects, Stack
-from orchestrator.stacks.plan import Create, Plan, Step, Update
+from orchestrator.stacks.plan import Create, StackPlan, Step, Update
 from orchestrator.stacks.states import has_served, is_finished
 from orchestrator.wording.spec_diff import HIDDEN, Difference, differences
 
@@ -29,7 +29,7 @@ WIDTH = 80
 
 
 def undone_changes(
-    managers: Managers, stack: Stack, planned: Plan, current: CurrentObjects, *, resolves: bool = True
+    managers: Managers, stack: Stack, planned: StackPlan, current: CurrentObjects, *, resolves: bool = True
 ) -> list[str]:
     """One warning, or none. `resolves`: the deployment looks up or builds the images again."""
     if not _may_undo(stack, planned, current):
@@ -53,7 +53,7 @@ def undone_changes(
     return ["\n".join(["deploying these files undoes manual changes:", *wrapped])] if lines else []
 
 
-def _may_undo(stack: Stack, planned: Plan, current: CurrentObjects) -> bool:
+def _may_undo(stack: Stack, planned: StackPlan, current: CurrentObjects) -> bool:
     """False saves a round trip: the stack is new, or runs as its files say."""
 
     def differs(step: Step) -> bool:
@@ -101,7 +101,7 @@ def _changed_files(history: control.GetStackResponse) -> set[str]:
 
 
 def _of_services(
-    history: control.GetStackResponse, stack: Stack, planned: Plan, current: CurrentObjects, *, resolves: bool
+    history: control.GetStackResponse, stack: Stack, planned: StackPlan, current: CurrentObjects, *, resolves: bool
 ) -> Iterator[str]:
     names = {network.id: network.spec.name for network in current.networks}
     for step in planned.steps:

@@ -20,7 +20,7 @@ from orchestrator.cli.invocation import Managers
 from orchestrator.client.calls import listed
 from orchestrator.client.objects import list_services
 from orchestrator.client.stacks.current import of_stack
-from orchestrator.stacks.compose.project_files import MAX_FILES, PREFIX, Deployed, Files
+from orchestrator.stacks.compose.project_files import MAX_FILES, PREFIX, Deployed, FileAccess
 from orchestrator.stacks.copied_sources import is_copied
 from orchestrator.stacks.model import Build
 
@@ -28,8 +28,8 @@ from orchestrator.stacks.model import Build
 SKIPPED = frozenset({".git", ".gitkeep", ".gitignore", ".venv", "__pycache__", ".DS_Store", "Thumbs.db"})
 
 
-def user_files() -> Files:
-    return Files(read_content, find_files, lambda path: read_limited(Path(path), MAX_UNPACKED_BYTES), _left_out)
+def user_files() -> FileAccess:
+    return FileAccess(read_content, find_files, lambda path: read_limited(Path(path), MAX_UNPACKED_BYTES), _left_out)
 
 
 def read_deployed(managers: Managers, stack: str) -> Deployed:
@@ -47,7 +47,7 @@ def read_deployed(managers: Managers, stack: str) -> Deployed:
 
 
 def find_files(path: str, hidden: Collection[str] = ()) -> dict[str, int]:
-    """See `Files.find`."""
+    """See `FileAccess.find`."""
     here = Path(path)
     try:
         if here.is_dir():
@@ -81,7 +81,7 @@ def _raised(error: OSError) -> None:
 
 
 def _left_out(build: Build, source: str, target: str) -> list[str] | None:
-    """See `Files.left_out`."""
+    """See `FileAccess.left_out`."""
     root, top = Path(build.context), Path(source)
     if not top.is_relative_to(root) or not top.is_dir():
         return None

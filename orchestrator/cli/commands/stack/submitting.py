@@ -28,7 +28,7 @@ WITHOUT_REGISTRY = "add `--resolve-image changed` to keep the running versions"
 
 
 @dataclass
-class Attempt:
+class DeploymentAttempt:
     """How far a deployment has come. The history gets `failure`, because an error may quote the user's variables."""
 
     stack: str = ""
@@ -36,7 +36,7 @@ class Attempt:
 
 
 @contextmanager
-def recording_failure(context: typer.Context, attempt: Attempt, *, is_request: bool) -> Iterator[None]:
+def recording_failure(context: typer.Context, attempt: DeploymentAttempt, *, is_request: bool) -> Iterator[None]:
     """So `deploy || stack rollback` keeps the good release. The leader records the failures of pushes itself."""
     try:
         yield

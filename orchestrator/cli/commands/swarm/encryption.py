@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
 from swarm.basics.names import VXLAN_PORT, WIREGUARD_PORTS, some_of
-from swarm.network.mesh import WIREGUARD_OVERHEAD, Phase, phase_of
+from swarm.network.mesh import WIREGUARD_OVERHEAD, MeshPhase, phase_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -49,7 +49,7 @@ def rotate_keys(
     def has_ended(cluster: types.Cluster) -> bool:
         if not cluster.HasField("mesh"):
             raise FailedPrecondition("encryption was turned off during the rotation")
-        return cluster.mesh.rotations >= wanted and phase_of(cluster.mesh.step) is Phase.STEADY
+        return cluster.mesh.rotations >= wanted and phase_of(cluster.mesh.step) is MeshPhase.STEADY
 
     edit_cluster(managers, ask)
     if detach:
@@ -92,7 +92,7 @@ def _wait(managers: Managers, is_done: Callable[[types.Cluster], bool], what: st
                 f"{what} still waits for {names}, and continues in the background; `swarmctl status` says what to do"
             )
         line = f"Waiting for {names}…"
-        if idle >= HINT_DELAY and phase_of(response.cluster.mesh.step) is Phase.LEARN:
+        if idle >= HINT_DELAY and phase_of(response.cluster.mesh.step) is MeshPhase.LEARN:
             line += " The UDP port of the new keys may be closed; `swarmctl doctor` tests it."
         if idle >= PROGRESS_DELAY and line != shown:
             shown = line

@@ -36,9 +36,9 @@ from orchestrator.servers import hosts
 from orchestrator.servers.package.choice import Packages
 from orchestrator.servers.remote import Server, connected, each, fail
 from orchestrator.servers.setup import ports, steps
-from orchestrator.servers.setup.checks import Swarm, manager_warnings, network_warnings, warnings
+from orchestrator.servers.setup.checks import JoinedSwarm, manager_warnings, network_warnings, warnings
 from orchestrator.servers.setup.choices import choose_pool
-from orchestrator.servers.setup.plan import Plan, first_manager, plan
+from orchestrator.servers.setup.plan import SetupPlan, first_manager, plan
 from orchestrator.servers.setup.probes import peers_of, probe
 from orchestrator.servers.setup.wishes import MANAGER, WORKER, Wish, parse_wish
 from orchestrator.validation.clusters import check_cluster_spec
@@ -66,7 +66,7 @@ def init(context: typer.Context, options: InitFlags) -> None:
     founder = next(server for server, wish in setup.wishes.items() if wish == first)
     root.obj = Target(host=founder.address)
     with setup.logged_in():
-        swarm = Swarm(setup.packages.version, data_path_port=spec.data_path_port, encrypted=True, firewall=True)
+        swarm = JoinedSwarm(setup.packages.version, data_path_port=spec.data_path_port, encrypted=True, firewall=True)
         if founder not in setup.facts:
             fail(setup.refused, REFUSED)
         if setup.facts[founder].role == MANAGER:
@@ -168,7 +168,7 @@ class Setup:
         self.progress = HostProgress(names)
         self.facts: dict[Server, hosts.Facts] = {}
         self.refused: dict[Server, SwarmError] = {}
-        self.plans: dict[Server, Plan] = {}
+        self.plans: dict[Server, SetupPlan] = {}
         self.nodes: dict[Server, str] = {}  # the node ids of the members
 
     @contextmanager
@@ -181,7 +181,7 @@ class Setup:
             self.refused = unreachable | silent
             yield
 
-    def keep_workers(self, swarm: Swarm, context_name: str) -> None:
+    def keep_workers(self, swarm: JoinedSwarm, context_name: str) -> None:
         """A worker's host must not get the managers' token by reporting that it is new, unless the user names that role."""
         known = contexts.read(context_name).nodes if context_name in contexts.names() else {}
         workers = {destination for node_id, destination in known.items() if swarm.role_of(node_id) == WORKER}
@@ -189,7 +189,7 @@ class Setup:
             if server.name in workers and not wish.role:
                 self.wishes[server] = wish._replace(role=WORKER)
 
-    def decide(self, swarm: Swarm, *, dry_run: bool) -> bool:
+    def decide(self, swarm: JoinedSwarm, *, dry_run: bool) -> bool:
         """Shows the plan, and returns whether to carry it out. Raises SwarmError if a host cannot take part."""
         if not self.refused:
             for line in ports.listing(swarm):
@@ -232,7 +232,7 @@ class Setup:
             output.line("This was a dry run: nothing was changed.")
         return not dry_run
 
-    def _probe(self, swarm: Swarm, plans: Mapping[Wish, Plan]) -> dict[Wish, str]:
+    def _probe(self, swarm: JoinedSwarm, plans: Mapping[Wish, SetupPlan]) -> dict[Wish, str]:
         if self.refused:  # the addresses may change once all hosts take part
             return {}
         reasons, failures = each(
@@ -241,7 +241,7 @@ class Setup:
         fail(failures, REFUSED)
         return {self.wishes[server]: reason for server, reason in reasons.items() if reason}
 
-    def _try_ports(self, swarm: Swarm) -> None:
+    def _try_ports(self, swarm: JoinedSwarm) -> None:
         senders = ports.senders(self.plans, swarm)
         blocked, unknown = each(
             list(senders), lambda one: ports.blocked(senders[one], one, ports.needed(self.plans[one], swarm))
@@ -374,7 +374,7 @@ class Setup:
         contexts.write(name, old._replace(host=host, swarm=swarm_id, nodes=nodes))
 
 
-def _work(one: Plan) -> str:
+def _work(one: SetupPlan) -> str:
     return "install, join" if one.installs else "join" if one.joins else "nothing"
 
 
@@ -382,11 +382,11 @@ def _cluster(managers: Managers) -> types.Cluster:
     return managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster
 
 
-def read_swarm(managers: Managers) -> Swarm:
+def read_swarm(managers: Managers) -> JoinedSwarm:
     info = managers.call(lambda stub: stub.GetInfo, control.GetInfoRequest())
     nodes = list_nodes(managers)
     cluster = _cluster(managers)
-    return Swarm(
+    return JoinedSwarm(
         info.version,
         info.cluster_id,
         nodes,

@@ -95,7 +95,7 @@ def upgrade(context: typer.Context, *, options: UpgradeFlags) -> None:
     target: Target = context.find_root().obj
     if not session(context).may_change():
         raise PermissionDenied("a viewer cannot upgrade the swarm; use an administrator's certificate")
-    managers = Managers(context)
+    managers = ManagerCalls(context)
     swarm = managers.read()
     if options.finish:
         _finish(managers, swarm, timeout, dry_run=options.dry_run)
@@ -111,7 +111,7 @@ def upgrade(context: typer.Context, *, options: UpgradeFlags) -> None:
         spare = [
             reached.servers[node.id].address for node in swarm.nodes if node.is_manager and node.id in reached.servers
         ]
-        command = _Command(Managers(context, spare), swarm, reached, options, parallelism, timeout)
+        command = _Command(ManagerCalls(context, spare), swarm, reached, options, parallelism, timeout)
         if swarm.autolock:
             _warn_of_readable_snapshots(list(reached.servers.values()))
         if not options.dry_run:
@@ -123,18 +123,18 @@ def upgrade(context: typer.Context, *, options: UpgradeFlags) -> None:
 
 
 @dataclass(frozen=True)
-class Managers:
+class ManagerCalls:
     """Each call has its own session, because it may run on any thread."""
 
     context: typer.Context
     spare: Sequence[str] = ()  # ssh addresses of the managers, in case the context's own does not return
 
-    def read(self) -> plan.Swarm:
+    def read(self) -> plan.ListedSwarm:
         with closing(new_session(self.context)) as client:
             cluster, pages = cluster_of(client.control()), list(listed(client.control(), lambda stub: stub.ListNodes))
         reachable = {member.node_id: member.reachable for member in pages[0].members}
         nodes = [
-            plan.Node(
+            plan.ListedNode(
                 id=node.id,
                 name=name_of(node),
                 address=node.description.address,
@@ -149,7 +149,7 @@ class Managers:
         ]
         unfinished = cluster.spec.labels.get(UPGRADE_LABEL, "")
         level = max(1, cluster.feature_level)
-        return plan.Swarm(cluster.id, nodes, level, unfinished, cluster.spec.autolock, cluster.ca.certificate_pem)
+        return plan.ListedSwarm(cluster.id, nodes, level, unfinished, cluster.spec.autolock, cluster.ca.certificate_pem)
 
     def change(self, edit: Callable[[types.ClusterSpec], None]) -> None:
         errors = []
@@ -187,8 +187,8 @@ class Managers:
 
 @dataclass(frozen=True)
 class _Command:
-    managers: Managers
-    swarm: plan.Swarm
+    managers: ManagerCalls
+    swarm: plan.ListedSwarm
     reached: Reached
     options: UpgradeFlags
     parallelism: int
@@ -233,7 +233,7 @@ class _Command:
             self._run(planned, self.swarm.unfinished, lambda server, step: host.go_back(server, step.directory))
             output.line(f"Rolled back the upgrade to {self.swarm.unfinished}.")
 
-    def _show(self, planned: plan.Plan, changes: Sequence[str] = ()) -> bool:
+    def _show(self, planned: plan.UpgradePlan, changes: Sequence[str] = ()) -> bool:
         """Prints the plan. Returns whether to carry it out."""
         for number, batch in enumerate(planned.batches, start=1):
             for step in batch:
@@ -265,7 +265,7 @@ class _Command:
     def _unlock_key(self) -> str:
         return self.managers.unlock_key() if self.swarm.autolock else ""
 
-    def _run(self, planned: plan.Plan, version: str, switch: Callable[[Server, plan.Step], None]) -> None:
+    def _run(self, planned: plan.UpgradePlan, version: str, switch: Callable[[Server, plan.UpgradeStep], None]) -> None:
         key = self._unlock_key()
         with HostProgress(step.node.name for step in planned.steps) as progress:
             rollout = Rollout(
@@ -281,7 +281,7 @@ def _show_changes(changes: Sequence[str]) -> None:
         output.line(f"* {change}")
 
 
-def _in_lab(managers: Managers, swarm: plan.Swarm, options: UpgradeFlags) -> None:
+def _in_lab(managers: ManagerCalls, swarm: plan.ListedSwarm, options: UpgradeFlags) -> None:
     """A dry run names the changes. Raises FailedPrecondition for any other."""
     way = "run `swarmctl lab kill HOST` and `swarmctl lab start HOST` for one host at a time, which restarts its tasks"
     if options.rollback or not options.dry_run:
@@ -301,7 +301,7 @@ def _warn_of_readable_snapshots(servers: Sequence[Server]) -> None:
         )
 
 
-def _finish(managers: Managers, swarm: plan.Swarm, timeout: float, *, dry_run: bool) -> None:
+def _finish(managers: ManagerCalls, swarm: plan.ListedSwarm, timeout: float, *, dry_run: bool) -> None:
     plan.check_may_finish(swarm)
     level = max(swarm.level, min(node.level for node in swarm.nodes if node.is_manager))
     if dry_run:
@@ -320,7 +320,7 @@ def _finish(managers: Managers, swarm: plan.Swarm, timeout: float, *, dry_run: b
         output.line(f"This client is {VERSION}; nodes run {', '.join(others)}.")
 
 
-def destinations(target: Target, swarm: plan.Swarm) -> dict[str, str]:
+def destinations(target: Target, swarm: plan.ListedSwarm) -> dict[str, str]:
     """For each node, what the context remembers, or else the context's user at the node's address."""
     known = contexts.read(target.context_name)
     first = (target.host or known.host).partition(",")[0]
@@ -329,7 +329,7 @@ def destinations(target: Target, swarm: plan.Swarm) -> dict[str, str]:
     return {node_id: known.nodes.get(node_id) or (f"{user}@{ip}" if user else ip) for node_id, ip in at.items()}
 
 
-def _remember(target: Target, swarm: plan.Swarm, reached: Reached) -> None:
+def _remember(target: Target, swarm: plan.ListedSwarm, reached: Reached) -> None:
     if (name := target.context_name) != contexts.DEFAULT:
         known = contexts.read(name)
         nodes = {**known.nodes, **{node_id: server.name for node_id, server in reached.servers.items()}}

@@ -33,7 +33,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.controllers.disruption import Disruptions
 from orchestrator.core.controllers.modes.mode import Arrangement, Mode
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
-from orchestrator.core.queries.quorums import is_member
+from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.renamed_hosts import may_keep
 from orchestrator.core.queries.team_rules import constraints_of
 from orchestrator.core.queries.update_status import IN_PROGRESS
@@ -90,7 +90,7 @@ def _count_ready(snapshot: Snapshot, node_ids: Iterable[str]) -> int:
 def _stop(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
     """Stops the tasks of these slots. A drain waits while the tasks of other nodes do not serve."""
     disruptions = Disruptions(view, view.keys, view.idle)
-    has_quorum = is_member(view.snapshot, view.service)
+    has_quorum = forms_quorum(view.snapshot, view.service)
     return [
         stop(task)
         for slot in slots

@@ -38,7 +38,7 @@ MAX_ACTIVE = 2000  # tasks of a run at the same time, unless the job sets a limi
 Place = int | str  # a slot's number, or its node
 
 
-class Job(Mode):
+class JobMode(Mode):
     """The common part of both job modes."""
 
     updates_slots = False
@@ -143,7 +143,7 @@ class Job(Mode):
         return any(map(self.has_arrived, slot.tasks))
 
 
-class ReplicatedJob(Job):
+class ReplicatedJob(JobMode):
     name = "replicated-job"
 
     def desired(self, snapshot: Snapshot, service: Service) -> int:
@@ -156,7 +156,7 @@ class ReplicatedJob(Job):
         return service.spec.mode.replicated_job.max_concurrent or MAX_ACTIVE
 
 
-class GlobalJob(Job):
+class GlobalJob(JobMode):
     """Runs one task on every suitable node, including nodes that join during the run."""
 
     name = "global-job"

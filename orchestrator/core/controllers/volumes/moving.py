@@ -23,7 +23,7 @@ from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Node, Task, Volume, VolumeSpe
 from orchestrator.core.controllers.disruption import holding_on
 from orchestrator.core.controllers.volumes.stopping import stop_time, stopping_first
 from orchestrator.core.queries.gaps import gap_ends
-from orchestrator.core.queries.quorums import is_member
+from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.copies import can_receive, demands_on, siblings
 from orchestrator.core.volumes.groups import has_other_files
@@ -113,7 +113,7 @@ def _is_held(snapshot: Snapshot, node: Node, volumes: Sequence[Volume], now: flo
         holding_on(snapshot, task, now, alone=not is_drain)
         for volume in volumes
         for task in _tasks_with(snapshot, volume, node.id)
-        if is_evicted or is_member(snapshot, snapshot.services[task.service_id])
+        if is_evicted or forms_quorum(snapshot, snapshot.services[task.service_id])
     )
 
 

@@ -3,7 +3,7 @@
 These are an endpoint for each network of a task, a service's name and virtual IP, and a peer for each end of a tunnel.
 An endpoint exists as long as its task has addresses and a node and has not ended. So other nodes can program it before
 the task starts, and keep it while the task drains. Routes and published ports lead to it only while `serving` is set. A
-stopping task does not serve, unless it is the last one of its service and a successor is prepared (`Phase.leaving`).
+stopping task does not serve, unless it is the last one of its service and a successor is prepared (`EndpointPhase.leaving`).
 Likewise, a task on an unfit or silent node serves only while no other one does.
 
 While no task of a service serves, its names and virtual IP lead to the endpoints that are `starting`. Some programs must reach
@@ -38,7 +38,7 @@ def is_assigned(task: types.Task) -> bool:
     return bool(task.node_id) and task.status.state >= types.TASK_STATE_ASSIGNED
 
 
-class Phase(NamedTuple):
+class EndpointPhase(NamedTuple):
     """What the state of an assigned task means for the mirrors."""
 
     placed: bool  # it has not ended, so it uses its networks
@@ -50,7 +50,7 @@ class Phase(NamedTuple):
     leaving: bool  # it should stop or its node is suspect, but it could still take connections
 
 
-def phase_of(task: types.Task, *, node_is_live: bool, node_is_suspect: bool = False) -> Phase | None:
+def phase_of(task: types.Task, *, node_is_live: bool, node_is_suspect: bool = False) -> EndpointPhase | None:
     """The phase of a task that names a node. None if it is not assigned yet. A suspect node is unfit or silent."""
     status = task.status
     return _phase(status.state, status.health, task.desired_state, node_is_live, node_is_suspect)
@@ -63,7 +63,7 @@ def _phase(
     desired: types.TaskState.ValueType,
     node_is_live: bool,
     node_is_suspect: bool,
-) -> Phase | None:
+) -> EndpointPhase | None:
     if state < types.TASK_STATE_ASSIGNED:
         return None
     task = types.Task(desired_state=desired, status=types.TaskStatus(state=state, health=health))
@@ -71,7 +71,7 @@ def _phase(
     stopping = placed and not states.is_wanted(task)
     serving = node_is_live and states.is_serving(task)
     is_withdrawn = health == types.HEALTH_STATE_UNHEALTHY
-    return Phase(
+    return EndpointPhase(
         placed=placed,
         starting=placed and desired == types.TASK_STATE_RUNNING and not states.is_serving(task) and not is_withdrawn,
         probing=health == types.HEALTH_STATE_STARTING,
@@ -82,7 +82,7 @@ def _phase(
     )
 
 
-def awaits_health(phase: Phase, revision: types.ServiceRevision | None) -> bool:
+def awaits_health(phase: EndpointPhase, revision: types.ServiceRevision | None) -> bool:
     """Whether the task has yet to pass its health check.
 
     A check of the spec counts before the container starts, so that its first call works. Only the agent knows an image's."""

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from swarm.specs.scheduling.modes import current_replicas
 
-from orchestrator.core.dispatcher.assignments.networks import Group
+from orchestrator.core.dispatcher.assignments.networks import NetworkGroup
 from orchestrator.core.store import Snapshot
 
 log = logging.getLogger(__name__)
@@ -33,7 +33,7 @@ class Threshold(NamedTuple):
             log.warning("%s=%s is ignored; write it as NODES,TASKS, for example 100,64", VARIABLE, text)
         return cls()
 
-    def large_size(self, snapshot: Snapshot, group: Group) -> int:
+    def large_size(self, snapshot: Snapshot, group: NetworkGroup) -> int:
         """The number of tasks if the service is large, or else 0.
 
         A large service stays large down to half of the threshold, so that updates do not switch it back and forth.

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from orchestrator.core.dispatcher.assignments import wire
-from orchestrator.core.dispatcher.assignments.samples import Reader
+from orchestrator.core.dispatcher.assignments.samples import SampleReader
 from orchestrator.core.dispatcher.assignments.wire import Fragments
 
 
@@ -19,7 +19,7 @@ class MirrorDiff:
     all_nodes: Fragments = field(default_factory=dict)  # changes of the ingress network, peers and the mesh
     nodes: dict[str, Fragments] = field(default_factory=dict)  # node → changes for this node only
     network_nodes: dict[str, set[str]] = field(default_factory=dict)  # changed network → its nodes
-    readers: dict[Reader, Fragments] = field(default_factory=dict)  # what each session gets of large services
+    readers: dict[SampleReader, Fragments] = field(default_factory=dict)  # what each session gets of large services
     sampled: bool = False  # a large service changed
     proxies: set[str] = field(default_factory=set)  # nodes whose routes or certificates change
     programs_all: bool = False  # the mesh or the endpoint table of the ingress network changes
@@ -42,7 +42,7 @@ class MirrorDiff:
             return None
         return self.joined.union(self.proxies, *self.network_nodes.values())
 
-    def of(self, node_id: str, reader: Reader | None = None) -> Fragments:
+    def of(self, node_id: str, reader: SampleReader | None = None) -> Fragments:
         """The changes for `node_id`. Do not modify the result: sessions may share it."""
         parts = [self.all_nodes] if self.all_nodes else []
         parts += self._network_parts.get(node_id, ())

@@ -16,7 +16,7 @@ from orchestrator.core.dispatcher.assignments.sections import Section
 from orchestrator.core.dispatcher.assignments.wire import Fragments
 
 
-class Group:
+class NetworkGroup:
     def __init__(self, network_id: str, service_id: str) -> None:
         self.network_id, self.service_id = network_id, service_id
         self.name = f"{network_id}/{service_id}"
@@ -47,16 +47,16 @@ class Contents:
 
     def __init__(self) -> None:
         self._shared: dict[str, Section] = {}  # by network
-        self._groups: dict[tuple[str, str], Group] = {}
-        self._large: dict[str, dict[str, Group]] = {}  # by network and service
+        self._groups: dict[tuple[str, str], NetworkGroup] = {}
+        self._large: dict[str, dict[str, NetworkGroup]] = {}  # by network and service
         self._changes: dict[str, Fragments] = {}
-        self._group_changes: dict[Group, GroupChange] = {}
+        self._group_changes: dict[NetworkGroup, GroupChange] = {}
 
     def shared(self, network_id: str) -> Section:
         """What every node on the network holds."""
         return self._shared.get(network_id) or Section(network_id)
 
-    def large(self, network_id: str) -> Collection[Group]:
+    def large(self, network_id: str) -> Collection[NetworkGroup]:
         return self._large.get(network_id, {}).values()
 
     def put_service(self, network_id: str, service_id: str, service: dispatcher.ServiceEndpoint | None) -> None:
@@ -88,10 +88,10 @@ class Contents:
 
     def _put(
         self, network_id: str, service_id: str, key: wire.Key, node_id: str, fragment: bytes | None
-    ) -> tuple[Group, GroupChange]:
+    ) -> tuple[NetworkGroup, GroupChange]:
         group = self._groups.get((network_id, service_id))
         if group is None:
-            group = self._groups[network_id, service_id] = Group(network_id, service_id)
+            group = self._groups[network_id, service_id] = NetworkGroup(network_id, service_id)
         change = self._group_changes.get(group)
         if change is None:
             change = self._group_changes[group] = GroupChange(group.large, not group.endpoints.fragments)
@@ -100,7 +100,9 @@ class Contents:
             change.fragments[key], change.nodes[key] = sent, node_id
         return group, change
 
-    def take(self, large_size: Callable[[Group], int]) -> tuple[dict[str, Fragments], dict[Group, GroupChange]]:
+    def take(
+        self, large_size: Callable[[NetworkGroup], int]
+    ) -> tuple[dict[str, Fragments], dict[NetworkGroup, GroupChange]]:
         """The changes since the last call: for all nodes of each network, and of the groups that are or were large."""
         large = {}
         for group, change in self._group_changes.items():
@@ -120,7 +122,7 @@ class Contents:
         changes, self._changes, self._group_changes = self._changes, {}, {}
         return changes, large
 
-    def _apply_events(self, group: Group, change: GroupChange) -> None:
+    def _apply_events(self, group: NetworkGroup, change: GroupChange) -> None:
         """Moves the group out of the shared section, or back. `samples` updates the nodes."""
         network_id, endpoints = group.network_id, group.endpoints.fragments
         for key in {**endpoints, **change.fragments}:

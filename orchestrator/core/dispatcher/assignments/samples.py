@@ -22,7 +22,7 @@ from itertools import chain
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.core.dispatcher.assignments import wire
-from orchestrator.core.dispatcher.assignments.networks import Contents, Group, GroupChange
+from orchestrator.core.dispatcher.assignments.networks import Contents, GroupChange, NetworkGroup
 from orchestrator.core.dispatcher.assignments.sections import Digests
 from orchestrator.core.dispatcher.assignments.wire import Fragments
 
@@ -31,17 +31,17 @@ GROWTH = 4  # factor by which the number of serving tasks grows before all sampl
 
 
 @dataclass(eq=False)
-class Reader:
+class SampleReader:
     """One session. `wanted` names the groups that it gets whole."""
 
     node_id: str
     wanted: set[str] = field(default_factory=set)
 
-    def wants(self, group: Group) -> bool:
+    def wants(self, group: NetworkGroup) -> bool:
         return group.name in self.wanted
 
 
-Sent = defaultdict[Reader, Fragments]
+Sent = defaultdict[SampleReader, Fragments]
 
 
 @dataclass
@@ -55,19 +55,19 @@ class Moves:
 class _Audience:
     """The readers of one group. The methods return what the reader must get, or add it to `sent`."""
 
-    def __init__(self, group: Group, rng: random.Random) -> None:
+    def __init__(self, group: NetworkGroup, rng: random.Random) -> None:
         self.group = group
-        self.whole: set[Reader] = set()
-        self.backends: dict[Reader, list[wire.Key]] = {}  # of the readers that have a sample
+        self.whole: set[SampleReader] = set()
+        self.backends: dict[SampleReader, list[wire.Key]] = {}  # of the readers that have a sample
         self._rng = rng
-        self._holders: dict[wire.Key, list[Reader]] = {}  # the reverse of `backends`
-        self._short: dict[Reader, None] = {}  # readers with too few backends
+        self._holders: dict[wire.Key, list[SampleReader]] = {}  # the reverse of `backends`
+        self._short: dict[SampleReader, None] = {}  # readers with too few backends
         self._candidates: list[wire.Key] | None = None  # the serving endpoints
         self._drawn_from = 0  # number of serving endpoints when all samples were last drawn
         self._key = wire.Key(dispatcher.ASSIGNED_KIND_LARGE_SERVICE, group.name)
         self._draw_again_if_grown(defaultdict(dict))
 
-    def notice(self, reader: Reader) -> Fragments:
+    def notice(self, reader: SampleReader) -> Fragments:
         """Notifies the agent that the service is large, and whether it has all endpoints."""
         group = self.group
         large = dispatcher.LargeService(
@@ -75,7 +75,7 @@ class _Audience:
         )
         return {self._key: wire.changed(dispatcher.AssignedObject(large_service=large))}
 
-    def admit(self, reader: Reader) -> Fragments:
+    def admit(self, reader: SampleReader) -> Fragments:
         endpoints = self.group.endpoints.fragments
         if reader.wants(self.group):
             self.whole.add(reader)
@@ -84,13 +84,13 @@ class _Audience:
         own = {key: endpoints[key] for key in self.group.on_node.get(reader.node_id, ())}
         return own | self._fill(reader) | self.notice(reader)
 
-    def forget(self, reader: Reader) -> None:
+    def forget(self, reader: SampleReader) -> None:
         self.whole.discard(reader)
         self._short.pop(reader, None)
         for key in self.backends.pop(reader, ()):
             self._holders[key].remove(reader)
 
-    def dismiss(self, reader: Reader, change: GroupChange | None) -> Fragments:
+    def dismiss(self, reader: SampleReader, change: GroupChange | None) -> Fragments:
         """Removes all that the reader held before `change`."""
         changed = change.nodes if change is not None else {}
         if reader in self.whole:
@@ -101,7 +101,7 @@ class _Audience:
         self.forget(reader)
         return {key: wire.removed(key) for key in (*held, self._key)}
 
-    def follow(self, change: GroupChange, readers: Mapping[str, list[Reader]], sent: Sent) -> None:
+    def follow(self, change: GroupChange, readers: Mapping[str, list[SampleReader]], sent: Sent) -> None:
         """Adds to `sent` what each reader must get for a change of the group. `readers` has the readers of each node."""
         self._candidates = None
         for key, fragment in change.fragments.items():
@@ -130,7 +130,7 @@ class _Audience:
             sent[reader].update({key: wire.removed(key) for key in backends})
             backends.clear()
 
-    def _fill(self, reader: Reader) -> Fragments:
+    def _fill(self, reader: SampleReader) -> Fragments:
         group, backends, size = self.group, self.backends[reader], BACKENDS if self._drawn_from else 1
         if self._candidates is None:
             self._candidates = list(group.serving)
@@ -156,10 +156,10 @@ class Samples:
     def __init__(self, contents: Contents, rng: random.Random) -> None:
         self._contents = contents
         self._rng = rng
-        self._readers: dict[str, list[Reader]] = {}  # by node
+        self._readers: dict[str, list[SampleReader]] = {}  # by node
         self._audiences: dict[str, _Audience] = {}  # by the name of the group
 
-    def complete(self, reader: Reader, network_ids: Iterable[str], held: Digests) -> list[bytes]:
+    def complete(self, reader: SampleReader, network_ids: Iterable[str], held: Digests) -> list[bytes]:
         """The large groups of these networks as part of a complete set."""
         self.forget(reader)
         self._readers.setdefault(reader.node_id, []).append(reader)
@@ -173,7 +173,7 @@ class Samples:
                 fragments += audience.admit(reader).values()
         return fragments
 
-    def forget(self, reader: Reader) -> None:
+    def forget(self, reader: SampleReader) -> None:
         readers = self._readers.get(reader.node_id, [])
         if reader in readers:
             readers.remove(reader)
@@ -182,7 +182,7 @@ class Samples:
             for audience in self._audiences.values():
                 audience.forget(reader)
 
-    def want(self, reader: Reader, names: set[str]) -> Fragments:
+    def want(self, reader: SampleReader, names: set[str]) -> Fragments:
         """Returns the groups that the reader wants now. It loses the others at their next change.
 
         Groups of networks that its node is not on are ignored.
@@ -197,8 +197,8 @@ class Samples:
         return fragments
 
     def follow(
-        self, changes: Mapping[Group, GroupChange], moves: Moves, nodes_on: Callable[[str], Collection[str]]
-    ) -> dict[Reader, Fragments]:
+        self, changes: Mapping[NetworkGroup, GroupChange], moves: Moves, nodes_on: Callable[[str], Collection[str]]
+    ) -> dict[SampleReader, Fragments]:
         """What each reader must get for one batch. `nodes_on` returns the nodes of a network after the batch."""
         sent: Sent = defaultdict(dict)
         moved = chain.from_iterable(map(self._contents.large, {**moves.joined, **moves.left}))
@@ -231,10 +231,10 @@ class Samples:
             audience.whole.add(reader)
             sent[reader].update(audience.notice(reader))
 
-    def _on(self, node_ids: Iterable[str]) -> list[Reader]:
+    def _on(self, node_ids: Iterable[str]) -> list[SampleReader]:
         return [reader for node_id in node_ids for reader in self._readers.get(node_id, ())]
 
-    def _audience(self, group: Group) -> _Audience:
+    def _audience(self, group: NetworkGroup) -> _Audience:
         if group.name not in self._audiences:
             self._audiences[group.name] = _Audience(group, self._rng)
         return self._audiences[group.name]

@@ -20,7 +20,7 @@ from swarm.specs.templates import values_of
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.dispatcher.assignments import wire
-from orchestrator.core.dispatcher.assignments.endpoints import Phase, awaits_health, endpoints_of, phase_of
+from orchestrator.core.dispatcher.assignments.endpoints import EndpointPhase, awaits_health, endpoints_of, phase_of
 from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.core.dispatcher.assignments.needs import STEP, Needs
 from orchestrator.core.dispatcher.assignments.networks import Contents
@@ -42,7 +42,7 @@ class _Uses(NamedTuple):
 @acyclic
 class _Record(NamedTuple):
     node_id: str
-    phase: Phase
+    phase: EndpointPhase
     uses: _Uses
 
 
@@ -203,7 +203,7 @@ class TaskRecords:
                     endpoint.serving = False
                 self._contents.put_endpoint(endpoint, record.node_id, named=named)
 
-    def _uses_of(self, snapshot: Snapshot, task: types.Task, phase: Phase) -> _Uses:
+    def _uses_of(self, snapshot: Snapshot, task: types.Task, phase: EndpointPhase) -> _Uses:
         """The objects that the task needs on its node. After the task has ended, only its revision stays on the node."""
         service_id, revision_id, attachments = task.service_id, task.revision_id, task.attachments
         networks = tuple([one.network_id for one in attachments[:]]) if attachments and phase.placed else ()
@@ -241,7 +241,7 @@ def _shared(uses: _Uses) -> _Uses:
     return uses
 
 
-def _concerns_agent(old: types.Task, new: types.Task, phase: Phase) -> bool:
+def _concerns_agent(old: types.Task, new: types.Task, phase: EndpointPhase) -> bool:
     """Whether a change of a task is sent to its agent. `phase` is the new one.
 
     The version is left out, and so is the status, because the agent reports it. The end of a task is included: another

@@ -43,10 +43,10 @@ from orchestrator.core.dispatcher.assignments.endpoints import (
 from orchestrator.core.dispatcher.assignments.large_services import Threshold
 from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.core.dispatcher.assignments.needs import STEP, Needs
-from orchestrator.core.dispatcher.assignments.networks import Contents, Group, GroupChange
+from orchestrator.core.dispatcher.assignments.networks import Contents, GroupChange, NetworkGroup
 from orchestrator.core.dispatcher.assignments.objects import fragment_of, wire_key
 from orchestrator.core.dispatcher.assignments.proxies import Proxies
-from orchestrator.core.dispatcher.assignments.samples import Moves, Reader, Samples
+from orchestrator.core.dispatcher.assignments.samples import Moves, SampleReader, Samples
 from orchestrator.core.dispatcher.assignments.sections import Digests, Section
 from orchestrator.core.dispatcher.assignments.task_records import TaskRecords
 from orchestrator.core.dispatcher.assignments.volumes import VolumeLocations
@@ -105,7 +105,7 @@ class Mirrors:
         self._faults.end_round()
         self._is_whole = True
 
-    def _large_size(self, group: Group) -> int:
+    def _large_size(self, group: NetworkGroup) -> int:
         with self._guard(kinds.SERVICE, group.service_id):
             return self._threshold.large_size(self.snapshot, group)
         return group.size
@@ -143,7 +143,7 @@ class Mirrors:
 
     # ----------------------------------------------------------------------------------------- queries of a session
 
-    def complete(self, node_id: str, held: Digests | None = None, reader: Reader | None = None) -> list[bytes]:
+    def complete(self, node_id: str, held: Digests | None = None, reader: SampleReader | None = None) -> list[bytes]:
         """All fragments of the node's mirror. `held` are the sections that its agent has.
 
         Only a `reader` gets endpoints of large services. Later diffs have its changes, until `samples` forgets it.
@@ -282,7 +282,7 @@ class Mirrors:
             # Copy the set, because the diff may be read after the next batch was applied.
             diff.network_nodes[network_id] = set(self._needs.holders((kinds.NETWORK, network_id)))
 
-    def _send_samples(self, large: Mapping[Group, GroupChange], moves: Moves, diff: MirrorDiff) -> None:
+    def _send_samples(self, large: Mapping[NetworkGroup, GroupChange], moves: Moves, diff: MirrorDiff) -> None:
         diff.readers, diff.sampled = self.samples.follow(large, moves, self._nodes_on), bool(large)
         for network_id in {group.network_id for group, change in large.items() if change.withdraws}:
             if network_id == self._ingress_id:

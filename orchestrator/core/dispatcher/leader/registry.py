@@ -33,7 +33,7 @@ class Claim:
 
 
 @dataclass(frozen=True)
-class Verdict:
+class ClaimVerdict:
     """The decision about a claim. `accepted` says whether the new session becomes the active one.
 
     `loser` is the session that must end with `reason`, or None if no session must end.
@@ -60,7 +60,7 @@ class SessionRegistry:
         history = self._nodes.get(node_id)
         return history.holder if history is not None else None
 
-    def claim(self, claim: Claim) -> Verdict:
+    def claim(self, claim: Claim) -> ClaimVerdict:
         """Decides about a session that began or was announced again."""
         history = self._nodes.setdefault(claim.node_id, _History())
         holder = history.holder
@@ -74,12 +74,12 @@ class SessionRegistry:
         return verdict
 
     @staticmethod
-    def _decide(history: _History, holder: Claim | None, claim: Claim) -> Verdict:
+    def _decide(history: _History, holder: Claim | None, claim: Claim) -> ClaimVerdict:
         if holder is None or holder.session_id == claim.session_id:
-            return Verdict(True)
+            return ClaimVerdict(True)
         same_boot = claim.boot_id == holder.boot_id
         if claim.boot_counter == holder.boot_counter and not same_boot and claim.boot_id in history.boots:
-            return Verdict(
+            return ClaimVerdict(
                 False,
                 claim,
                 dispatcher.SESSION_END_REASON_CLONED,
@@ -115,10 +115,10 @@ class SessionRegistry:
         self._nodes.pop(node_id, None)
 
 
-def _superseded(accepted: bool, loser: Claim, same_boot: bool) -> Verdict:
+def _superseded(accepted: bool, loser: Claim, same_boot: bool) -> ClaimVerdict:
     if same_boot:  # not a conflict: the agent changed managers, and may reconnect at once
-        return Verdict(accepted, loser, message=f"the agent of node {loser.node_id} opened another session")
-    return Verdict(
+        return ClaimVerdict(accepted, loser, message=f"the agent of node {loser.node_id} opened another session")
+    return ClaimVerdict(
         accepted,
         loser,
         dispatcher.SESSION_END_REASON_SUPERSEDED,

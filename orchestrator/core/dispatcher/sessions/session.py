@@ -12,7 +12,7 @@ from swarm.rpc.reads import MAX_RESULT_BYTES, MAX_VOLUME_REPORT_BYTES
 from swarm.rules.assignment_digests import MAX_SECTIONS, MAX_WANTED
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
-from orchestrator.core.dispatcher.assignments.samples import Reader
+from orchestrator.core.dispatcher.assignments.samples import SampleReader
 from orchestrator.core.dispatcher.assignments.sections import Digests
 from orchestrator.core.dispatcher.sessions.outbox import Outbox
 
@@ -43,7 +43,7 @@ class Session:
     def __post_init__(self) -> None:
         self.take_volume_report(self.hello.volume_report)
         self.hello.ClearField("volume_report")
-        self.reader = Reader(self.node_id, wanted_of(self.hello.holdings.interest))
+        self.reader = SampleReader(self.node_id, wanted_of(self.hello.holdings.interest))
         sections = self.hello.holdings.sections
         self.held = {name[:MAX_NAME]: sections[name][:MAX_NAME] for name in islice(sections, MAX_SECTIONS)}
         self.hello.ClearField("holdings")  # the leader gets the hello, and does not need them

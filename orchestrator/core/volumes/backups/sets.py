@@ -30,7 +30,7 @@ from orchestrator.stacks.states import has_outcome
 RELEASE_WAIT = 600.0  # seconds for which a release delays backups; its data may fit neither it nor the one before
 
 
-class Owner(NamedTuple):
+class BackupOwner(NamedTuple):
     """A stack, or else the service that uses a volume, or else the volume itself."""
 
     name: str
@@ -43,26 +43,26 @@ class DueSet(NamedTuple):
     is_partial: bool = False
 
 
-def owner_of(snapshot: Snapshot, volume: Volume) -> Owner:
+def owner_of(snapshot: Snapshot, volume: Volume) -> BackupOwner:
     """The owner of the volume's backup set.
 
     A label counts only with the stack's prefix, because teams own names and anybody can write labels."""
     name, stack = volume.spec.name, volume.spec.labels.get(STACK_LABEL)
     if stack and name.startswith(f"{stack}_"):
-        return Owner(stack, is_stack=True)
+        return BackupOwner(stack, is_stack=True)
     specs = [each.spec for each in users_of(snapshot, volume)]
     if stacks := sorted(filter(None, (spec.labels.get(STACK_LABEL) for spec in specs))):
-        return Owner(stacks[0], is_stack=True)
-    return Owner(min((spec.name for spec in specs), default=name))
+        return BackupOwner(stacks[0], is_stack=True)
+    return BackupOwner(min((spec.name for spec in specs), default=name))
 
 
 def volumes_with_backups(snapshot: Snapshot, stack: str) -> list[Volume]:
-    return [each for each in _backed_up(snapshot) if owner_of(snapshot, each) == Owner(stack, is_stack=True)]
+    return [each for each in _backed_up(snapshot) if owner_of(snapshot, each) == BackupOwner(stack, is_stack=True)]
 
 
-def groups(snapshot: Snapshot) -> Iterator[tuple[Owner, list[Volume]]]:
+def groups(snapshot: Snapshot) -> Iterator[tuple[BackupOwner, list[Volume]]]:
     """The volumes that are backed up together, with their owner. Leaves out the volumes that have no data yet."""
-    found: dict[tuple[Owner, str], list[Volume]] = defaultdict(list)
+    found: dict[tuple[BackupOwner, str], list[Volume]] = defaultdict(list)
     schedules = {each.spec.name: each.spec.backups.schedule or SCHEDULE for each in _backed_up(snapshot)}
     for names in volumes_by_quorum(snapshot).values():
         if members := sorted(names & schedules.keys()):

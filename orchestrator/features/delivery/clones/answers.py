@@ -35,7 +35,7 @@ _GOOD, _CLIENT_ERROR, _SERVER_ERROR, _SILENT = 3, 4, 5, 6
 _IN_PRODUCTION = " in production"  # follows the route in a question to the original
 
 
-class Question(NamedTuple):
+class RouteQuestion(NamedTuple):
     """A request that a node sends to its task. `route` is the key of the answer."""
 
     route: str
@@ -43,7 +43,7 @@ class Question(NamedTuple):
     check: types.RouteCheck
 
 
-class Verdict(NamedTuple):
+class RouteVerdict(NamedTuple):
     route: str  # empty if it is about a service
     status: int  # 0: no answer
     text: str
@@ -77,19 +77,19 @@ def _due(snapshot: Snapshot, rehearsal: Release) -> Iterator[tuple[str, types.Se
             yield route, service, check
 
 
-def questions(snapshot: Snapshot, rehearsal: Release) -> Iterator[Question]:
+def questions(snapshot: Snapshot, rehearsal: Release) -> Iterator[RouteQuestion]:
     """The answers that `verdicts` needs now."""
     originals = routes_of(each.spec for each in services_of(snapshot, rehearsal.stack))
     for route, service, check in _due(snapshot, rehearsal):
         if route in originals and rehearsal.rehearsal.stage != Rehearsal.STAGE_ROLLBACK:
             spec, original_check = originals[route]
             if task := _serving_task(snapshot, spec.name):
-                yield Question(route + _IN_PRODUCTION, task, original_check)
+                yield RouteQuestion(route + _IN_PRODUCTION, task, original_check)
         if task := _serving_task(snapshot, service.spec.name):
-            yield Question(route, task, check)
+            yield RouteQuestion(route, task, check)
 
 
-def verdicts(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int]) -> Iterator[Verdict]:
+def verdicts(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int]) -> Iterator[RouteVerdict]:
     """Judges the answer of each route that is due. `answers` has the HTTP status for each of the `questions`, or 0."""
     state, served_at = rehearsal.rehearsal, seconds_of(stages.awaited(snapshot, rehearsal).meta.updated_at)
     for route, service, _ in _due(snapshot, rehearsal):
@@ -104,10 +104,12 @@ def verdicts(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int])
         started_at = min(served_at, seconds_of(task.status.running_since) or served_at)
         timeout = start_timeout(service.spec) or DEFAULT_START_TIMEOUT
         deadline = max(started_at + timeout, served_at + min(timeout, RECONNECT_TIMEOUT))
-        yield Verdict(route, status, text, _rank(status) > _worst_allowed(state, production, before), deadline, task.id)
+        yield RouteVerdict(
+            route, status, text, _rank(status) > _worst_allowed(state, production, before), deadline, task.id
+        )
 
 
-def unready(snapshot: Snapshot, rehearsal: Release, now: float) -> Iterator[Verdict]:
+def unready(snapshot: Snapshot, rehearsal: Release, now: float) -> Iterator[RouteVerdict]:
     """Yields a verdict for each service of the clone that has not converged.
 
     A release judges only the services that it changes, but its migration may break the others."""
@@ -119,7 +121,7 @@ def unready(snapshot: Snapshot, rehearsal: Release, now: float) -> Iterator[Verd
         if not is_job(service.spec) and progress.outcome != OUTCOME_CONVERGED:
             timeout = (start_timeout(service.spec) or DEFAULT_START_TIMEOUT) + monitor_period(service.spec.update)
             text = progress.message or f"service {service.spec.name} does not stay up"
-            yield Verdict("", 0, text, True, seconds_of(release.meta.updated_at) + timeout, "")
+            yield RouteVerdict("", 0, text, True, seconds_of(release.meta.updated_at) + timeout, "")
 
 
 def _worst_allowed(state: Rehearsal, production: int, before: int) -> int:
@@ -129,7 +131,7 @@ def _worst_allowed(state: Rehearsal, production: int, before: int) -> int:
     return min(_rank(production), _rank(before), _SERVER_ERROR if is_excused else _CLIENT_ERROR)
 
 
-def record_answers(state: Rehearsal, judged: Iterable[Verdict]) -> None:
+def record_answers(state: Rehearsal, judged: Iterable[RouteVerdict]) -> None:
     """Notes in `state` how each route answers before the update, and which failed routes succeed after the rollback.
 
     Such a success proves the way back. The failure had another cause, such as a gap in the network."""

@@ -30,7 +30,7 @@ from orchestrator.core.objects.backups import backed_up
 from orchestrator.core.queries.clones import is_filled
 from orchestrator.core.queries.gaps import gap_ends
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, earliest, kinds
-from orchestrator.core.store.jobs import Job, run_jobs
+from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.backups.schedule import repository
 from orchestrator.features.delivery.clones import images, rehearsals, removal
@@ -82,25 +82,25 @@ class CloneKeeper:
             self.carrier.store, (kinds.STACK, kinds.RELEASE, kinds.CLUSTER, kinds.NODE), self._jobs, supervisor
         )
 
-    def _jobs(self, snapshot: Snapshot) -> Iterator[Job]:
+    def _jobs(self, snapshot: Snapshot) -> Iterator[ObjectJob]:
         now = self._now()
         for stack in snapshot.table(kinds.STACK):
             name = f"clones and expiry of stack {stack.spec.name}"
             if removal.is_over(snapshot, stack, now):
-                yield Job(name, partial(self._attempt, stack.id, self._remove), (stack.id, "remove"))
+                yield ObjectJob(name, partial(self._attempt, stack.id, self._remove), (stack.id, "remove"))
             elif removal.why_abandoned(snapshot, stack, now):
-                yield Job(name, partial(self._attempt, stack.id, self._abandon), (stack.id, "abandon"))
+                yield ObjectJob(name, partial(self._attempt, stack.id, self._abandon), (stack.id, "abandon"))
             elif not is_filled(stack.copy) and not stack.copy.error:
-                yield Job(name, partial(self._attempt, stack.id, self._fill), (stack.id, "fill"))
+                yield ObjectJob(name, partial(self._attempt, stack.id, self._fill), (stack.id, "fill"))
                 ends = (gap_ends(snapshot.nodes.get(each.node_id), now) for each in stack.copy.volumes)
                 if (at := earliest(ends)) is not None:  # then the clone is abandoned
-                    yield Job(f"silent nodes of stack {stack.spec.name}", partial(asyncio.sleep, at - now), at)
+                    yield ObjectJob(f"silent nodes of stack {stack.spec.name}", partial(asyncio.sleep, at - now), at)
             elif rehearsals.is_due(snapshot, stack, now):
-                yield Job(name, partial(self._attempt, stack.id, self._begin_scheduled), (stack.id, "schedule"))
+                yield ObjectJob(name, partial(self._attempt, stack.id, self._begin_scheduled), (stack.id, "schedule"))
             elif (at := _next_time(stack, now)) is not None:
-                yield Job(name, partial(asyncio.sleep, min(at - now, MAX_SLEEP)), at)
+                yield ObjectJob(name, partial(asyncio.sleep, min(at - now, MAX_SLEEP)), at)
         for each in snapshot.releases.running_rehearsals():
-            yield Job(
+            yield ObjectJob(
                 f"rehearsal {each.number} of stack {each.stack}",
                 partial(self._attempt, each.id, self._rehearse),
                 each.id,

@@ -30,7 +30,7 @@ from orchestrator.features.delivery.clones.volumes import check_unused_name, pla
 from orchestrator.features.delivery.releases import beginning, candidates
 from orchestrator.features.delivery.releases.beginning import Submitted
 from orchestrator.features.delivery.releases.contents import service_named
-from orchestrator.features.delivery.releases.history import Commits, History, end, preceded_by
+from orchestrator.features.delivery.releases.history import Commits, ReleaseHistory, end, preceded_by
 from orchestrator.features.delivery.releases.left_data import left_data
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.stacks.model import Stack
@@ -53,7 +53,7 @@ _AS_BEFORE = (
 
 def begin(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float, ids: IdSource) -> Submitted:
     """Creates the clone, and begins the first stage. `options` must have `rehearsal.spec`. Raises SwarmError."""
-    history, made = History(snapshot, stack.name, ids), candidates.numbered(snapshot, stack.name, options, ids)
+    history, made = ReleaseHistory(snapshot, stack.name, ids), candidates.numbered(snapshot, stack.name, options, ids)
     history.adopt(now)
     if not (served := history.ran):  # the last one has the data, even if it keeps crashing
         raise FailedPrecondition(f'no release of stack "{stack.name}" has served; deploy without a rehearsal first')

@@ -29,7 +29,7 @@ from orchestrator.features.delivery.clones import images
 from orchestrator.features.delivery.clones.volumes import check_unused_name, plan_volumes
 from orchestrator.features.delivery.releases import recipes
 from orchestrator.features.delivery.releases.contents import current_objects
-from orchestrator.features.delivery.releases.history import History, stack_changes
+from orchestrator.features.delivery.releases.history import ReleaseHistory, stack_changes
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.policy import rehearsal_spec, set_schedule
 from orchestrator.stacks.isolation import isolated, own_name, project_path
@@ -74,7 +74,7 @@ def is_in_use(snapshot: Snapshot, name: str, now: float, ids: IdSource) -> bool:
     """Whether the stack is in use, and so no longer new.
 
     A stack whose first releases failed is still new, unless clients reach a part of it."""
-    history, services = History(snapshot, name, ids), services_of(snapshot, name)
+    history, services = ReleaseHistory(snapshot, name, ids), services_of(snapshot, name)
     history.adopt(now)
     if services and history.ever_served_stack().services:
         return True

@@ -35,7 +35,7 @@ from orchestrator.core.teams.authors import check_author
 from orchestrator.features.delivery.releases import beginning
 from orchestrator.features.delivery.releases.beginning import Submitted
 from orchestrator.features.delivery.releases.contents import by_name, captured, current_objects, service_named, stack_of
-from orchestrator.features.delivery.releases.history import History
+from orchestrator.features.delivery.releases.history import ReleaseHistory
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.stacks.isolation import isolated, own_name
 from orchestrator.stacks.model import Stack
@@ -123,7 +123,7 @@ def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) ->
         first = copy_of(_release(snapshot, state.copy, state.first or 1))
         first.state = stacks.RELEASE_STATE_SERVED  # its tasks may have kept crashing during the migration
         return beginning.roll_back(
-            History(snapshot.with_changes([Update(first)]), state.copy, ids), first, options, now
+            ReleaseHistory(snapshot.with_changes([Update(first)]), state.copy, ids), first, options, now
         )
     if state.stage in CHECKS:
         jobs, logins = _jobs(snapshot, rehearsal, by_name(captured(snapshot, state.copy), "service"))
@@ -132,7 +132,7 @@ def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) ->
     if state.stage == Rehearsal.STAGE_NEW:
         original, options = stack_of(snapshot, rehearsal), replace(options, pruning=rehearsal.pruning)
     else:
-        original = History(snapshot, rehearsal.stack, ids).as_served(previous_release(snapshot, rehearsal))
+        original = ReleaseHistory(snapshot, rehearsal.stack, ids).as_served(previous_release(snapshot, rehearsal))
         options = replace(
             options,
             pruning=stacks.PRUNING_WHEN_WRITTEN,  # of the restore's jobs and network

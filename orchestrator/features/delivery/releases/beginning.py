@@ -22,7 +22,7 @@ from orchestrator.features.delivery.releases.contents import (
     stack_of,
 )
 from orchestrator.features.delivery.releases.draft import Draft, StillHeld
-from orchestrator.features.delivery.releases.history import Commits, History
+from orchestrator.features.delivery.releases.history import Commits, ReleaseHistory
 from orchestrator.features.delivery.releases.hooks import event_of, replaces_tasks, with_hooks
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.rollbacks import return_to
@@ -47,7 +47,7 @@ class Submitted(NamedTuple):
 
 def deploy(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float, *, ids: IdSource) -> Submitted:
     """Begins a release of `stack`, which has valid specs with pinned images. Raises SwarmError."""
-    history = History(snapshot, stack.name, ids)
+    history = ReleaseHistory(snapshot, stack.name, ids)
     history.adopt(now)
     stack = _with_retries(snapshot, stack)
     if any(map(is_hook, stack.services)) and not options.restores:
@@ -64,7 +64,7 @@ def deploy(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float
 
 
 def roll_back(
-    history: History,
+    history: ReleaseHistory,
     target: Release,
     options: ReleaseOptions,
     now: float,
@@ -100,7 +100,7 @@ def _with_retries(snapshot: Snapshot, stack: Stack) -> Stack:
     return stack
 
 
-def _with_hooks(history: History, stack: Stack, options: ReleaseOptions, now: float) -> Stack:
+def _with_hooks(history: ReleaseHistory, stack: Stack, options: ReleaseOptions, now: float) -> Stack:
     """Returns a copy of `stack` with its Helm hooks prepared for this deployment.
 
     A deployment that replaces no tasks runs no hooks, and leaves their order as it is."""
@@ -133,7 +133,7 @@ def _try(snapshot: Snapshot, stack: Stack, release: Release, now: float, ids: Id
     return _Trial(draft, planned.pruned, is_whole=False)
 
 
-def _repeats_last(history: History, trial: Draft, stack: Stack) -> bool:
+def _repeats_last(history: ReleaseHistory, trial: Draft, stack: Stack) -> bool:
     last = history.last
     if has_failed(last) or last.state == stacks.RELEASE_STATE_PENDING:
         return False

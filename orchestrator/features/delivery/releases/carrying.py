@@ -20,7 +20,7 @@ from swarm.concurrency.retry import Backoff, retry
 from swarm.concurrency.supervision import ROUTINE, Errors, Supervisor
 
 from orchestrator.core.store import Snapshot, Store, Transactions, kinds
-from orchestrator.core.store.jobs import Job, run_jobs
+from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from orchestrator.core.store.threads import in_thread
 from orchestrator.features.delivery.releases.history import Commits, reap
 from orchestrator.features.delivery.releases.progression import RECHECK, Advance, advance, give_up, needs_leader
@@ -53,10 +53,12 @@ class Carrier:
         """Runs one job for each release that needs the leader, until cancelled."""
         await run_jobs(self.store, [kinds.RELEASE], self._jobs, supervisor)
 
-    def _jobs(self, snapshot: Snapshot) -> Iterator[Job]:
+    def _jobs(self, snapshot: Snapshot) -> Iterator[ObjectJob]:
         for release in snapshot.releases:
             if needs_leader(snapshot, release, self.clock.wall()):
-                yield Job(f"release {release.number} of {release.stack}", partial(self._follow, release.id), release.id)
+                yield ObjectJob(
+                    f"release {release.number} of {release.stack}", partial(self._follow, release.id), release.id
+                )
 
     async def _follow(self, release_id: str) -> None:
         while release := self.store.snapshot().releases.get(release_id):

@@ -16,7 +16,7 @@ from orchestrator.core.services.crashes import last_crash
 from orchestrator.core.services.verdicts import has_crashed
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_serving
-from orchestrator.features.delivery.releases.history import History, end
+from orchestrator.features.delivery.releases.history import ReleaseHistory, end
 from orchestrator.features.delivery.releases.scope import changed_by
 from orchestrator.stacks.states import has_served
 
@@ -31,7 +31,7 @@ def is_watched(snapshot: Snapshot, release: stacks.Release, now: float) -> bool:
     return has_served(release) and is_young and any(_running(snapshot, release))
 
 
-def reassess(history: History, release: stacks.Release, now: float) -> None:
+def reassess(history: ReleaseHistory, release: stacks.Release, now: float) -> None:
     snapshot = history.snapshot
     for entry, service in _running(snapshot, release):
         crash = last_crash(snapshot, service, now)
@@ -52,7 +52,7 @@ def reassess(history: History, release: stacks.Release, now: float) -> None:
                 return
 
 
-def _began_later(history: History, release: stacks.Release, service: Service) -> bool:
+def _began_later(history: ReleaseHistory, release: stacks.Release, service: Service) -> bool:
     """Whether a later release had changed the stack before the first crash. That may have broken the service's data."""
     tasks = (each for each in history.snapshot.tasks.of_service(service.id) if each.revision_id == service.revision_id)
     crashes = (seconds_of(each.status.recorded_at) for each in filter(has_crashed, tasks))

@@ -50,7 +50,7 @@ MAX_ERROR = 2000  # characters
 Commits = list[list[Change]]  # transactions in order; the state is valid after each
 
 
-class History:
+class ReleaseHistory:
     """Collects changes of the stack's releases. Callers change only what `edit` and `add` return."""
 
     def __init__(self, snapshot: Snapshot, name: str, ids: IdSource) -> None:

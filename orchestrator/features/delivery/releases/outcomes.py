@@ -30,7 +30,7 @@ from orchestrator.features.delivery.releases.data import fallback_of
 from orchestrator.features.delivery.releases.scope import taken_from, with_user
 
 
-class Outcome(NamedTuple):
+class ReleaseOutcome(NamedTuple):
     """The state that a release has reached, judged by its services. ROLLED_BACK means that a rollback is due."""
 
     state: stacks.ReleaseState.ValueType = stacks.RELEASE_STATE_UPDATING
@@ -46,20 +46,20 @@ class _Measured(NamedTuple):
     progress: RolloutProgress
 
 
-def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> Outcome:
+def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> ReleaseOutcome:
     taken = taken_from(release, snapshot.releases.named(release.stack))
     deciding = [entry for entry in release.services if entry.decides]
     try:
         measured = [_measure(snapshot, release, entry, now) for entry in deciding if entry.name not in taken]
     except Conflict as error:
-        return Outcome(stacks.RELEASE_STATE_SUPERSEDED, error)
+        return ReleaseOutcome(stacks.RELEASE_STATE_SUPERSEDED, error)
     if failure := _failure(snapshot, release, measured):
         return failure
     if any(each.progress.outcome != OUTCOME_CONVERGED for each in measured):
-        return Outcome(stable_in=earliest(each.progress.stable_in or None for each in measured))
+        return ReleaseOutcome(stable_in=earliest(each.progress.stable_in or None for each in measured))
     if name := next((entry.name for entry in deciding if entry.name in taken), ""):
         later = snapshot.releases.numbered(release.stack, taken[name]) or stacks.Release(number=taken[name])
-        return Outcome(stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"{with_user(later)} replaced service {name}"))
+        return ReleaseOutcome(stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"{with_user(later)} replaced service {name}"))
     is_partial = any(is_held_back(snapshot, each.service) for each in measured)
     notes = (
         note
@@ -67,7 +67,7 @@ def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> Outco
         for note in (closed_port(each.service, each.progress.arrived), vacancy(each.progress.vacant))
     )
     warnings = list(filter(None, notes))
-    return Outcome(stacks.RELEASE_STATE_PAUSED if is_partial else stacks.RELEASE_STATE_SERVED, warnings=warnings)
+    return ReleaseOutcome(stacks.RELEASE_STATE_PAUSED if is_partial else stacks.RELEASE_STATE_SERVED, warnings=warnings)
 
 
 def _measure(snapshot: Snapshot, release: stacks.Release, entry: stacks.ReleasedService, now: float) -> _Measured:
@@ -92,7 +92,7 @@ def _measure(snapshot: Snapshot, release: stacks.Release, entry: stacks.Released
     return _Measured(entry, service, progress)
 
 
-def _failure(snapshot: Snapshot, release: stacks.Release, measured: Sequence[_Measured]) -> Outcome | None:
+def _failure(snapshot: Snapshot, release: stacks.Release, measured: Sequence[_Measured]) -> ReleaseOutcome | None:
     """Returns the outcome of a release in which a service has failed.
 
     Returns None if no service has failed, or if the others may continue first."""
@@ -107,7 +107,7 @@ def _failure(snapshot: Snapshot, release: stacks.Release, measured: Sequence[_Me
         awaited = []
     state = stacks.RELEASE_STATE_ROLLED_BACK if rolls_back else stacks.RELEASE_STATE_FAILED
     error = DeadlineExceeded(failed[0].progress.message)
-    return None if awaited else Outcome(state, error, [each.entry.name for each in failed])
+    return None if awaited else ReleaseOutcome(state, error, [each.entry.name for each in failed])
 
 
 def _has_failed(progress: RolloutProgress) -> bool:

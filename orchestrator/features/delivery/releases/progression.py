@@ -22,9 +22,9 @@ from orchestrator.features.delivery.releases.contents import by_name, captured, 
 from orchestrator.features.delivery.releases.crashes import is_watched, reassess
 from orchestrator.features.delivery.releases.data import interrupted_jobs, is_opening_data, keep_databases
 from orchestrator.features.delivery.releases.draft import Draft, StillHeld, TransactionFull
-from orchestrator.features.delivery.releases.history import Commits, History, end
+from orchestrator.features.delivery.releases.history import Commits, ReleaseHistory, end
 from orchestrator.features.delivery.releases.later_edits import LaterEdits
-from orchestrator.features.delivery.releases.outcomes import Outcome, any_rolls_back, outcome_of
+from orchestrator.features.delivery.releases.outcomes import ReleaseOutcome, any_rolls_back, outcome_of
 from orchestrator.features.delivery.releases.rollbacks import recover, undo
 from orchestrator.features.delivery.releases.scope import named_by, wanted_by
 from orchestrator.stacks.checks import second_writers
@@ -53,7 +53,7 @@ def advance(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource) 
     """Decides the next step of a release: writing its objects, pruning, or judging its outcome.
 
     Call it again after committing the result. `now` is the wall-clock time."""
-    history = History(snapshot, release.stack, ids)
+    history = ReleaseHistory(snapshot, release.stack, ids)
     if is_finished(release):
         if is_watched(snapshot, release, now):
             reassess(history, release, now)
@@ -74,7 +74,7 @@ def advance(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource) 
 
 def give_up(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource, error: Exception) -> Advance:
     """Ends a release whose step keeps raising this error. Nothing rolls back, because that may be the step."""
-    history = History(snapshot, release.stack, ids)
+    history = ReleaseHistory(snapshot, release.stack, ids)
     if not is_finished(release):
         kind = type(error) if isinstance(error, SwarmError) else InternalError
         state = release.state if has_outcome(release) else stacks.RELEASE_STATE_FAILED
@@ -83,7 +83,7 @@ def give_up(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource, 
     return Advance(history.commits())
 
 
-def _conclude(history: History, release: Release, outcome: Outcome) -> None:
+def _conclude(history: ReleaseHistory, release: Release, outcome: ReleaseOutcome) -> None:
     release.failed_service = next(iter(outcome.failed), "")
     release.warnings.extend(outcome.warnings)
     if outcome.error is None:
@@ -96,7 +96,7 @@ def _conclude(history: History, release: Release, outcome: Outcome) -> None:
         undo(history, release, outcome.error)
 
 
-def _write(history: History, release: Release, now: float) -> list[Change]:
+def _write(history: ReleaseHistory, release: Release, now: float) -> list[Change]:
     """Returns the next changes that write the objects of a pending release.
 
     It plans again each time, and takes as many steps as fit into one transaction."""
@@ -123,7 +123,7 @@ def _write(history: History, release: Release, now: float) -> list[Change]:
         if not isinstance(error, StillHeld) or (is_late and not draft.changes):
             rolls_back = not release.restores and any_rolls_back(snapshot, stack.services)
             state = stacks.RELEASE_STATE_ROLLED_BACK if rolls_back else stacks.RELEASE_STATE_FAILED
-            _conclude(history, release, Outcome(state, error))
+            _conclude(history, release, ReleaseOutcome(state, error))
             return []
     if _waits_for_jobs(release, draft, [step.stored.spec.name for step in planned.pruned if step.kind == "service"]):
         return []
@@ -138,7 +138,7 @@ def _write(history: History, release: Release, now: float) -> list[Change]:
     return draft.changes
 
 
-def _is_overtaken(history: History, release: Release, stack: Stack) -> bool:
+def _is_overtaken(history: ReleaseHistory, release: Release, stack: Stack) -> bool:
     """Whether a command gave one of a waiting deployment's settings another value. If so, this ends the deployment."""
     if release.restores or not (later := LaterEdits(history.snapshot, release, stack)).exist:
         return False
@@ -154,7 +154,7 @@ def _note_roles(release: Release, after: Snapshot) -> None:
             service.role = str(expected_role(after, after.services[service.id]))
 
 
-def _mark_written(history: History, release: Release, result: Stack, pruned: Sequence[str]) -> None:
+def _mark_written(history: ReleaseHistory, release: Release, result: Stack, pruned: Sequence[str]) -> None:
     served, written = by_name(history.served_stack(), "service"), by_name(result, "service")
     for service in release.services:
         if service.name not in release.kept:
@@ -164,7 +164,7 @@ def _mark_written(history: History, release: Release, result: Stack, pruned: Seq
         release.ClearField("pruning")
 
 
-def _is_queued(history: History, release: Release) -> bool:
+def _is_queued(history: ReleaseHistory, release: Release) -> bool:
     """Whether an earlier release has yet to write one of its services. It then waits for the same jobs."""
     for other in history.releases:
         is_ahead = other.number < release.number and other.state == stacks.RELEASE_STATE_PENDING
@@ -181,7 +181,7 @@ def _jobs_last(steps: Sequence[Step]) -> list[Step]:
     return sorted(steps, key=lambda step: isinstance(step, Update) and step.kind == "service" and is_job(step.spec))
 
 
-def _has_settled_databases(history: History, release: Release, stack: Stack, *, is_late: bool) -> bool:
+def _has_settled_databases(history: ReleaseHistory, release: Release, stack: Stack, *, is_late: bool) -> bool:
     """Makes the rollback of a deployment keep the database versions that have opened their data.
 
     Returns False while those versions are not known."""
@@ -216,7 +216,7 @@ def _note_jobs(release: Release, jobs: Iterable[str]) -> None:
         )
 
 
-def _prune(history: History, release: Release, now: float) -> list[Change]:
+def _prune(history: ReleaseHistory, release: Release, now: float) -> list[Change]:
     draft = Draft(history.snapshot, copy_of(release), now, history.ids)
     try:
         draft.prune(LaterEdits(history.snapshot, release, wanted_by(history.snapshot, release)).kept())

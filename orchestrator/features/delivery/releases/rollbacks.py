@@ -19,7 +19,7 @@ from orchestrator.core.services.verdicts import last_served
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.features.delivery.releases.contents import by_name, captured, current_objects, differences, stack_of
 from orchestrator.features.delivery.releases.data import downgrade_warnings, fallback_of, with_version
-from orchestrator.features.delivery.releases.history import History, end
+from orchestrator.features.delivery.releases.history import ReleaseHistory, end
 from orchestrator.features.delivery.releases.later_edits import LaterEdits, kept_since
 from orchestrator.features.delivery.releases.left_data import left_data, unwritten_volumes
 from orchestrator.features.delivery.releases.options import ReleaseOptions
@@ -34,7 +34,9 @@ MAX_NAMED = 3  # routes in a warning
 _SETTLED = (stacks.RELEASE_STATE_SERVED, stacks.RELEASE_STATE_FAILED, stacks.RELEASE_STATE_PAUSED)  # their changes stay
 
 
-def return_to(history: History, target: Release, options: ReleaseOptions, empty: Collection[str] = ()) -> Release:
+def return_to(
+    history: ReleaseHistory, target: Release, options: ReleaseOptions, empty: Collection[str] = ()
+) -> Release:
     """Adds the release that returns the whole stack to `target`, because a user asks for it.
 
     `empty`: as in `volumes.emptying`."""
@@ -50,7 +52,7 @@ def return_to(history: History, target: Release, options: ReleaseOptions, empty:
     return _add(history, release, stack, spared=(), empty=empty)
 
 
-def undo(history: History, failed: Release, error: SwarmError) -> None:
+def undo(history: ReleaseHistory, failed: Release, error: SwarmError) -> None:
     """Ends a deployment. The services that it has touched return to what they ran just before, if there is a way back."""
     stack, earlier = history.ever_served_stack(), [each for each in history.releases if each.number < failed.number]
     before = next((each for each in reversed(earlier) if each.state in _SETTLED), Release())
@@ -80,7 +82,7 @@ def _has_written(snapshot: Snapshot, failed: Release, before: Release, since: in
     return has_new_tasks or any(differences(stack_of(snapshot, before), stack_of(snapshot, failed)))
 
 
-def _keep_later_versions(history: History, stack: Stack, spared: Collection[str], since: int) -> Iterator[str]:
+def _keep_later_versions(history: ReleaseHistory, stack: Stack, spared: Collection[str], since: int) -> Iterator[str]:
     """Puts into `stack` the versions that services ran after the rollback's target. Yields the names of those services.
 
     These are manual repairs, and the working parts of a release that was not undone. No release that has served has them."""
@@ -100,7 +102,7 @@ def _keep_later_versions(history: History, stack: Stack, spared: Collection[str]
             yield name
 
 
-def recover(history: History, rollback: Release, error: SwarmError, broken: Collection[str]) -> None:
+def recover(history: ReleaseHistory, rollback: Release, error: SwarmError, broken: Collection[str]) -> None:
     """Ends a rollback. The `broken` services get the specs again that worked before it, for example with a new password."""
     snapshot, stack = history.snapshot, stack_of(history.snapshot, rollback)
     release = _going_back(rollback, undoing(rollback, _asked_by(rollback)), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK)
@@ -117,7 +119,7 @@ def recover(history: History, rollback: Release, error: SwarmError, broken: Coll
     rollback.undone_by = _add(history, release, stack, spared).number
 
 
-def _untouched(history: History, release: Release, named: Collection[str]) -> set[str]:
+def _untouched(history: ReleaseHistory, release: Release, named: Collection[str]) -> set[str]:
     """The services that a release has neither `named` nor begun to prune, and those that later releases have taken."""
     taken, untouched = taken_from(release, history.releases), set()
     for service in services_of(history.snapshot, history.name):
@@ -135,7 +137,7 @@ def _has_removed(release: Release, name: str) -> bool:
     return all(spec.name != name for spec in release.contents.services)
 
 
-def _keep_objects_of_others(history: History, failed: Release, stack: Stack) -> None:
+def _keep_objects_of_others(history: ReleaseHistory, failed: Release, stack: Stack) -> None:
     """Protects the networks, secrets and configs of releases that began before `failed` and still run.
 
     It marks them as external in `stack`."""
@@ -163,7 +165,7 @@ def _going_back(target: Release, options: ReleaseOptions, source: stacks.Release
 
 
 def _add(
-    history: History, release: Release, stack: Stack, spared: Collection[str], empty: Collection[str] = ()
+    history: ReleaseHistory, release: Release, stack: Stack, spared: Collection[str], empty: Collection[str] = ()
 ) -> Release:
     snapshot, current = history.snapshot, current_objects(history.snapshot)
     running = captured(snapshot, history.name)

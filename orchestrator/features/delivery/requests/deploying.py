@@ -21,7 +21,7 @@ from orchestrator.features.delivery.clones import rehearsals
 from orchestrator.features.delivery.clones.settings import is_in_use, lasting_settings, with_policy
 from orchestrator.features.delivery.releases import candidates
 from orchestrator.features.delivery.releases.beginning import Submitted
-from orchestrator.features.delivery.releases.history import History, preceded_by
+from orchestrator.features.delivery.releases.history import ReleaseHistory, preceded_by
 from orchestrator.features.delivery.releases.left_data import left_data
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.policy import deploy_with_policy
@@ -115,7 +115,7 @@ def _begin(
         risks += left_data(snapshot, stack, prune=prune, empty=() if rehearses else empty)
     risks += newer_changes(entry, changed_since(snapshot, entry, stack, prune=prune))
     if risks or uses:
-        history, held = History(snapshot, name, ids), candidates.numbered(snapshot, name, options, ids)
+        history, held = ReleaseHistory(snapshot, name, ids), candidates.numbered(snapshot, name, options, ids)
         history.adopt(now)
         history.set_contents(held, stack)
         hold(snapshot, entry, held, risks, uses)

@@ -22,7 +22,7 @@ from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.features.delivery.releases import beginning
 from orchestrator.features.delivery.releases.beginning import Submitted
 from orchestrator.features.delivery.releases.contents import by_name, captured
-from orchestrator.features.delivery.releases.history import History
+from orchestrator.features.delivery.releases.history import ReleaseHistory
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.outcomes import is_broken, serves
 from orchestrator.features.delivery.releases.rollbacks import undoing
@@ -66,7 +66,7 @@ def roll_back(
     beginning.check_size(snapshot, Stack(name))
     if stack_named(snapshot, name).removing:
         raise FailedPrecondition(f'stack "{name}" is being removed; deploy it again when it is gone')
-    ledger, history = Ledger(snapshot, name), History(snapshot, name, ids)
+    ledger, history = Ledger(snapshot, name), ReleaseHistory(snapshot, name, ids)
     joined = None if number else _joined(history)
     if number or not (joined or (history.releases and has_failed(history.last))):
         history.adopt(now)
@@ -109,20 +109,20 @@ def _own_request(ledger: Ledger, user: str) -> StackRequest:
     return next((each for each in reversed(ledger.requests) if each.user == user), StackRequest())
 
 
-def _is_last_deployer(ledger: Ledger, history: History, user: str) -> bool:
+def _is_last_deployer(ledger: Ledger, history: ReleaseHistory, user: str) -> bool:
     """Whether the user's last request is a deployment, and its release the last one."""
     own, last = _own_request(ledger, user), history.last
     return (own.trigger, own.release) == (StackRequest.TRIGGER_DEPLOY, last.number) and not last.restores
 
 
-def _is_own_unserved(ledger: Ledger, history: History, user: str) -> bool:
+def _is_own_unserved(ledger: Ledger, history: ReleaseHistory, user: str) -> bool:
     """Whether the last release is the user's last deployment, and has failed or has no outcome yet."""
     last = history.last
     is_unserved = not has_outcome(last) or (last.state == stacks.RELEASE_STATE_FAILED and not has_run(last))
     return is_unserved and _is_last_deployer(ledger, history, user)
 
 
-def _is_disarmed(ledger: Ledger, history: History, user: str, now: float, *, if_failed: bool) -> bool:
+def _is_disarmed(ledger: Ledger, history: ReleaseHistory, user: str, now: float, *, if_failed: bool) -> bool:
     """Whether a rollback without a target changes nothing."""
     snapshot, last = history.snapshot, history.last
     if last.state == stacks.RELEASE_STATE_SUPERSEDED and _is_last_deployer(ledger, history, user):
@@ -135,7 +135,7 @@ def _is_disarmed(ledger: Ledger, history: History, user: str, now: float, *, if_
     return not is_failure or all(serves(snapshot, each, now) for each in services_of(snapshot, history.name))
 
 
-def _follows_own_failure(ledger: Ledger, history: History, user: str, now: float) -> bool:
+def _follows_own_failure(ledger: Ledger, history: ReleaseHistory, user: str, now: float) -> bool:
     """Whether this is the second half of `deploy || rollback`. It is a request too, so the next rollback goes out."""
     own = _own_request(ledger, user)
     if record := record_of(ledger.snapshot, ledger.name, own):
@@ -152,7 +152,7 @@ def _follows_own_failure(ledger: Ledger, history: History, user: str, now: float
     return not any(each.source in _ASKED and each.state != stacks.RELEASE_STATE_ROLLED_BACK for each in later)
 
 
-def _numbered(history: History, number: int) -> Release:
+def _numbered(history: ReleaseHistory, number: int) -> Release:
     name, advice = history.name, f"`{swarmctl('stack history {}', history.name)}` lists the releases"
     release = next((each for each in history.releases if each.number == number), None)
     if release is None:
@@ -163,7 +163,7 @@ def _numbered(history: History, number: int) -> Release:
     return release
 
 
-def _joined(history: History) -> Release | None:
+def _joined(history: ReleaseHistory) -> Release | None:
     """The release to which a `service rollback` is taking the stack. As a manual change, it would be undone instead."""
     if history.unfinished or not history.served or history.served[-1] is not history.last:
         return None
@@ -175,7 +175,7 @@ def _joined(history: History) -> Release | None:
     return next((each for each in (last, *earlier) if not _was_rolled_back(history, each)), last)
 
 
-def _unreached(history: History, rollback: Release) -> Release | None:
+def _unreached(history: ReleaseHistory, rollback: Release) -> Release | None:
     """The target of a rollback, if a service that it has kept still runs something else."""
     target = next((each for each in history.served if each.number == rollback.restores), None)
     if target is None or not rollback.kept:
@@ -187,7 +187,7 @@ def _unreached(history: History, rollback: Release) -> Release | None:
     return None
 
 
-def _previous(history: History, now: float, *, undoes_last: bool) -> Release | None:
+def _previous(history: ReleaseHistory, now: float, *, undoes_last: bool) -> Release | None:
     """Chooses the target of a rollback that names no release. Returns None if the stack is going back already.
 
     It skips what was rolled back, unless it only `undoes_last`: a failed deployment gives way to what served before it."""
@@ -221,7 +221,7 @@ def _previous(history: History, now: float, *, undoes_last: bool) -> Release | N
     raise FailedPrecondition(f'stack "{history.name}" has no earlier release that served; deploy files that work')
 
 
-def _was_rolled_back(history: History, release: Release) -> bool:
+def _was_rolled_back(history: ReleaseHistory, release: Release) -> bool:
     """Whether a user has undone the release, or the version of one of its services. A rollback that failed does not count."""
     later = (each for each in history.releases if each.number > release.number)
     asked = (each for each in later if each.source == stacks.RELEASE_SOURCE_ROLLBACK)

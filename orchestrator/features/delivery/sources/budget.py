@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from orchestrator.core.store import Store, kinds
-from orchestrator.features.delivery.sources.workspace import Workspace
+from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 
 MAX_BYTES = 2 << 30  # of all workspaces
 MAX_IDLE = 50  # each takes a loop device and a mount namespace
@@ -22,15 +22,15 @@ MAX_SHARE = 0.25  # of the disk's space that they could take; Raft's log is on t
 class Workspaces:
     def __init__(self, store: Store, directory: Path) -> None:
         self._store, self._directory = store, directory
-        self._idle: dict[str, Workspace] = {}  # by the id of the source
-        self._lent: list[Workspace] = []
-        self._queued: list[Workspace] = []  # the oldest first
+        self._idle: dict[str, SourceWorkspace] = {}  # by the id of the source
+        self._lent: list[SourceWorkspace] = []
+        self._queued: list[SourceWorkspace] = []  # the oldest first
         self._is_leading = False
 
     @contextmanager
-    def lent(self, source_id: str) -> Iterator[Workspace]:
+    def lent(self, source_id: str) -> Iterator[SourceWorkspace]:
         """Yields a workspace that nobody else has."""
-        workspace = self._idle.pop(source_id, None) or Workspace(self._directory)
+        workspace = self._idle.pop(source_id, None) or SourceWorkspace(self._directory)
         self._lent.append(workspace)
         try:
             yield workspace
@@ -41,7 +41,7 @@ class Workspaces:
             self._trim()
 
     @contextmanager
-    def queued(self, workspace: Workspace) -> Iterator[None]:
+    def queued(self, workspace: SourceWorkspace) -> Iterator[None]:
         """Marks a lent workspace as waiting, so that its space may be freed.
 
         No process uses it in this block. It is empty afterwards if there was no room for it."""

@@ -28,7 +28,7 @@ from swarm.v1.stacks_pb2 import Release, StackRequest
 
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Snapshot, Store, Transactions, copy_of, kinds
-from orchestrator.core.store.jobs import Job, run_jobs
+from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from orchestrator.core.store.watch import Events
 from orchestrator.features.delivery.requests.ledger import Ledger
 from orchestrator.features.delivery.requests.states import FIRST_RETRY, move
@@ -36,7 +36,7 @@ from orchestrator.features.delivery.sources import deployments
 from orchestrator.features.delivery.sources.budget import Workspaces
 from orchestrator.features.delivery.sources.repository import Polled
 from orchestrator.features.delivery.sources.workers import Workers
-from orchestrator.features.delivery.sources.workspace import Workspace
+from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 
 MAX_DEPLOYMENTS = 2  # at once; each team has at most one, so that its long build does not stop the others
 MAX_POLLS = 4  # at once; each team has at most two
@@ -71,12 +71,12 @@ class SourceFollower:
     async def run(self, supervisor: Supervisor) -> None:
         await run_jobs(self.store, (kinds.SOURCE, kinds.CLUSTER), self._jobs, supervisor)
 
-    def _jobs(self, snapshot: Snapshot) -> Iterator[Job]:
+    def _jobs(self, snapshot: Snapshot) -> Iterator[ObjectJob]:
         for source in snapshot.table(kinds.SOURCE):
             if source.spec.url:
                 polls = not (source.spec.paused or is_on_standby(snapshot.cluster))
                 keep = partial(self._keep, source.id, source.spec.name, polls=polls)
-                yield Job(f"source {source.spec.name}", keep, (source.id, _settings(source), polls))
+                yield ObjectJob(f"source {source.spec.name}", keep, (source.id, _settings(source), polls))
 
     async def _keep(self, source_id: str, name: str, *, polls: bool) -> None:
         """Follows one source, and returns if its settings change so that the job must begin again.
@@ -162,11 +162,11 @@ class SourceFollower:
             if left <= FIRST_RETRY:
                 return
 
-    async def _poll(self, source: Source, known_commit: str, workspace: Workspace | None) -> Polled:
+    async def _poll(self, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> Polled:
         async with self._polls_of[source.team_id], self._polls:
             return await self.workers.poll(source, known_commit, workspace)
 
-    async def _poll_and_deploy(self, source: Source, deployment_id: str, workspace: Workspace) -> None:
+    async def _poll_and_deploy(self, source: Source, deployment_id: str, workspace: SourceWorkspace) -> None:
         known_commit = "" if deployments.is_due(source, self.clock.wall()) else source.status.head
         polled = await self._poll(source, known_commit, workspace)
         noted = await self._edit(source.id, partial(self._note_poll, source.spec, polled, deployment_id))
@@ -187,7 +187,7 @@ class SourceFollower:
             if workspace.has_checkout or await self._fetched_again(started, polled, workspace):
                 await self._deploy(source, deployment_id, workspace)
 
-    async def _fetched_again(self, source: Source, first: Polled, workspace: Workspace) -> bool:
+    async def _fetched_again(self, source: Source, first: Polled, workspace: SourceWorkspace) -> bool:
         """Fetches the files again into a workspace that had no room, and returns whether they are the same.
 
         If they are not, it interrupts the deployment."""
@@ -202,7 +202,7 @@ class SourceFollower:
         if ledger.source.spec == spec:  # otherwise this task is about to be cancelled
             deployments.note_poll(ledger, polled, new_id, self.clock.wall())
 
-    async def _deploy(self, source: Source, deployment_id: str, workspace: Workspace) -> None:
+    async def _deploy(self, source: Source, deployment_id: str, workspace: SourceWorkspace) -> None:
         async def on_log(text: str, skipped: int) -> None:
             def note_log(ledger: Ledger) -> None:
                 ledger.source.status.log, ledger.source.status.log_skipped = text, skipped

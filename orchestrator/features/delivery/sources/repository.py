@@ -25,7 +25,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.teams.sources import team_of
 from orchestrator.features.delivery.sources.container import WHOLE
 from orchestrator.features.delivery.sources.sandbox import Mounted, Sandbox
-from orchestrator.features.delivery.sources.workspace import Workspace
+from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 from orchestrator.validation.sources import server_of
 
 FETCH_TIMEOUT = 300.0  # seconds
@@ -40,7 +40,7 @@ class Polled(NamedTuple):
     refusal: str = ""  # why this commit can never be checked out; `tree` is then the commit
 
 
-async def poll(snapshot: Snapshot, source: Source, known_commit: str, workspace: Workspace | None) -> Polled:
+async def poll(snapshot: Snapshot, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> Polled:
     """Writes the files of a new commit to the workspace, if there is one. Failures are in the result."""
     if workspace is not None and workspace.namespace is None and known_commit:  # most polls find nothing to write
         polled = await poll(snapshot, source, known_commit, None)
@@ -52,7 +52,7 @@ async def poll(snapshot: Snapshot, source: Source, known_commit: str, workspace:
         return Polled(error=str(error))
 
 
-async def _poll(snapshot: Snapshot, source: Source, known_commit: str, workspace: Workspace | None) -> Polled:
+async def _poll(snapshot: Snapshot, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> Polled:
     """Polls the repository from a sandbox. Raises SwarmError."""
     spec, server = source.spec, server_of(source.spec.url)
     job = {name: getattr(spec, name) for name in ("url", "branch", "path", "username", "password", "ssh_key", "ca_pem")}

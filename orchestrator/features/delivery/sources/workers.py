@@ -23,7 +23,7 @@ from orchestrator.core.teams.sources import user_of
 from orchestrator.features.delivery.sources.container import ONLY_FILES
 from orchestrator.features.delivery.sources.repository import Polled, poll
 from orchestrator.features.delivery.sources.sandbox import Mounted, Sandbox
-from orchestrator.features.delivery.sources.workspace import Workspace
+from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 
 DEPLOY_TIMEOUT = 3600.0  # seconds for all builds; also the validity of the certificate
 LOG_PERIOD = 2.0  # seconds between two writes of a growing log
@@ -33,10 +33,12 @@ OnLog = Callable[[str, int], Awaitable[object]]  # gets the end of the output, a
 
 
 class Workers(Protocol):
-    async def poll(self, source: Source, known_commit: str, workspace: Workspace | None) -> Polled:
+    async def poll(self, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> Polled:
         """Polls the repository. Without a workspace, it only names the newest commit."""
 
-    async def deploy(self, source: Source, deployment_id: str, workspace: Workspace, on_log: OnLog) -> tuple[int, str]:
+    async def deploy(
+        self, source: Source, deployment_id: str, workspace: SourceWorkspace, on_log: OnLog
+    ) -> tuple[int, str]:
         """Deploys the files in the workspace. Returns the exit code and the error."""
 
 
@@ -48,10 +50,12 @@ class ConfinedWorkers:
     clock: Clock
     cluster_port: Callable[[], tuple[str, int]]
 
-    async def poll(self, source: Source, known_commit: str, workspace: Workspace | None) -> Polled:
+    async def poll(self, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> Polled:
         return await poll(self.store.snapshot(), source, known_commit, workspace)
 
-    async def deploy(self, source: Source, deployment_id: str, workspace: Workspace, on_log: OnLog) -> tuple[int, str]:
+    async def deploy(
+        self, source: Source, deployment_id: str, workspace: SourceWorkspace, on_log: OnLog
+    ) -> tuple[int, str]:
         address, port = self.cluster_port()
         sandbox = Sandbox("127.0.0.1", port, [address], Mounted(await workspace.provide(), ONLY_FILES))
         job = {

@@ -24,7 +24,7 @@ _BLOCK = 512  # bytes; the unit of `st_blocks`
 _MOUNTING = Path(__file__).with_name("confined") / "mounting.py"
 
 
-class Workspace:
+class SourceWorkspace:
     """The file system for the repository and the checkout of one source.
 
     It is empty until `provide` is called. `image` is the descriptor of the sparse file."""

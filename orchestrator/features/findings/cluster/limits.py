@@ -27,7 +27,7 @@ from orchestrator.validation.trust import MAX_RULES
 NEAR = 0.8  # share of a limit
 
 
-class Usage(NamedTuple):
+class LimitUsage(NamedTuple):
     name: str  # of the limit; it identifies the finding
     what: str  # the plural of what it counts
     used: int
@@ -52,41 +52,43 @@ def limit_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             yield finding("limit", usage.name, "near-limit", problem, usage.advice, severity=severity)
 
 
-def _image_usages(snapshot: Snapshot, now: float) -> Iterator[Usage]:
+def _image_usages(snapshot: Snapshot, now: float) -> Iterator[LimitUsage]:
     images = catalog.table(snapshot)
     garbage = beyond_limits(snapshot, now) if delays_cleanup(snapshot.cluster) else Garbage([], [])
     advice = f"remove names with `{swarmctl('image rm NAME')}`; `{swarmctl('image ls --swarm')}` lists them"
-    yield Usage("images", "images of the swarm's own", len(images), MAX_IMAGES, advice, len(garbage.images))
+    yield LimitUsage("images", "images of the swarm's own", len(images), MAX_IMAGES, advice, len(garbage.images))
     surplus = set(garbage.names)
 
-    def names_of(image: Image) -> Usage:
+    def names_of(image: Image) -> LimitUsage:
         going = sum(each.name in surplus for each in image.names)
-        return Usage("image-names", f"names of the image {image.id[7:19]}", len(image.names), MAX_NAMES, advice, going)
+        return LimitUsage(
+            "image-names", f"names of the image {image.id[7:19]}", len(image.names), MAX_NAMES, advice, going
+        )
 
     if crowded := [names_of(image) for image in images if len(image.names) >= MAX_NAMES * NEAR]:
         yield max(crowded, key=lambda usage: (usage.is_problem, usage.used))
 
 
-def _usages(snapshot: Snapshot, now: float) -> Iterator[Usage]:
+def _usages(snapshot: Snapshot, now: float) -> Iterator[LimitUsage]:
     issued = snapshot.cluster.certificates if snapshot.cluster is not None else ()
     valid = sum(seconds_of(each.expires_at) > now for each in issued)
     advice = f"issue fewer or shorter-lived ones, and wait until others expire; `{swarmctl('swarm ca --rotate')}` ends them all"
-    yield Usage("certificates", "certificates of users and servers", valid, MAX_CERTIFICATES, advice)
+    yield LimitUsage("certificates", "certificates of users and servers", valid, MAX_CERTIFICATES, advice)
 
     for name, what, used, limit, command in (
         ("logins", "logins for registries", len(snapshot.table(kinds.LOGIN)), MAX_LOGINS, swarmctl("logout REGISTRY")),
         ("plugins", "plugins", len(snapshot.table(kinds.PLUGIN)), MAX_PLUGINS, swarmctl("plugin rm PLUGIN")),
         ("trust-rules", "trust rules", len(snapshot.table(kinds.TRUST_RULE)), MAX_RULES, swarmctl("trust rm RULE")),
     ):
-        yield Usage(name, what, used, limit, f"remove those that you no longer need: {command}")
+        yield LimitUsage(name, what, used, limit, f"remove those that you no longer need: {command}")
 
     advice = f"end those that you no longer need: {swarmctl('source rm STACK')}"
     for team_id, count in sorted(Counter(each.team_id for each in snapshot.table(kinds.SOURCE)).items()):
         name = "sources" if (team := snapshot.teams.get(team_id)) is None else f"sources/{team.spec.name}"
-        yield Usage(name, "stacks that follow a repository", count, MAX_SOURCES, advice)
+        yield LimitUsage(name, "stacks that follow a repository", count, MAX_SOURCES, advice)
 
     for node in sorted(snapshot.nodes, key=node_name):
         if not reports.is_cut(node.description):  # else that says more
             name, size = node_name(node), reports.lasting_bytes(node.description)
             what = f"bytes in the report of node {name}"
-            yield Usage(f"report/{name}", what, size, reports.MAX_DESCRIPTION_BYTES, reports.SHORTEN)
+            yield LimitUsage(f"report/{name}", what, size, reports.MAX_DESCRIPTION_BYTES, reports.SHORTEN)

@@ -16,7 +16,7 @@ from swarm.v1.overview_pb2 import Finding
 from orchestrator.core.controllers.losses import FLAP_WINDOW, FLAPS
 from orchestrator.core.queries.advice import reference, reported_advice
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.store.history import History
+from orchestrator.core.store.history import EventHistory
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.node_data import listed, only_on
 from orchestrator.features.findings.cluster.addresses import if_moved
@@ -27,7 +27,7 @@ from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING
 CONNECT_GRACE_PERIOD = 60.0  # seconds in which a new node opens its first session
 
 
-def losses(history: History, now: float) -> Counter[str]:
+def losses(history: EventHistory, now: float) -> Counter[str]:
     """How often each node went down recently, by node id."""
     return Counter(
         event.id

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import some_of
-from swarm.network.mesh import Phase, held_generations, phase_of, port_of
+from swarm.network.mesh import MeshPhase, held_generations, phase_of, port_of
 from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import MeshProgress
@@ -74,12 +74,12 @@ def _ipv6(ready: Iterable[types.Node]) -> Iterator[Finding]:
 
 def _stuck(snapshot: Snapshot, mesh: types.Mesh, now: float) -> Iterator[Finding]:
     since = seconds_of(mesh.stepped_at)
-    if phase_of(mesh.step) is Phase.STEADY or now - since < STEP_TIMEOUT:
+    if phase_of(mesh.step) is MeshPhase.STEADY or now - since < STEP_TIMEOUT:
         return
     if names := _listed(awaited_nodes(mesh, snapshot.nodes)):
         problem = f"The rotation of the encryption keys waits for {names}"
         advice = "see the log of swarmd there"
-        if phase_of(mesh.step) is Phase.LEARN:  # nodes wait for handshakes with the next keys
+        if phase_of(mesh.step) is MeshPhase.LEARN:  # nodes wait for handshakes with the next keys
             port = port_of(held_generations(mesh.step)[-1])
             advice = (
                 f"open UDP port {port} between all hosts, also in the provider's firewall; "

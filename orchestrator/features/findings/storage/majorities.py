@@ -10,7 +10,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Service
 
-from orchestrator.core.queries.quorums import Member, all_quorums, has_majority, majority_of, members_of
+from orchestrator.core.queries.quorums import QuorumMember, all_quorums, has_majority, majority_of, members_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_live
 from orchestrator.core.volumes.members import volumes_of
@@ -46,14 +46,14 @@ def majority_findings(snapshot: Snapshot) -> Iterator[Finding]:
         yield finding("service", members[0].service.spec.name, "no-majority", problem, advice, severity=CRITICAL)
 
 
-def _is_down(members: Sequence[Member]) -> bool:
+def _is_down(members: Sequence[QuorumMember]) -> bool:
     """False for a quorum that starts for the first time, or that is stopped as a whole."""
     if len(members) == 1 or has_majority(members) or all(each.service.stopped for each in members):
         return False
     return sum(any(map(has_run, each.tasks)) or _waits_for_data(each) for each in members) >= majority_of(len(members))
 
 
-def _to_regain(snapshot: Snapshot, quorum: Quorum, missing: Sequence[Member]) -> str:
+def _to_regain(snapshot: Snapshot, quorum: Quorum, missing: Sequence[QuorumMember]) -> str:
     if not any(_waits_for_data(each) or _is_on_lost_node(snapshot, each) for each in missing):
         return swarmctl("service ps {}", sorted({each.service.spec.name for each in missing}))
     advice = "bring their nodes back, because an empty member cannot join without a majority. If their data is lost, "
@@ -85,16 +85,16 @@ def of_member(snapshot: Snapshot, service: Service, found: Finding) -> Finding:
     return with_majority(snapshot, quorum_of(service.spec), found) if found.kind in _OF_MISSING_TASKS else found
 
 
-def _waits_for_data(member: Member) -> bool:
+def _waits_for_data(member: QuorumMember) -> bool:
     return any(remedy_of(task) for task in filter(is_live, member.tasks))
 
 
-def _is_on_lost_node(snapshot: Snapshot, member: Member) -> bool:
+def _is_on_lost_node(snapshot: Snapshot, member: QuorumMember) -> bool:
     """If several nodes fall silent together, their tasks have no successors yet that could wait for data."""
     node = snapshot.nodes.get(member.node_id)
     return node is not None and node.status.state == NODE_STATE_DOWN
 
 
-def _healthy(members: Sequence[Member]) -> str:
+def _healthy(members: Sequence[QuorumMember]) -> str:
     count = sum(each.is_healthy for each in members)
     return f"{count} of {len(members)} members {'is' if count == 1 else 'are'} healthy"

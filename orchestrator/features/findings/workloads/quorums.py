@@ -14,7 +14,7 @@ from orchestrator.core.controllers.separation import separations
 from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.queries.node_filters import demand_of
-from orchestrator.core.queries.quorums import Member, all_quorums, majority_of, members_of
+from orchestrator.core.queries.quorums import QuorumMember, all_quorums, majority_of, members_of
 from orchestrator.core.scheduler.members import destination_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
@@ -53,7 +53,7 @@ def _gathered(snapshot: Snapshot, quorum: Quorum, now: float) -> Iterator[Findin
         )
 
 
-def _to_make_room(snapshot: Snapshot, members: Sequence[Member], places: Sequence[str]) -> str:
+def _to_make_room(snapshot: Snapshot, members: Sequence[QuorumMember], places: Sequence[str]) -> str:
     """The advice for members that no other node can take. `places` are the nodes that have members."""
     free = sorted((node for node in snapshot.nodes if node.id not in places and can_receive(node)), key=node_name)
     for node in free:

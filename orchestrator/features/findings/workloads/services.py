@@ -22,7 +22,7 @@ from orchestrator.core.controllers.progress import Counts, TaskCounts
 from orchestrator.core.controllers.runs import is_skipped
 from orchestrator.core.controllers.stall_reason import is_of_earlier_run, stall_reason
 from orchestrator.core.queries.advice import origin_of
-from orchestrator.core.queries.quorums import is_member
+from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
 from orchestrator.core.services.crashes import crash_loop, has_steady_task, late_crashes, newest_failed
 from orchestrator.core.services.verdicts import crashing_release
@@ -120,7 +120,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
         yield from _progress(snapshot, service, tasks, found, now)
     yield from abandoned_findings(service, tasks, found)
     may_be_held = found.healthy < found.left or service.spec.mode.HasField("global")  # `left` omits drained nodes
-    if (may_be_held or is_member(snapshot, service)) and (hold := lasting_hold(snapshot, service, now)):
+    if (may_be_held or forms_quorum(snapshot, service)) and (hold := lasting_hold(snapshot, service, now)):
         yield finding("service", name, "held", f"waits: {hold.reason}", hold.advice)
     yield from _history(snapshot, service, tasks, now)
 

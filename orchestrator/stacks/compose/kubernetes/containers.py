@@ -11,7 +11,7 @@ from orchestrator.stacks.compose.kubernetes.environment import MILLI, Environmen
 from orchestrator.stacks.compose.kubernetes.fields import Field
 from orchestrator.stacks.compose.kubernetes.pods import Pod
 from orchestrator.stacks.compose.kubernetes.probes import checks, pre_stop
-from orchestrator.stacks.compose.kubernetes.volumes import Mounts
+from orchestrator.stacks.compose.kubernetes.volumes import ContainerMounts
 from orchestrator.stacks.compose.nodes import Node
 
 GRACE_PERIOD = 30  # seconds; the default of Kubernetes
@@ -71,7 +71,7 @@ def _process(container: Field, pod: Pod, environment: Environment) -> Keys:
         "environment": environment.variables(),
         **_identity(container, pod),
         **_privileges(container, pod),
-        **Mounts(container, pod).keys(),
+        **ContainerMounts(container, pod).keys(),
     }
 
 

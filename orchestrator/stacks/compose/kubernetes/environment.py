@@ -14,7 +14,7 @@ from swarm.text.decoding import has_invalid_bytes
 from orchestrator.stacks.compose.kubernetes.document import Keys, literal
 from orchestrator.stacks.compose.kubernetes.fields import Field
 from orchestrator.stacks.compose.kubernetes.pods import Pod
-from orchestrator.stacks.compose.kubernetes.sources import Entry
+from orchestrator.stacks.compose.kubernetes.sources import KeyEntry
 from orchestrator.stacks.compose.nodes import Node
 
 MILLI = Decimal("0.001")
@@ -120,14 +120,14 @@ class Environment:
         """As in Kubernetes, the command of a probe gets only the values that are written in the files."""
         return [_as_text(self._parts(word, late=False)) for word in command.entries()]
 
-    def _set(self, name: str, value: Value | Entry | None) -> None:
-        if isinstance(value, Entry):
+    def _set(self, name: str, value: Value | KeyEntry | None) -> None:
+        if isinstance(value, KeyEntry):
             value = self._of_entry(name, value)
         if value is not None:
             self._values.pop(name, None)  # nodes fill in secrets in this order
             self._values[name] = value
 
-    def _of_entry(self, name: str, entry: Entry) -> Value:
+    def _of_entry(self, name: str, entry: KeyEntry) -> Value:
         if entry.section == "secrets":
             if (entry.data or b"").endswith((b"\n", b"\r")):
                 entry.at.warn("a variable does not get the line break at the end of this value")
@@ -140,7 +140,7 @@ class Environment:
             return ""
         return text
 
-    def _value(self, variable: Field) -> Value | Entry | None:
+    def _value(self, variable: Field) -> Value | KeyEntry | None:
         source = variable["valueFrom"]
         for kind, reference in (("Secret", source["secretKeyRef"]), ("ConfigMap", source["configMapKeyRef"])):
             if reference:

@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 
 from swarm.basics.errors import InvalidArgument
 
-from orchestrator.stacks.compose.kubernetes.verdicts import Place, Verdict, names_below
+from orchestrator.stacks.compose.kubernetes.verdicts import FieldPath, FieldVerdict, names_below
 from orchestrator.stacks.compose.nodes import Entrance, Gap, Node, Problems, plain
 from orchestrator.stacks.compose.shapes import TRUTHS
 from orchestrator.stacks.compose.syntaxes import from_base64
@@ -184,7 +184,11 @@ class Field:
         self._problems.harmless.add(name)
 
     def report_unread(
-        self, place: Place, services: Collection[str] | None, inherited: Verdict | None = None, advice: str = ""
+        self,
+        place: FieldPath,
+        services: Collection[str] | None,
+        inherited: FieldVerdict | None = None,
+        advice: str = "",
     ) -> None:
         """Gives each part that nobody has read its verdict. It goes only as deep as the reader or the table does."""
         if self._is_read or _is_empty(self._node):
@@ -202,7 +206,7 @@ class Field:
                 near = [] if name in known else difflib.get_close_matches(name, missed, 1, cutoff=0.85)
                 child.report_unread(place.child(name), services, verdict, f"do you mean {near[0]}?" if near else "")
 
-    def _report(self, verdict: Verdict | None, advice: str, services: Collection[str] | None) -> None:
+    def _report(self, verdict: FieldVerdict | None, advice: str, services: Collection[str] | None) -> None:
         if verdict is None and advice:
             self.gap(f"this field would have no effect; {advice}", services)
         elif verdict is None:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 from orchestrator.stacks.compose.kubernetes.fields import Field
-from orchestrator.stacks.compose.kubernetes.verdicts import Place
+from orchestrator.stacks.compose.kubernetes.verdicts import FieldPath
 from orchestrator.stacks.compose.nodes import Node, Problems
 
 WORKLOADS = ("Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Pod", "Job", "CronJob")
@@ -129,7 +129,7 @@ class Objects:
                 each.root.warn("ignored: its target is no workload with replicas in these files")
             elif each.kind in USED_BY_OTHERS and not each.is_used:
                 each.root.pass_over(f"unused {each.kind}s")
-            each.root.report_unread(Place(each.kind), each.services or None)
+            each.root.report_unread(FieldPath(each.kind), each.services or None)
 
 
 def _flattened(documents: Iterable[Node]) -> Iterator[Node]:

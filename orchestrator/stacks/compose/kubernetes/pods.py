@@ -9,7 +9,7 @@ from orchestrator.stacks.compose.kubernetes.document import Document, Keys
 from orchestrator.stacks.compose.kubernetes.fields import Field
 from orchestrator.stacks.compose.kubernetes.objects import Object, Objects
 from orchestrator.stacks.compose.kubernetes.service_variables import ServiceVariables
-from orchestrator.stacks.compose.kubernetes.sources import Sources
+from orchestrator.stacks.compose.kubernetes.sources import KeySources
 
 PROTOCOLS = {"TCP": "tcp", "UDP": "udp"}
 
@@ -21,7 +21,7 @@ class Pod:
     workload: Object
     key: str
     objects: Objects
-    sources: Sources
+    sources: KeySources
     document: Document
     service_variables: ServiceVariables
     service: Keys = field(default_factory=dict)

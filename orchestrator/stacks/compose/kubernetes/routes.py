@@ -56,7 +56,7 @@ class _Rule(NamedTuple):
         mark.gap(message, {self.pod.key}, self.entrance.__eq__)
 
 
-class Routes:
+class RouteTranslator:
     def __init__(self, objects: Objects, pods: Sequence[Pod]) -> None:
         self._objects, self._pods = objects, pods
         self._known: dict[str, tuple[Pod, list[str]]] = {}  # by domain and path

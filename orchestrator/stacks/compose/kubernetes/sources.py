@@ -12,7 +12,7 @@ TLS_KEYS = ("tls.crt", "tls.key")
 
 
 @dataclass(frozen=True)
-class Entry:
+class KeyEntry:
     """One key. `data` is None if the files do not have it."""
 
     name: str  # OBJECT.KEY
@@ -32,14 +32,14 @@ class Entry:
         return document.add_file(self.section, self.name, self.at, self.data, is_template=self.is_template)
 
 
-class Sources:
+class KeySources:
     """In the methods, `kind` is ConfigMap or Secret, and `reference` has the fields `name` or `secretName`, and `optional`."""
 
     def __init__(self, objects: Objects, document: Document) -> None:
         self._objects, self._document = objects, document
         self._makers = {_made_secret(each): each for each in objects.all(*SECRET_MAKERS)}
 
-    def one(self, kind: str, reference: Field, key: Field) -> Entry | None:
+    def one(self, kind: str, reference: Field, key: Field) -> KeyEntry | None:
         name, wanted, is_optional = _name(reference), key.required().text(), reference["optional"].flag()
         if found := self._objects.use(kind, name):
             entry = self._entry(found, wanted)
@@ -51,7 +51,7 @@ class Sources:
             return None
         return self._external(kind, name, wanted, key)
 
-    def all(self, kind: str, reference: Field) -> dict[str, Entry]:
+    def all(self, kind: str, reference: Field) -> dict[str, KeyEntry]:
         name, is_optional = _name(reference), reference["optional"].flag()
         if found := self._objects.use(kind, name):
             keys = [key for section in _sections(found) for key in section.pairs()]
@@ -64,7 +64,7 @@ class Sources:
             reference.refuse(f"the files have no {kind} {name}; add its manifest with another --compose-file")
         return {}
 
-    def _entry(self, found: Object, key: str) -> Entry | None:
+    def _entry(self, found: Object, key: str) -> KeyEntry | None:
         texts, encoded = _sections(found)
         if key not in texts and key not in encoded:
             return None
@@ -72,10 +72,10 @@ class Sources:
         data = field.text().encode() if key in texts else field.decoded()
         self._document.count(field, len(data))
         found.root["type"].accept()  # it only says which keys a Secret has
-        entry = Entry(f"{found.name}.{key}", field, data, found.kind == "Secret")
+        entry = KeyEntry(f"{found.name}.{key}", field, data, found.kind == "Secret")
         return self._as_installed(entry, found) if found.is_made_once else entry
 
-    def _as_installed(self, entry: Entry, found: Object) -> Entry:
+    def _as_installed(self, entry: KeyEntry, found: Object) -> KeyEntry:
         """The key with the content that it has in the swarm, if it is there."""
         document = self._document
         name = f"{document.stack}_{document.key(entry.name, dots=True)}"
@@ -93,12 +93,12 @@ class Sources:
             kept.add_to(document)  # also for a variable, so that the next deployment finds the value
         return kept
 
-    def _external(self, kind: str, name: str, key: str, at: Field) -> Entry:
+    def _external(self, kind: str, name: str, key: str, at: Field) -> KeyEntry:
         self._document.count(at, 0)
         if kind == "Secret" and (maker := self._makers.get(name)):
             maker.is_used = True
             maker.root.warn(f"the swarm cannot get its values; it takes the secrets {self._document.stack}_{name}.KEY")
-        return Entry(f"{name}.{key}", at, None, kind == "Secret")
+        return KeyEntry(f"{name}.{key}", at, None, kind == "Secret")
 
 
 def _name(reference: Field) -> str:

@@ -12,10 +12,10 @@ from orchestrator.stacks.compose.kubernetes.objects import DEPLOYING_HOOKS, WORK
 from orchestrator.stacks.compose.kubernetes.placement import keep_apart
 from orchestrator.stacks.compose.kubernetes.pods import Pod
 from orchestrator.stacks.compose.kubernetes.policies import check_ignored
-from orchestrator.stacks.compose.kubernetes.routes import Routes
+from orchestrator.stacks.compose.kubernetes.routes import RouteTranslator
 from orchestrator.stacks.compose.kubernetes.service_variables import ServiceVariables
 from orchestrator.stacks.compose.kubernetes.services import add_services
-from orchestrator.stacks.compose.kubernetes.sources import Sources
+from orchestrator.stacks.compose.kubernetes.sources import KeySources
 from orchestrator.stacks.compose.kubernetes.workloads import add_workload
 from orchestrator.stacks.compose.nodes import Node, Problems
 
@@ -23,7 +23,7 @@ from orchestrator.stacks.compose.nodes import Node, Problems
 def translated(manifests: Sequence[Node], stack: str, installed: Installed, problems: Problems) -> Node:
     """The Compose document. Its values have no variables. Raises InvalidArgument with all errors."""
     objects, document = Objects(manifests, problems), Document(stack, installed)
-    sources, variables, pods = Sources(objects, document), ServiceVariables(objects), []
+    sources, variables, pods = KeySources(objects, document), ServiceVariables(objects), []
     for workload in objects.all(*WORKLOADS):
         pod = Pod(workload, document.key(workload.name), objects, sources, document, variables)
         if pod.is_job and (document.has_service(pod.key) or objects.use("Service", pod.key)):
@@ -37,7 +37,7 @@ def translated(manifests: Sequence[Node], stack: str, installed: Installed, prob
             pods.append(pod)
     for pod in pods:
         keep_apart(pod, pods)
-    routes = Routes(objects, pods)
+    routes = RouteTranslator(objects, pods)
     for ingress in objects.all("Ingress"):
         routes.add_ingress(ingress)
     for route in objects.all("HTTPRoute"):

@@ -21,19 +21,19 @@ from typing import Any, NamedTuple
 _CACHED = 4096  # places; users choose the names of annotations
 
 
-class Row(NamedTuple):
+class FieldRow(NamedTuple):
     fields: Sequence[str]
     verdict: str
     text: str
 
 
-class Section(NamedTuple):
+class FieldSection(NamedTuple):
     types: Sequence[str]
     title: str
-    rows: list[Row]
+    rows: list[FieldRow]
 
 
-class Verdict(NamedTuple):
+class FieldVerdict(NamedTuple):
     """For one field, which is named as in its row."""
 
     field: str
@@ -42,39 +42,39 @@ class Verdict(NamedTuple):
 
 
 @cache
-def sections() -> list[Section]:
-    found: list[Section] = []
+def sections() -> list[FieldSection]:
+    found: list[FieldSection] = []
     for line in files(__package__).joinpath("verdicts.txt").read_text().splitlines():
         if line.startswith("["):
             types, _, title = line[1:].partition("] ")
-            found.append(Section(types.split(), title, []))
+            found.append(FieldSection(types.split(), title, []))
         elif line and not line.startswith("#"):
             fields, verdict, text = line.split(" | ")
-            found[-1].rows.append(Row(fields.split(), verdict, text))
+            found[-1].rows.append(FieldRow(fields.split(), verdict, text))
     return found
 
 
 @cache
-def _verdicts(type_: str) -> list[Verdict]:
+def _verdicts(type_: str) -> list[FieldVerdict]:
     rows = (row for section in sections() if type_ in section.types for row in section.rows)
-    return [Verdict(field, row.verdict, row.text) for row in rows for field in row.fields]
+    return [FieldVerdict(field, row.verdict, row.text) for row in rows for field in row.fields]
 
 
 @dataclass(frozen=True)
-class Place:
+class FieldPath:
     """A path in a type. `kind`: that of the whole object, which is the type of its `spec`."""
 
     kind: str
     type: str = "Object"
     path: str = ""
 
-    def child(self, name: str) -> Place:
-        place = Place(self.kind, self.type, f"{self.path}.{name}" if self.path else name)
+    def child(self, name: str) -> FieldPath:
+        place = FieldPath(self.kind, self.type, f"{self.path}.{name}" if self.path else name)
         if (place.type, place.path) == ("Object", "spec"):
-            return Place(self.kind, self.kind)
-        return next((Place(self.kind, each.text) for each in _matching(place) if each.word == "see"), place)
+            return FieldPath(self.kind, self.kind)
+        return next((FieldPath(self.kind, each.text) for each in _matching(place) if each.word == "see"), place)
 
-    def verdict(self, value: Any) -> Verdict | None:
+    def verdict(self, value: Any) -> FieldVerdict | None:
         """A list has a value if all its entries have it."""
         for each in _matching(self):
             path, _, wanted = each.field.partition("=")
@@ -86,12 +86,12 @@ class Place:
 
 
 @lru_cache(_CACHED)
-def _matching(place: Place) -> list[Verdict]:
+def _matching(place: FieldPath) -> list[FieldVerdict]:
     return [each for each in _verdicts(place.type) if fnmatchcase(place.path, each.field.partition("=")[0])]
 
 
 @lru_cache(_CACHED)
-def names_below(place: Place) -> frozenset[str]:
+def names_below(place: FieldPath) -> frozenset[str]:
     """The names that rows have directly below the place. A wildcard stands for one name here."""
     own = place.path.split(".") if place.path else []
     paths = (each.field.partition("=")[0].split(".") for each in _verdicts(place.type))

@@ -17,7 +17,7 @@ from orchestrator.stacks.compose.kubernetes.fields import Field
 from orchestrator.stacks.compose.kubernetes.objects import Object
 from orchestrator.stacks.compose.kubernetes.placement import affinity_constraints
 from orchestrator.stacks.compose.kubernetes.pods import Pod
-from orchestrator.stacks.compose.kubernetes.sources import Entry
+from orchestrator.stacks.compose.kubernetes.sources import KeyEntry
 from orchestrator.stacks.compose.nodes import Node
 
 _OF_FILES = ("configMap", "secret", "downwardAPI", "projected")
@@ -26,11 +26,11 @@ _DEFAULT_MODE = 0o644
 
 class _File(NamedTuple):
     path: str  # in its volume
-    content: Entry
+    content: KeyEntry
     mode: Field
 
 
-class Mounts:
+class ContainerMounts:
     """Those of one container."""
 
     def __init__(self, container: Field, pod: Pod) -> None:
@@ -177,7 +177,7 @@ class Mounts:
                 _relative(item["path"].required()),
                 template_of(downward(item, pod, self._container) or "").encode(),
             )
-            yield _File(path, Entry(f"{pod.key}.{volume}.{path}", item, data, is_template=True), item["mode"])
+            yield _File(path, KeyEntry(f"{pod.key}.{volume}.{path}", item, data, is_template=True), item["mode"])
         for kind, reference in (("ConfigMap", source["configMap"]), ("Secret", source["secret"])):
             for item in reference["items"].entries():
                 if entry := pod.sources.one(kind, reference, item["key"]):

@@ -12,7 +12,7 @@ from typing import Literal
 from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.instruction import Instruction, Location, located
 from swarm.builds.dockerfile.limits import MAX_INSTRUCTIONS, MAX_SOURCES
-from swarm.builds.dockerfile.reading import Reader, check_text, decode
+from swarm.builds.dockerfile.reading import DockerfileReader, check_text, decode
 from swarm.text.escaping import quoted
 
 _Flags = Mapping[str, Literal["value", "values", "switch"]]
@@ -71,7 +71,7 @@ class Dockerfile:
 
 def parse(data: bytes, file: str) -> Dockerfile:
     """Raises InvalidArgument. `file` is the name for messages."""
-    reader = Reader(decode(data, file), file)
+    reader = DockerfileReader(decode(data, file), file)
     if "syntax" in reader.directives:
         frontend, location = reader.directives["syntax"]
         with located(location):
@@ -111,13 +111,13 @@ def check_frontend(image: str) -> None:
 def parse_trigger(text: str, location: Location) -> Instruction:
     """Parses an ONBUILD trigger of a base. `location` is the FROM that runs it."""
     with located(location):
-        instructions = list(read_instructions(Reader(text, "ONBUILD of the base")))
+        instructions = list(read_instructions(DockerfileReader(text, "ONBUILD of the base")))
         if len(instructions) != 1 or instructions[0].name in ("FROM", "MAINTAINER", "ONBUILD"):
             raise InvalidArgument(f"the base has an invalid ONBUILD trigger: {quoted(text)}")
     return replace(instructions[0], location=location, is_trigger=True)
 
 
-def read_instructions(reader: Reader) -> Iterator[Instruction]:
+def read_instructions(reader: DockerfileReader) -> Iterator[Instruction]:
     for count, (location, text) in enumerate(reader.instructions()):
         with located(location):
             if count == MAX_INSTRUCTIONS:
@@ -127,7 +127,7 @@ def read_instructions(reader: Reader) -> Iterator[Instruction]:
         yield instruction
 
 
-def _instruction(text: str, location: Location, reader: Reader) -> Instruction:
+def _instruction(text: str, location: Location, reader: DockerfileReader) -> Instruction:
     keyword, rest = _first_word(text)
     name = keyword.upper()
     if name not in _USAGE:

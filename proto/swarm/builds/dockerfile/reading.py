@@ -33,7 +33,7 @@ def check_text(text: str) -> None:
         raise InvalidArgument("the instruction has a null byte or is not UTF-8; save the file as UTF-8")
 
 
-class Reader:
+class DockerfileReader:
     """Reads from top to bottom. After each of the `instructions`, the caller takes its `documents`."""
 
     def __init__(self, text: str, file: str) -> None:

@@ -278,7 +278,7 @@ class Environment(Many):
         return fields.environment(texts, context.environment, where)
 
 
-class Hosts(Many):
+class ExtraHosts(Many):
     """Lines for /etc/hosts. `--host-rm` removes a host name, or only one of its addresses."""
 
     def without(self, items: list[Any], word: str, context: SettingContext) -> list[Any]:
@@ -376,7 +376,7 @@ CONTAINER = Section("Container", (
     One("pre-stop-url", f"{_BOX}.pre_stop.url", Text("URL", check_hook_url), "URL to request before the stop signal",
         title="Pre-stop URL"),
     One("pre-stop-sleep", f"{_BOX}.pre_stop.sleep", Span(), "Time to wait before the stop signal", title="Pre-stop sleep"),
-    Hosts("host", f"{_BOX}.hosts", "NAME:ADDRESS", "Line for /etc/hosts", noun="a line of /etc/hosts",
+    ExtraHosts("host", f"{_BOX}.hosts", "NAME:ADDRESS", "Line for /etc/hosts", noun="a line of /etc/hosts",
         removed="NAME[:ADDRESS]", title="Hosts", parse=fields.host, check=check_host,
         show_removed=lambda line: line.split()[-1]),
     Many("dns", f"{_BOX}.dns.nameservers", "ADDRESS", "Name server", noun="a name server", title="Name servers",

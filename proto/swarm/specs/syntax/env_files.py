@@ -29,7 +29,7 @@ class Value(NamedTuple):
     written: str  # all that follows the `=`
 
 
-class Entry(NamedTuple):
+class EnvEntry(NamedTuple):
     line: int
     key: str
     value: Value | None  # None for a key alone
@@ -44,7 +44,7 @@ def raw_lines(text: str) -> list[str]:
     return [line.lstrip() for line in unix_lines(text).split("\n") if not _is_skipped(line)]
 
 
-def entries(text: str, file: str) -> Iterator[Entry]:
+def entries(text: str, file: str) -> Iterator[EnvEntry]:
     """The entries of a `.env` file. A quoted value may span lines. Raises InvalidArgument, which shows no value."""
     text = unix_lines(text) + "\n"
     position, number = 0, 1
@@ -57,9 +57,9 @@ def entries(text: str, file: str) -> Iterator[Entry]:
             except InvalidArgument as error:
                 raise InvalidArgument(f"{file}:{number}: {key[1]}: {error}") from None
             end = key.end() + len(value.written)
-            yield Entry(number, key[1], value)
+            yield EnvEntry(number, key[1], value)
         elif key and _is_skipped(text[key.end() : end]):
-            yield Entry(number, key[1], None)
+            yield EnvEntry(number, key[1], None)
         elif not _is_skipped(line):
             raise InvalidArgument(f"{file}:{number}: this line is not NAME=VALUE")
         position, number = end + 1, number + 1 + text.count("\n", position, end)

@@ -20,7 +20,7 @@ METADATA = ("169.254.0.0/16", "168.63.129.16/32", "100.100.100.200/32")
 PRIVATE = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10")  # RFC 1918 and RFC 6598
 
 
-class Destination(NamedTuple):
+class EgressDestination(NamedTuple):
     subnet: IPv4Network | None  # None: the host
     port: int = 0  # for TCP and UDP; 0: all ports and protocols
 
@@ -33,13 +33,13 @@ def parse_subnet(text: str) -> IPv4Network:
         raise InvalidArgument(f"{text[:80]!r} is not an IPv4 address or subnet; write it as 10.1.0.0/16") from None
 
 
-def parse_destination(text: str) -> Destination:
+def parse_destination(text: str) -> EgressDestination:
     """The value of the allowance `egress`. Raises InvalidArgument."""
     place, colon, port = text.partition(":")
     try:
         subnet = None if place == HOST else IPv4Network(place, strict=False)
         if not colon or (port.isascii() and port.isdigit() and 0 < int(port) < 1 << 16):
-            return Destination(subnet, int(port or 0))
+            return EgressDestination(subnet, int(port or 0))
     except ValueError:
         pass
     raise InvalidArgument(f"{text[:80]!r} is not a destination; write 10.1.2.3:5432, 10.1.0.0/16 or {HOST}:9100")
@@ -58,7 +58,7 @@ def egress_of(team: TeamSpec, *, has_team_limits: bool) -> Egress | None:
     return egress
 
 
-def opens_denied(egress: Egress, destination: Destination) -> bool:
+def opens_denied(egress: Egress, destination: EgressDestination) -> bool:
     """Whether the allowed destination counts before the denied subnets: it is inside one, and contains no smaller one."""
     subnet = destination.subnet
     if subnet is None:
@@ -72,7 +72,7 @@ def is_open(egress: Egress, subnet: IPv4Network, port: int, *, is_host: bool = F
 
     `is_host`: it is an address of the own host. `is_public`: it is a port of a node that is open to any client."""
 
-    def covers(each: Destination) -> bool:
+    def covers(each: EgressDestination) -> bool:
         return (is_host if each.subnet is None else subnet.subnet_of(each.subnet)) and each.port in (0, port)
 
     allowed = list(filter(covers, map(parse_destination, egress.allowed)))

@@ -11,7 +11,7 @@ import pytest
 from swarm.v1.proxy_pb2 import CanaryTraffic, RoutedService
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 
-from agent.proxy.configuration import CHROOT, MAIN, SOCKET_VARIABLE, Host, configuration_of
+from agent.proxy.configuration import CHROOT, MAIN, SOCKET_VARIABLE, ProxyHost, configuration_of
 from agent.proxy.directory import usable_pem
 from agent.proxy.sites import sites_of
 from agent.proxy.snapshot import ProxySnapshot
@@ -31,7 +31,7 @@ LONGEST = ".".join(["a" * 63] * 3 + ["b" * 61])
 
 def files_of(wanted: ProxySnapshot) -> dict[str, str]:
     sites = sites_of(wanted, usable_pem)
-    return configuration_of(sites, wanted.settings.spec, Host(1, 1, ("0.0.0.0", "::"))).files()
+    return configuration_of(sites, wanted.settings.spec, ProxyHost(1, 1, ("0.0.0.0", "::"))).files()
 
 
 def random_snapshot(rng: random.Random) -> ProxySnapshot:
@@ -94,7 +94,7 @@ def test_the_work_grows_linearly_with_the_guarded_paths_of_a_domain() -> None:
         wanted = snapshot([service("a", "shop.test", *(f"shop.test/p{number},rate=1" for number in range(paths)))])
         sites = sites_of(wanted, usable_pem)
         with cProfile.Profile() as profile:
-            configuration_of(sites, wanted.settings.spec, Host(1, 1)).files()
+            configuration_of(sites, wanted.settings.spec, ProxyHost(1, 1)).files()
         return sum(entry.callcount for entry in profile.getstats())
 
     assert calls(400) < 6 * calls(100)

@@ -18,7 +18,7 @@ from swarm.v1.types_pb2 import VolumeSpec
 from agent.host.layout import Directories
 from agent.volumes import archive
 from agent.volumes.blocks import changes, files
-from agent.volumes.history import History
+from agent.volumes.history import VersionHistory
 from agent.volumes.replication.pool import has_reflinks
 from agent.volumes.store import VolumeStore
 from tests.support.waiting import TIMEOUT
@@ -93,7 +93,7 @@ async def test_a_container_gets_its_volume_when_the_disk_has_room_again(small: P
 
 @pytest.mark.root
 def test_a_version_advances_durably_on_a_full_disk(small: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    history, synced = History(small), []
+    history, synced = VersionHistory(small), []
     history.ensure("data")
     fill(small)
     monkeypatch.setattr(os, "fsync", lambda file: synced.append(Path(files.path_of(file)).read_bytes()))

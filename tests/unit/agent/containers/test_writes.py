@@ -13,7 +13,7 @@ import pytest
 from swarm.host.mount_table import parse_mounts
 
 from agent.containers import writes
-from agent.containers.writes import Place, WriteWatch, file_time
+from agent.containers.writes import WatchedMount, WriteWatch, file_time
 from agent.host import fanotify
 from agent.host.fanotify import MountWatcher
 from agent.host.file_systems import storage_in, storage_of
@@ -31,7 +31,7 @@ class Box:
         os.utime(self.source / "deep/old", (1, 1))
         self.shell = subprocess.Popen(["unshare", "--mount", "sh"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         self.run(f"mount --rbind {self.source} {self.target} && cd {self.target}")
-        self.changed: list[Place] = []
+        self.changed: list[WatchedMount] = []
         self.kernel = MountWatcher()
         self.watch = WriteWatch(self.kernel, self.stamp, self.changed.append)
 
@@ -41,7 +41,7 @@ class Box:
         assert self.shell.stdout.readline() == b"0\n"
 
     async def add(self, since: float | None = None, *, is_filled: bool = False) -> None:
-        await self.watch.add(Place(str(self.target), storage_of(self.source), is_filled), self.shell.pid, since)
+        await self.watch.add(WatchedMount(str(self.target), storage_of(self.source), is_filled), self.shell.pid, since)
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from agent.logs.fluentd import record as fluentd_record
 from agent.logs.journald import Journald, entry
 from agent.logs.origin import Origin
 from agent.logs.reading import LogLine
-from agent.logs.shipping import Destination, ship
+from agent.logs.shipping import LogDestination, ship
 from agent.logs.syslog import Syslog, message
 from tests.support.waiting import until
 
@@ -66,7 +66,7 @@ class Server:
                 await self.came.wait()
 
 
-async def finish(log: Path, destination: Destination) -> None:
+async def finish(log: Path, destination: LogDestination) -> None:
     """Ships all that the log holds."""
     exited = asyncio.Event()
     exited.set()

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from agent.network.dns.server import Container, Limits, Resolver
-from agent.network.dns.sockets import Listener, ServeStream
+from agent.network.dns.sockets import ServeStream, SocketListener
 
 T = TypeVar("T")
 
@@ -25,7 +25,7 @@ class LocalResolver(Resolver):
     def __init__(self, directory: Path, limits: Limits) -> None:
         super().__init__(directory, directory / "resolv.conf", random.Random(1), limits)
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
-        self._listeners: list[Listener] = []
+        self._listeners: list[SocketListener] = []
 
     def call(self, function: Callable[[], T]) -> T:
         async def on_loop() -> T:

@@ -22,7 +22,7 @@ from agent.node.parts import LeaveTimeouts
 from agent.session import mirror_file
 from agent.session.assigned import Assigned
 from agent.session.mirror import Mirror, Self
-from agent.session.mirror_file import Entry, MirrorFile
+from agent.session.mirror_file import MirrorEntry, MirrorFile
 from orchestrator.cli.commands.swarm import membership as commands
 from tests.support.waiting import idle, until
 from tests.unit.agent.fakes import FakeDataPlane, assignments, make_revision, make_task, mirror_of
@@ -134,7 +134,7 @@ async def test_sets_of_assignments_are_written_one_after_the_other(
     monkeypatch.setattr(MirrorFile, "write", partialmethod(disk))
 
     def written() -> list[int]:
-        entries: list[Entry] = [entry for _, entry in disk.calls]
+        entries: list[MirrorEntry] = [entry for _, entry in disk.calls]
         return [entry.parts[0].index for entry in entries]
 
     receiving = asyncio.create_task(receiver.assigned.receive(assignments(1, make_revision(), complete=True)))

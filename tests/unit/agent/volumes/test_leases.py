@@ -65,10 +65,10 @@ async def test_a_lease_counts_from_the_request_however_late_the_answer_comes(nod
     second = node.leases.request()
     node.now += 8
     await node.answer(first, "v1")
-    assert guard.read(node.run) == {"c1": guard.Entry("/parent", 100 + LEASE)}
+    assert guard.read(node.run) == {"c1": guard.GuardedLease("/parent", 100 + LEASE)}
     await node.answer(second, "v1")
     await node.answer(first, "v1")
-    assert guard.read(node.run) == {"c1": guard.Entry("/parent", 105 + LEASE)}
+    assert guard.read(node.run) == {"c1": guard.GuardedLease("/parent", 105 + LEASE)}
 
 
 async def test_only_the_first_lease_is_reported_at_once(node: Node) -> None:
@@ -130,7 +130,7 @@ async def test_a_task_whose_lease_was_withdrawn_is_no_longer_guarded(node: Node)
 async def test_a_new_agent_process_neither_extends_nor_drops_the_lease_of_a_singleton(
     node: Node, monkeypatch: pytest.MonkeyPatch, is_known: bool
 ) -> None:
-    earlier = {"t1": guard.Entry("/parent", 90.0)}
+    earlier = {"t1": guard.GuardedLease("/parent", 90.0)}
     guard.write(node.run, earlier)
     monkeypatch.setattr(guard, "has_processes", lambda *_: True)
     node.tasks, node.users = (["t1"], {"data": ["t1"]}) if is_known else ([], {})
@@ -182,7 +182,7 @@ async def test_the_guard_ends_a_container_when_its_lease_ends(tmp_path: Path, mo
     monkeypatch.setattr(cgroups, "kill", kill)
     monkeypatch.setattr(cgroups, "freeze", freeze)
     now = guard.now()
-    guard.write(tmp_path, {"c1": guard.Entry("/p", now + 0.2), "c2": guard.Entry("/p", now + 60)})
+    guard.write(tmp_path, {"c1": guard.GuardedLease("/p", now + 0.2), "c2": guard.GuardedLease("/p", now + 60)})
     await guard.guard(tmp_path)
     assert ended == [("/p", "c1")] and guard.now() >= now + 0.2
     assert process.wait() == -9
@@ -217,7 +217,7 @@ async def test_the_guard_kills_a_container_that_starts_after_its_lease(
     monkeypatch.setattr(guard, "cgroups", host := Mock(freeze=AsyncMock()))
     host.is_empty.side_effect = [True, False]
     host.kill.side_effect = lambda *_: guard.write(tmp_path, {})
-    guard.write(tmp_path, {"c1": guard.Entry("/parent", 0.0)})
+    guard.write(tmp_path, {"c1": guard.GuardedLease("/parent", 0.0)})
     await guard.guard(tmp_path)
     host.kill.assert_called_once_with(host.hierarchies(), "/parent", "c1")
 
@@ -230,7 +230,7 @@ async def test_the_guard_keeps_killing_a_container_whose_cgroup_cannot_be_read(
     group.mkdir(parents=True)
     monkeypatch.setattr(cgroups, "hierarchies", lambda: cgroups.Hierarchies(unified=tmp_path))
     refuse(monkeypatch, errno.EACCES, group / "cgroup.procs")
-    guard.write(tmp_path, {"c1": guard.Entry("/parent", 0.0)})
+    guard.write(tmp_path, {"c1": guard.GuardedLease("/parent", 0.0)})
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(guard.guard(tmp_path, is_asked_to_stop=lambda: True), 10 * guard.PERIOD)
     assert (group / "cgroup.kill").read_text() == "1"
@@ -252,13 +252,13 @@ async def test_after_signals_the_guard_stays_until_it_has_killed_the_container(t
     container = await asyncio.create_subprocess_exec("sleep", "60")
     try:
         (group / "cgroup.procs").write_text(str(container.pid))
-        guard.write(tmp_path, {"c1": guard.Entry(parent, guard.now() + 600)})
+        guard.write(tmp_path, {"c1": guard.GuardedLease(parent, guard.now() + 600)})
         with await processes.start(
             python("-m", guard.__name__, str(tmp_path)), tmp_path / "log", timeout=60
         ) as process:
             for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT):
                 process.send(number)
-            guard.write(tmp_path, {"c1": guard.Entry(parent, guard.now() + 0.6)})
+            guard.write(tmp_path, {"c1": guard.GuardedLease(parent, guard.now() + 0.6)})
             assert await asyncio.wait_for(process.exited(), 30) == "exit code 0"
         assert await asyncio.wait_for(container.wait(), 30) == -signal.SIGKILL
     finally:

@@ -12,7 +12,7 @@ from swarm.v1.builds_pb2 import BuildOptions, StepProgress
 
 from orchestrator.docker import build_cache
 from orchestrator.docker.buildkit import files, frontend
-from orchestrator.docker.buildkit.frontend import Directory, Export
+from orchestrator.docker.buildkit.frontend import Export, OfferedDirectory
 from orchestrator.docker.buildkit.progress import BuildProgress
 
 
@@ -65,13 +65,13 @@ def test_options_of_clients() -> None:
         pull=True,
         output=BuildOptions.OUTPUT_FILES,
     )
-    assert frontend.sources_of(attributes, "s") == frontend.Sources({"near": Directory("s", "near")}, None)
-    assert frontend.sources_of(attributes | {"dockerfilekey": "d"}, "s").dockerfile == Directory("s", "d")
+    assert frontend.sources_of(attributes, "s") == frontend.ClientSources({"near": OfferedDirectory("s", "near")}, None)
+    assert frontend.sources_of(attributes | {"dockerfilekey": "d"}, "s").dockerfile == OfferedDirectory("s", "d")
 
 
 def test_a_directory_keeps_its_copy_when_only_session_and_tag_change() -> None:
     def key(session: str, shared: str, tag: str) -> str:
-        return frontend.kept_as(Directory(session, "context"), shared, BuildOptions(tags=[tag]))
+        return frontend.kept_as(OfferedDirectory(session, "context"), shared, BuildOptions(tags=[tag]))
 
     assert key("s1", "app", "r:5000/web:1") == key("s2", "app", "r:5000/web:2")
     assert len({key("s", "app", "r:5000/web"), key("s", "app", "r:5000/api"), key("s", "other", "r:5000/web")}) == 3

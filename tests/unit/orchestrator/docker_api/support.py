@@ -11,7 +11,7 @@ from swarm.http.messages import Document, Pairs, Request, sent
 from orchestrator.client.target import Endpoint
 from orchestrator.docker_api.apis import api_of_swarm
 from orchestrator.docker_api.remote import Managers
-from orchestrator.docker_api.router import DockerApi, Routes
+from orchestrator.docker_api.router import DockerApi, HttpRoutes
 from tests.unit.orchestrator.api.support import ServedApi
 
 
@@ -35,7 +35,7 @@ class Answer(NamedTuple):
     json: Any
 
 
-def api_with(routes: Routes, node: Any = None) -> DockerApi:
+def api_with(routes: HttpRoutes, node: Any = None) -> DockerApi:
     """An API with a fake node, whose services are objects with asynchronous methods."""
     return DockerApi([routes], Managers(lambda: []), node)
 

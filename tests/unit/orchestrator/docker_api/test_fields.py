@@ -110,7 +110,9 @@ def body_of(*parts: Fields) -> Any:
 async def outcome(path: str, body: Any) -> tuple[str, list[str], list[Any]]:
     """The error, the warnings that a user of `docker` sees, and the effects."""
     daemons = Daemons()
-    with patch("orchestrator.docker_api.exec.Command", return_value=AsyncMock()) as command:  # kept until it starts
+    with patch(
+        "orchestrator.docker_api.exec.ExecInstance", return_value=AsyncMock()
+    ) as command:  # kept until it starts
         status, answer = await ask(daemons.api, "POST", path.format(name="x"), body, version="1")
     assert status < 500, (body, answer)
     if status >= 400:

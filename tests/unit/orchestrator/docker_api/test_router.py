@@ -11,10 +11,10 @@ from swarm.basics.errors import Conflict, NotFound, Unavailable
 from swarm.http.messages import Document, HttpError
 
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.router import DockerApi, Routes, raw_stream, streamed
+from orchestrator.docker_api.router import DockerApi, HttpRoutes, raw_stream, streamed
 from tests.unit.orchestrator.docker_api.support import api_with, ask, document
 
-routes = Routes()
+routes = HttpRoutes()
 
 
 @routes.add("GET", "/containers/{name}/json")
@@ -117,7 +117,7 @@ async def test_a_stream_is_cut_off_by_a_late_error(api: DockerApi) -> None:
 async def test_a_connection_is_handed_over(
     path: str, headers: dict[str, str], terminal: bool, status: str, kind: str
 ) -> None:
-    own = Routes()
+    own = HttpRoutes()
 
     @own.add("POST", "/attach")
     async def attach(call: Call) -> Document:

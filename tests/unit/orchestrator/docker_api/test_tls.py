@@ -29,12 +29,12 @@ from orchestrator.core.identity.users.credentials import DAY, new_credential
 from orchestrator.core.store import Create, Update, copy_of, kinds
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import Managers, Node
-from orchestrator.docker_api.router import DockerApi, Routes, raw_stream
+from orchestrator.docker_api.router import DockerApi, HttpRoutes, raw_stream
 from orchestrator.docker_api.tls import DEFAULT_TIMES, CheckTimes, TlsListener
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.core.identity.certificates import TestAuthority
 
-routes = Routes()
+routes = HttpRoutes()
 
 
 @routes.add("GET", "/_ping")

@@ -15,7 +15,7 @@ from orchestrator.client import lab_ports, labs
 from orchestrator.lab.layout import plan
 from orchestrator.lab.outside.machine import Machine, proxy_in
 from orchestrator.lab.outside.relays import proxy_of_hosts
-from orchestrator.lab.wiring import Route
+from orchestrator.lab.wiring import HostRoute
 
 LAB = plan("t", 1, 0, [])
 
@@ -35,7 +35,10 @@ def test_a_swarm_avoids_the_networks_of_the_machine(networks: str, pools: list[s
 
 
 def test_a_vpn_that_splits_the_default_route_leaves_room_for_labs() -> None:
-    assert Route(IPv4Network("128.0.0.0/1"), "tun0").is_default and not Route(IPv4Network("10.0.0.0/8"), "").is_default
+    assert (
+        HostRoute(IPv4Network("128.0.0.0/1"), "tun0").is_default
+        and not HostRoute(IPv4Network("10.0.0.0/8"), "").is_default
+    )
 
 
 def test_name_servers_are_read_as_the_c_library_reads_them() -> None:

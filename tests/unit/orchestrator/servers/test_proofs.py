@@ -12,15 +12,15 @@ from swarm.basics.names import STATE_DIRECTORY
 from swarm.identity.peers import Role, TlsFiles
 
 from orchestrator.servers.hosts import require_node
-from orchestrator.servers.remote import Result
+from orchestrator.servers.remote import ScriptResult
 from tests.unit.orchestrator.core.identity.certificates import MANAGER, WORKER, TestAuthority
 
 
 def test_only_the_holder_of_the_key_passes(tmp_path: Path) -> None:
-    def run(script: str, *, stdin: bytes, check: bool) -> Result:
+    def run(script: str, *, stdin: bytes, check: bool) -> ScriptResult:
         words = ["sh", "-ec", script.replace(str(STATE_DIRECTORY), str(tmp_path))]
         done = subprocess.run(words, input=stdin, capture_output=True, check=check)
-        return Result(done.returncode, done.stdout.decode(), done.stderr.decode())
+        return ScriptResult(done.returncode, done.stdout.decode(), done.stderr.decode())
 
     authority, files = TestAuthority(), TlsFiles(tmp_path / "certificates")
     manager, worker = authority.node("m1", MANAGER), authority.node("w1", WORKER)

@@ -11,7 +11,7 @@ from orchestrator.servers import systems
 from orchestrator.servers.hosts import Facts, parse_facts
 from orchestrator.servers.package import PackageTarget
 from orchestrator.servers.package import __main__ as dev_package
-from orchestrator.servers.setup.checks import Swarm, warnings
+from orchestrator.servers.setup.checks import JoinedSwarm, warnings
 from orchestrator.servers.setup.plan import plan
 from orchestrator.servers.setup.wishes import Wish
 
@@ -58,7 +58,7 @@ def host(name: str, **changes: str) -> Facts:
 
 
 def refusal(facts: Facts) -> str:
-    plans, refused = plan({Wish("a"): facts}, Swarm("26.1.1"))
+    plans, refused = plan({Wish("a"): facts}, JoinedSwarm("26.1.1"))
     assert len(plans) + len(refused) == 1
     return refused.get(Wish("a"), "")
 

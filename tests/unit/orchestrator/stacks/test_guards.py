@@ -93,7 +93,7 @@ def test_releases_keep_requests_guarded_and_their_rollbacks_remove_no_guard(
     for number in range(40):
         states, served = [world.snapshot], world.snapshot.releases.of_stack("s")
         if is_rollback := served and rng.random() < 0.4:
-            history = stack_history.History(world.snapshot, "s", world.new_id)
+            history = stack_history.ReleaseHistory(world.snapshot, "s", world.new_id)
             commits = beginning.roll_back(history, rng.choice(served), ReleaseOptions(), world.now).commits
         else:
             wanted, options = random_stack(rng), ReleaseOptions(pruning=PRUNING_WHEN_SERVED)

@@ -21,7 +21,7 @@ from orchestrator.core.services.closed_paths import close_paths
 from orchestrator.core.services.routes import release_routes
 from orchestrator.core.store import kinds
 from orchestrator.stacks.model import CurrentObjects, Stack
-from orchestrator.stacks.plan import Create, DropRoutes, Plan, Remove, Step, Update, Vacate, merged, plan, removals
+from orchestrator.stacks.plan import Create, DropRoutes, Remove, StackPlan, Step, Update, Vacate, merged, plan, removals
 from tests.support.https.secrets import certificate_pem
 from tests.unit.orchestrator.stacks.compose.test_converting import stack
 
@@ -56,7 +56,7 @@ class Swarm:
         }
         return CurrentObjects(**{f"{kind}s": newest(kind) for kind in KINDS}, same_content=same)
 
-    def plan(self, wanted: Stack | str, *, prune: bool = False) -> Plan:
+    def plan(self, wanted: Stack | str, *, prune: bool = False) -> StackPlan:
         wanted = stack(wanted) if isinstance(wanted, str) else wanted
         return plan(wanted, self.current(wanted), prune=prune)
 

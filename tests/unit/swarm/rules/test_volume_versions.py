@@ -8,7 +8,7 @@ from itertools import count, permutations
 import pytest
 from swarm.basics.clock import timestamp
 from swarm.rules import volume_versions
-from swarm.rules.volume_versions import Relation, Source
+from swarm.rules.volume_versions import ContentsSource, Relation
 from swarm.v1.control_pb2 import Backup
 from swarm.v1.types_pb2 import Contents, ContentsVersion, Term, Volume
 
@@ -103,12 +103,14 @@ def test_a_backup_records_its_version_among_other_tags() -> None:
 @pytest.mark.parametrize(
     ("own", "keeps_own", "source"),
     [
-        pytest.param({"volume_id": "v", "generation": 1}, False, Source.COPY, id="outdated"),
-        pytest.param({"volume_id": "v", "generation": 1}, True, Source.OWN, id="chosen by the operator"),
-        pytest.param({"volume_id": "v", "generation": 2}, False, Source.OWN, id="adopted already"),
-        pytest.param({"volume_id": "removed", "generation": 7}, False, Source.COPY, id="of an earlier volume"),
+        pytest.param({"volume_id": "v", "generation": 1}, False, ContentsSource.COPY, id="outdated"),
+        pytest.param({"volume_id": "v", "generation": 1}, True, ContentsSource.OWN, id="chosen by the operator"),
+        pytest.param({"volume_id": "v", "generation": 2}, False, ContentsSource.OWN, id="adopted already"),
+        pytest.param({"volume_id": "removed", "generation": 7}, False, ContentsSource.COPY, id="of an earlier volume"),
     ],
 )
-def test_whether_a_new_primary_takes_its_own_volume_or_its_copy(own: dict, keeps_own: bool, source: Source) -> None:
+def test_whether_a_new_primary_takes_its_own_volume_or_its_copy(
+    own: dict, keeps_own: bool, source: ContentsSource
+) -> None:
     volume = Volume(id="v", home={"generation": 2, "keeps_own": keeps_own})
     assert volume_versions.choose(volume, Contents(**own), Contents(volume_id="v", generation=1)) is source

@@ -37,7 +37,7 @@ class Options:
 
 
 @dataclass(frozen=True)
-class Plan:
+class CheckPlan:
     options: Options
     all_nodes: Sequence[Node]
     nodes: Sequence[Node]

@@ -45,7 +45,7 @@ SWARM = ""  # in place of a node, for the checks that run once
 
 
 @dataclass(frozen=True)
-class Result:
+class CheckResult:
     check: Check
     node: str
     outcome: Outcome
@@ -61,16 +61,16 @@ class Problem(Exception):
         self.advice, self.outcome = advice, outcome
 
 
-def completed(results: Sequence[Result], planned: Iterable[tuple[Check, str]]) -> list[Result]:
+def completed(results: Sequence[CheckResult], planned: Iterable[tuple[Check, str]]) -> list[CheckResult]:
     """Adds the planned checks that never ran, and sorts all. A check that ran twice must have passed twice."""
     missing = set(planned) - {(each.check, each.node) for each in results}
-    skipped = [Result(check, node, Outcome.NOT_CHECKED) for check, node in missing]
-    spoiled = {Result(each.check, each.node, Outcome.PASSED) for each in results if each.outcome != Outcome.PASSED}
+    skipped = [CheckResult(check, node, Outcome.NOT_CHECKED) for check, node in missing]
+    spoiled = {CheckResult(each.check, each.node, Outcome.PASSED) for each in results if each.outcome != Outcome.PASSED}
     kept = [each for each in dict.fromkeys(results) if each not in spoiled]
     return sorted([*kept, *skipped], key=lambda each: (list(Check).index(each.check), each.node))
 
 
-def rows(results: Sequence[Result]) -> Iterator[tuple[str, Outcome, str]]:
+def rows(results: Sequence[CheckResult]) -> Iterator[tuple[str, Outcome, str]]:
     """For each check: its worst outcome, and the nodes that have it."""
     for check in dict.fromkeys(each.check for each in results):
         nodes: dict[Outcome, list[str]] = {}
@@ -82,7 +82,7 @@ def rows(results: Sequence[Result]) -> Iterator[tuple[str, Outcome, str]]:
         yield check, worst, some_of(nodes[worst], 5) + (f" ({counts})" if counts else "")
 
 
-def explanations(results: Iterable[Result]) -> Iterator[Finding]:
+def explanations(results: Iterable[CheckResult]) -> Iterator[Finding]:
     """Nodes with the same problem share one."""
     nodes: dict[tuple[Check, Outcome, str, str], list[str]] = {}
     for each in results:
@@ -93,7 +93,7 @@ def explanations(results: Iterable[Result]) -> Iterator[Finding]:
         yield Finding(problem=f"{check} {outcome}{where}: {problem}", advice=advice, note=outcome != Outcome.FAILED)
 
 
-def totals(results: Sequence[Result]) -> str:
+def totals(results: Sequence[CheckResult]) -> str:
     outcomes = [outcome for _, outcome, _ in rows(results)]
     counts = ", ".join(f"{outcomes.count(each)} {each}" for each in Outcome if each in outcomes)
     return f"{plural(len(outcomes), 'check')}: {counts}"

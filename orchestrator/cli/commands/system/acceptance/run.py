@@ -13,8 +13,8 @@ from swarm.v1.system_pb2 import DiagnoseResponse
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node
 
 from orchestrator.cli.commands.system.acceptance import hosts, overlay, serving, volumes
-from orchestrator.cli.commands.system.acceptance.plan import Options, Plan, obstacle, sample
-from orchestrator.cli.commands.system.acceptance.results import Check, Outcome, Result, completed
+from orchestrator.cli.commands.system.acceptance.plan import CheckPlan, Options, obstacle, sample
+from orchestrator.cli.commands.system.acceptance.results import Check, CheckResult, Outcome, completed
 from orchestrator.cli.commands.system.acceptance.trial import LIFETIME, Trial
 from orchestrator.cli.images.publishing import cluster_of
 from orchestrator.client import contexts, ssh
@@ -25,12 +25,12 @@ from orchestrator.wording.words import about
 Say = Callable[[str], None]
 
 
-class Verdict(NamedTuple):
-    results: list[Result]
+class CheckReport(NamedTuple):
+    results: list[CheckResult]
     notes: list[str]
 
 
-def make_plan(client: Session, references: Sequence[str], options: Options, context_name: str) -> Plan:
+def make_plan(client: Session, references: Sequence[str], options: Options, context_name: str) -> CheckPlan:
     """Changes nothing. Raises SwarmError."""
     managers = client.control()
     cluster = cluster_of(managers)
@@ -41,10 +41,10 @@ def make_plan(client: Session, references: Sequence[str], options: Options, cont
     chosen = [node for node in nodes if node.id in named] if named else sample(nodes, cluster)
     known = contexts.read(context_name).nodes
     ssh_hosts = {node.id: ssh.parse(f"ssh://{known[node.id]}").hostname() for node in chosen if node.id in known}
-    return Plan(options, nodes, chosen, cluster, ssh_hosts)
+    return CheckPlan(options, nodes, chosen, cluster, ssh_hosts)
 
 
-def run_checks(client: Session, plan: Plan, diagnosis: DiagnoseResponse, say: Say) -> Verdict:
+def run_checks(client: Session, plan: CheckPlan, diagnosis: DiagnoseResponse, say: Say) -> CheckReport:
     """`say` gets the progress."""
     trial = Trial(client.async_managers(), plan)
     trial.results += _of_hosts(diagnosis)
@@ -52,15 +52,15 @@ def run_checks(client: Session, plan: Plan, diagnosis: DiagnoseResponse, say: Sa
     notes = list(plan.omissions())
     if any(each.check == Check.BACKUP for each in trial.results):
         notes.append(f"If the backup target has volumes/{trial.name}_{volumes.BACKED_UP}, delete it; restic cannot.")
-    return Verdict(completed(trial.results, plan.checks()), notes)
+    return CheckReport(completed(trial.results, plan.checks()), notes)
 
 
-def _of_hosts(diagnosis: DiagnoseResponse) -> Iterator[Result]:
+def _of_hosts(diagnosis: DiagnoseResponse) -> Iterator[CheckResult]:
     problems = [each for each in diagnosis.findings if not each.note]
     for each in problems:
-        yield Result(Check.HOST, each.name, Outcome.FAILED, each.problem, each.advice)
+        yield CheckResult(Check.HOST, each.name, Outcome.FAILED, each.problem, each.advice)
     for name in set(diagnosis.nodes) - {each.name for each in problems}:
-        yield Result(Check.HOST, name, Outcome.PASSED)
+        yield CheckResult(Check.HOST, name, Outcome.PASSED)
 
 
 async def _run(trial: Trial, say: Say) -> None:
@@ -73,7 +73,7 @@ async def _run(trial: Trial, say: Say) -> None:
     except SwarmError as error:
         problem = f"the managers did not take the test stack: {error}"
         for node in trial.plan.nodes:
-            trial.results.append(Result(Check.START, trial.plan.label(node), Outcome.NOT_CHECKED, problem))
+            trial.results.append(CheckResult(Check.START, trial.plan.label(node), Outcome.NOT_CHECKED, problem))
     else:
         try:
             await _check_all(trial, say)
@@ -101,7 +101,7 @@ async def _check_all(trial: Trial, say: Say) -> None:
     say("Trying ports, routes, an update and volumes…")
     checks: list[Awaitable[object]] = []
     if nodes:
-        checks.append(serving.Site(trial, nodes[0]).check())
+        checks.append(serving.TrialSite(trial, nodes[0]).check())
     if len(nodes) > 1:
         checks.append(volumes.check_copy_and_move(trial, nodes[0], nodes[1]))
     if nodes and options.backups:

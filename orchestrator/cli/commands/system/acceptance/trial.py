@@ -21,8 +21,8 @@ from swarm.v1.inside_pb2_grpc import InsideStub
 from swarm.v1.node_pb2_grpc import BuildHostStub
 
 from orchestrator.cli.commands.stack.files import as_compose_file, stack_of_text
-from orchestrator.cli.commands.system.acceptance.plan import Plan
-from orchestrator.cli.commands.system.acceptance.results import SWARM, Check, Outcome, Problem, Result
+from orchestrator.cli.commands.system.acceptance.plan import CheckPlan
+from orchestrator.cli.commands.system.acceptance.results import SWARM, Check, CheckResult, Outcome, Problem
 from orchestrator.client.aio import AsyncCaller, Method
 from orchestrator.client.aio_exec import CommandSession
 from orchestrator.stacks.messages import as_contents
@@ -35,11 +35,11 @@ TRANSFER = 6  # timeouts for a step that waits for a server outside the swarm
 
 
 class Trial:
-    def __init__(self, managers: AsyncCaller, plan: Plan) -> None:
+    def __init__(self, managers: AsyncCaller, plan: CheckPlan) -> None:
         self.managers, self.plan, self.timeout = managers, plan, plan.options.timeout
         self.name = f"doctor-{secrets.token_hex(4)}"
         self.image = f"doctor.invalid/busybox:{self.name}"  # no registry can have it; the tag ties it to the stack
-        self.results: list[Result] = []
+        self.results: list[CheckResult] = []
 
     async def check(self, check: Check, node: types.Node | None, steps: Awaitable[object], advice: str) -> bool:
         """Records how `steps` end, and returns whether they passed. `advice` is for failures without their own."""
@@ -47,13 +47,15 @@ class Trial:
         try:
             await steps
         except Problem as problem:
-            result = Result(check, name, problem.outcome, str(problem), problem.advice or advice)
+            result = CheckResult(check, name, problem.outcome, str(problem), problem.advice or advice)
         except DeadlineExceeded:  # its sentence would blame the manager that only forwards the call
-            result = Result(check, name, Outcome.FAILED, "it did not finish in time; --timeout allows more", advice)
+            result = CheckResult(
+                check, name, Outcome.FAILED, "it did not finish in time; --timeout allows more", advice
+            )
         except SwarmError as error:
-            result = Result(check, name, Outcome.FAILED, str(error), advice)
+            result = CheckResult(check, name, Outcome.FAILED, str(error), advice)
         else:
-            result = Result(check, name, Outcome.PASSED)
+            result = CheckResult(check, name, Outcome.PASSED)
         self.results.append(result)
         return result.outcome == Outcome.PASSED
 

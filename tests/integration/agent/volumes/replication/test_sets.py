@@ -24,7 +24,7 @@ from agent.volumes import copies
 from agent.volumes.copies import About, CopyStore
 from agent.volumes.replication.rounds import copy_round
 from agent.volumes.replication.service import NodeCopiesService
-from agent.volumes.replication.sets import Member, SetRound
+from agent.volumes.replication.sets import SetRound, VolumeInSet
 from agent.volumes.replication.transfer import CopyTarget
 from tests.integration.agent.volumes.replication.test_copies import AUTHORITY
 from tests.unit.orchestrator.core.identity.certificates import WORKER
@@ -82,7 +82,7 @@ class Pair:
             )
             return await copy_round(start, self.directory / name, targets, freeze, SystemClock(), scratch=room)
 
-        members = {name: Member(partial(one, name), targets) for name in NAMES}
+        members = {name: VolumeInSet(partial(one, name), targets) for name in NAMES}
         made = SetRound(self.round, members, lambda _: self.frozen, SystemClock(), 60)
         await made.run()
         return made

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.images.build.cache import BuildCache, Entry
+from agent.images.build.cache import BuildCache, CacheEntry
 from agent.images.build.retention import CACHE_MOUNT, STEP, to_remove
 from agent.images.interface import CacheRecord
 
@@ -20,7 +20,7 @@ async def opened(directory: Path, boot: str = "first", max_bytes: int = 0) -> Bu
     return cache
 
 
-async def add(cache: BuildCache, key: str, type_: str = STEP, size: int = 1) -> Entry:
+async def add(cache: BuildCache, key: str, type_: str = STEP, size: int = 1) -> CacheEntry:
     async with cache.new(type_, key, key) as entry:
         (entry.files / "file").write_bytes(bytes(size))
     cache.release([entry])

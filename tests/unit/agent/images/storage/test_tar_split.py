@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from pathlib import Path
 
-from agent.images.storage.layer_archives import Member, entries
+from agent.images.storage.layer_archives import ArchiveMember, entries
 from agent.images.storage.tar_split import crc64, writing
 
 
@@ -16,7 +16,7 @@ def test_the_crc_is_that_of_go_wherever_the_data_is_cut() -> None:
 
 def test_any_name_is_read_as_it_was_written(tmp_path: Path) -> None:
     chance = random.Random(1)
-    members = [Member(chance.randbytes(3), chance.randrange(3)) for _ in range(300)]
+    members = [ArchiveMember(chance.randbytes(3), chance.randrange(3)) for _ in range(300)]
     with writing(tmp_path / "split") as split:
         split.raw(b"\0header")
         for member in members:

@@ -8,7 +8,7 @@ from swarm.host.firewalls import base_chains
 from agent.network.firewall import openings
 from agent.network.firewall.addresses import Addresses
 from agent.network.firewall.table import Access
-from agent.network.ipv6.listeners import Listener
+from agent.network.ipv6.listeners import PortListener
 from tests.unit.agent.network.firewall.rulesets import DROPS_INPUT, KNOWN, OURS, firewalld, table, ufw
 
 PACKETS = openings.needed(Access("192.0.2.1", Addresses.of()), ["eth0"])
@@ -66,7 +66,7 @@ def test_only_our_rule_is_removed() -> None:
     ("access", "opens"),
     [
         (Access("192.0.2.1", Addresses.of()), False),
-        (Access("192.0.2.1", Addresses.of(), relayed=(Listener("udp", 53),)), True),
+        (Access("192.0.2.1", Addresses.of(), relayed=(PortListener("udp", 53),)), True),
         (Access("192.0.2.1", Addresses.of(), public=(443,)), True),
         (Access("192.0.2.1", Addresses.of("2001:db8::2")), True),
     ],

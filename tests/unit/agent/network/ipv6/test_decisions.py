@@ -9,7 +9,7 @@ from swarm.specs.networking.ports import describe, published
 from swarm.v1.dispatcher_pb2 import AssignedObject, ServiceEndpoint
 
 from agent.network.ipv6 import addresses
-from agent.network.ipv6.listeners import CLIENT_ADDRESS, OUTSIDE_SOURCE, Listener, ipv4_side, listeners, source_for
+from agent.network.ipv6.listeners import CLIENT_ADDRESS, OUTSIDE_SOURCE, PortListener, ipv4_side, listeners, source_for
 from agent.node import ipv6_ports
 from agent.node.options import parse
 from agent.session.old_assignments import joined
@@ -17,8 +17,8 @@ from agent.session.old_assignments import joined
 
 def test_a_port_with_an_ipv4_address_is_never_relayed_and_one_with_an_ipv6_address_always() -> None:
     ports = [("tcp", 1, ""), ("tcp", 2, "127.0.0.1"), ("udp", 3, "10.0.0.0/8"), ("udp", 4, "::1")]
-    assert listeners(ports, on_all=False) == [Listener("udp", 4, "::1")]
-    assert listeners(ports, on_all=True) == [Listener("tcp", 1), Listener("udp", 4, "::1")]
+    assert listeners(ports, on_all=False) == [PortListener("udp", 4, "::1")]
+    assert listeners(ports, on_all=True) == [PortListener("tcp", 1), PortListener("udp", 4, "::1")]
 
 
 def test_each_ipv6_address_has_a_loopback_address_of_its_own() -> None:

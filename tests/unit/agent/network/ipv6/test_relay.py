@@ -11,9 +11,9 @@ import pytest
 
 from agent.network.ipv6 import datagrams
 from agent.network.ipv6.datagrams import Datagrams
-from agent.network.ipv6.listeners import Listener
+from agent.network.ipv6.listeners import PortListener
 from agent.network.ipv6.relay import _bind
-from agent.network.ipv6.streams import Streams
+from agent.network.ipv6.streams import RelayedStreams
 from tests.support.rights import has_ipv6_loopback
 from tests.support.waiting import until
 
@@ -21,11 +21,11 @@ pytestmark = pytest.mark.skipif(not has_ipv6_loopback(), reason="this host has n
 
 
 @contextlib.asynccontextmanager
-async def relayed(relay: Streams | Datagrams, server: socket.socket) -> AsyncIterator[tuple[str, int]]:
+async def relayed(relay: RelayedStreams | Datagrams, server: socket.socket) -> AsyncIterator[tuple[str, int]]:
     """Yields the address that leads to the server."""
     server.setblocking(False)
     server.bind(("127.0.0.1", 0))
-    with _bind(Listener("tcp" if isinstance(relay, Streams) else "udp", 0, "::1")) as listening:
+    with _bind(PortListener("tcp" if isinstance(relay, RelayedStreams) else "udp", 0, "::1")) as listening:
         task = asyncio.create_task(relay.serve(listening, server.getsockname()))
         try:
             async with asyncio.timeout(60):
@@ -43,7 +43,7 @@ async def assert_reset(address: tuple[str, int]) -> None:
 
 
 async def test_connections_are_reset_without_a_server_and_above_the_limit() -> None:
-    streams, loop = Streams(limit=1), asyncio.get_running_loop()
+    streams, loop = RelayedStreams(limit=1), asyncio.get_running_loop()
     with socket.socket() as server:
         async with relayed(streams, server) as address:
             await assert_reset(address)

@@ -11,7 +11,7 @@ from swarm.v1.types_pb2 import Mesh, MeshPeer
 from agent.network.mesh import path_mtu
 from agent.network.mesh.plan import KEEPALIVE, Members, Planner, awaited_nodes, sightings
 from agent.network.mesh.userspace import parse_device
-from agent.network.mesh.wireguard import Device, Peer
+from agent.network.mesh.wireguard import Device, WireGuardPeer
 from agent.network.view import NetworkView
 
 NOW = 1_000_000.0
@@ -38,7 +38,7 @@ def members(*peers: NodePeer, number: int = 5, behind_nat: bool = False) -> Memb
     return Planner().members(NetworkView(1, f"n{number}", number, "", by_id, (), mesh=mesh, behind_nat=behind_nat))
 
 
-def peers_of(swarm: Members, generation: int, **more) -> dict[bytes, Peer]:
+def peers_of(swarm: Members, generation: int, **more) -> dict[bytes, WireGuardPeer]:
     return dict(sorted(Planner().peers_of(swarm, generation, **more).items()))
 
 
@@ -55,10 +55,10 @@ def test_reachable_nodes_are_idle_and_each_generation_has_its_port() -> None:
         node(1), node(2, address="2001:DB8::2"), node(3, data_path_address="10.9.0.3"), node(4, behind_nat=True)
     )
     assert list(peers_of(swarm, 2).values()) == [
-        Peer(key(1), addresses(1), "192.0.2.1:7947"),
-        Peer(key(2), addresses(2), "[2001:db8::2]:7947"),
-        Peer(key(3), addresses(3), "10.9.0.3:7947"),
-        Peer(key(4), addresses(4)),
+        WireGuardPeer(key(1), addresses(1), "192.0.2.1:7947"),
+        WireGuardPeer(key(2), addresses(2), "[2001:db8::2]:7947"),
+        WireGuardPeer(key(3), addresses(3), "10.9.0.3:7947"),
+        WireGuardPeer(key(4), addresses(4)),
     ]
     assert peers_of(swarm, 3)[key(1, 3)].endpoint == "192.0.2.1:7948"
     assert peers_of(swarm, 4) == {}
@@ -91,8 +91,8 @@ def test_nodes_behind_nat_use_the_relay_until_the_direct_path_works() -> None:
     swarm = members(relay, node(4, behind_nat=True), behind_nat=True)
     probes = frozenset({"242.0.0.4"})
     assert list(peers_of(swarm, 2).values()) == [
-        Peer(key(1), addresses(1, 4), "192.0.2.1:7947", KEEPALIVE),
-        Peer(key(4), probes, "198.51.100.4:61000", KEEPALIVE),
+        WireGuardPeer(key(1), addresses(1, 4), "192.0.2.1:7947", KEEPALIVE),
+        WireGuardPeer(key(4), probes, "198.51.100.4:61000", KEEPALIVE),
     ]
     assert [peer.allowed for peer in peers_of(swarm, 2, direct={"n4"}).values()] == [
         addresses(1),
@@ -138,7 +138,7 @@ def test_a_rotation_does_not_wait_for_a_direct_path() -> None:
 def test_the_relay_reports_only_nodes_behind_nat_that_it_has_seen() -> None:
     swarm = members(node(2), node(3, behind_nat=True), node(4, behind_nat=True), number=1)
     ends = {2: "192.0.2.2:7947", 3: "", 4: "198.51.100.4:61000"}
-    read = Device(b"", 0, {key(n): Peer(key(n), frozenset(), end) for n, end in ends.items()}, {})
+    read = Device(b"", 0, {key(n): WireGuardPeer(key(n), frozenset(), end) for n, end in ends.items()}, {})
     assert sightings(swarm, {2: read}) == [MeshPeer.Sighting(node_id="n4", generation=2, endpoint=ends[4])]
 
 
@@ -146,7 +146,7 @@ def test_the_relay_reports_only_nodes_behind_nat_that_it_has_seen() -> None:
 def test_the_answer_of_wireguard_go_is_read_whole(seed: int) -> None:
     rng = random.Random(seed)
     peers = [
-        Peer(
+        WireGuardPeer(
             rng.randbytes(32),
             addresses(*rng.sample(range(99), rng.randrange(3))),
             rng.choice(("", "[::1]:9", "192.0.2.1:9")),

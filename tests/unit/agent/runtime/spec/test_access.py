@@ -14,13 +14,13 @@ from swarm.host import seccomp
 from swarm.v1.containers_pb2 import DeviceRequest, HostAccess
 
 from agent.runtime.interface import BindMount, TmpfsMount
-from agent.runtime.spec.access import Peer, peers_of, updated_limits, with_access
+from agent.runtime.spec.access import NamespacePeer, peers_of, updated_limits, with_access
 from agent.runtime.spec.document import DEFAULT_CAPABILITIES, HostFacts, specification
 from tests.unit.agent.runtime.spec.test_document import HOST, ROOT, SETTINGS
 
 
 def document(access: HostAccess, host: HostFacts = HOST, **changes: Any) -> dict[str, Any]:
-    neighbours = {"a": Peer(7, Path("/run/a/shm")), "b": Peer(8, None)}
+    neighbours = {"a": NamespacePeer(7, Path("/run/a/shm")), "b": NamespacePeer(8, None)}
     built = specification(replace(SETTINGS, **changes), ROOT, host, "/swarm/abc")
     return with_access(built, access, host, neighbours, Path("/run/abc/shm")).document
 

@@ -20,7 +20,7 @@ from swarm.v1.control_pb2 import Backup, BackupRepository
 
 from agent.host.layout import Directories
 from agent.services import volumes as service
-from agent.volumes.history import History
+from agent.volumes.history import VersionHistory
 from agent.volumes.replication import backups, capture, room, rounds
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.primary import CHECK_INTERVAL, PrimaryVolumes
@@ -121,7 +121,7 @@ async def test_a_description_that_shows_a_passing_state_is_sent_again(tmp_path: 
 
 def test_a_volume_in_use_is_reported_ahead_of_its_copies_while_a_round_begins(tmp_path: Path) -> None:
     """Otherwise the managers take the next copy for a conflict, and no copy takes over if this node dies."""
-    history = History(tmp_path)
+    history = VersionHistory(tmp_path)
     history.before_writes("data")
     read = history.read("data")
     label = history.before_copy("data", in_use=True)

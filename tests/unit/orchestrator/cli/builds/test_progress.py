@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from swarm.v1.builds_pb2 import StepProgress
 
-from orchestrator.cli.builds.progress import LAST_LINES, Progress
+from orchestrator.cli.builds.progress import LAST_LINES, BuildDisplay
 
 
-def shown(progress: Progress, *updates: StepProgress) -> list[str]:
+def shown(progress: BuildDisplay, *updates: StepProgress) -> list[str]:
     return [line for now, update in enumerate(updates) for line in progress.lines(update, now)]
 
 
 def test_parallel_steps_keep_their_own_lines() -> None:
     assert shown(
-        Progress(24),
+        BuildDisplay(24),
         StepProgress(number=1, title="[a 1/1] RUN <<END\n  make everything", output=b"caf\xc3"),
         StepProgress(number=2, title="[b 1/1] RUN b", output=b"two\nthree"),
         StepProgress(number=1, output=b"error\n", stderr=True),
@@ -28,11 +28,11 @@ def test_parallel_steps_keep_their_own_lines() -> None:
 
 def test_escape_sequences_and_progress_bars_are_left_out() -> None:
     output = b"\x1b]0;title\x07\x1b[1;32mgreen\x1b[0m\x1b[2J\r\n10%\r50%\r\x1b[K100%\n"
-    assert shown(Progress(80), StepProgress(number=1, output=output))[1:] == ["#1 0.0 green", "#1 0.0 100%"]
+    assert shown(BuildDisplay(80), StepProgress(number=1, output=output))[1:] == ["#1 0.0 green", "#1 0.0 100%"]
 
 
 def test_a_failure_repeats_only_the_last_lines() -> None:
-    progress = Progress(80)
+    progress = BuildDisplay(80)
     output = b"".join(b"%d\n" % number for number in range(100))
     shown(progress, StepProgress(number=1, title="RUN a", output=output, state=StepProgress.STATE_FAILED))
     assert progress.failure()[1:-1] == [" > RUN a:", *(f"0.0 {number}" for number in range(100 - LAST_LINES, 100))]

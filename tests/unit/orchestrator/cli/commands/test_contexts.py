@@ -83,8 +83,8 @@ def test_files_that_users_edited(run: Run, tmp_path: Path) -> None:
 
 
 def test_addresses_for_ssh() -> None:
-    assert ssh.parse("ssh://shop/") == ssh.Destination((), "shop", "/run/swarm")
-    assert ssh.parse("ssh://ann@[::1]:23/run/x") == ssh.Destination(("-l", "ann", "-p", "23"), "::1", "/run/x")
+    assert ssh.parse("ssh://shop/") == ssh.SshDestination((), "shop", "/run/swarm")
+    assert ssh.parse("ssh://ann@[::1]:23/run/x") == ssh.SshDestination(("-l", "ann", "-p", "23"), "::1", "/run/x")
     for address in ("fd00::1", "fd00::1:22", "2001:db8:1:2:3:4:5:6", "::ffff:192.0.2.1"):
-        assert ssh.parse(f"ssh://ann@{address}") == ssh.Destination(("-l", "ann"), address, "/run/swarm")
-    assert ssh.parse("ssh://cafe:23") == ssh.Destination(("-p", "23"), "cafe", "/run/swarm")
+        assert ssh.parse(f"ssh://ann@{address}") == ssh.SshDestination(("-l", "ann"), address, "/run/swarm")
+    assert ssh.parse("ssh://cafe:23") == ssh.SshDestination(("-p", "23"), "cafe", "/run/swarm")

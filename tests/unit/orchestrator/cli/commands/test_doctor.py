@@ -8,8 +8,8 @@ import pytest
 from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.commands.system.acceptance.plan import SAMPLE, Options, Plan, obstacle, sample
-from orchestrator.cli.commands.system.acceptance.results import Check, Outcome, Result, completed, rows, totals
+from orchestrator.cli.commands.system.acceptance.plan import SAMPLE, CheckPlan, Options, obstacle, sample
+from orchestrator.cli.commands.system.acceptance.results import Check, CheckResult, Outcome, completed, rows, totals
 from orchestrator.cli.commands.system.acceptance.trial import Trial
 from orchestrator.cli.commands.system.doctor import FullFlags
 
@@ -28,14 +28,17 @@ def nodes(count: int) -> list[types.Node]:
 def test_a_check_that_never_ran_on_one_node_has_not_passed() -> None:
     twins = nodes(2)
     twins[1].description.hostname = "n00"
-    plan = Plan(Options(30), twins, twins, types.Cluster())
-    results = completed([Result(Check.START, plan.label(twins[0]), Outcome.PASSED)], plan.checks())
+    plan = CheckPlan(Options(30), twins, twins, types.Cluster())
+    results = completed([CheckResult(Check.START, plan.label(twins[0]), Outcome.PASSED)], plan.checks())
     assert next(rows(results)) == ("start", "not checked", "id1 (1 passed)")
     assert totals(results) == "14 checks: 14 not checked"
 
 
 def test_a_host_that_fails_later_loses_its_pass() -> None:
-    passed, failed = Result(Check.HOST, "w1", Outcome.PASSED), Result(Check.HOST, "w1", Outcome.FAILED, "it is unfit")
+    passed, failed = (
+        CheckResult(Check.HOST, "w1", Outcome.PASSED),
+        CheckResult(Check.HOST, "w1", Outcome.FAILED, "it is unfit"),
+    )
     assert completed([passed, passed], ()) == [passed]
     assert completed([passed, failed], ()) == [failed]
 
@@ -47,12 +50,12 @@ def test_a_sample_has_each_kind_of_node_and_is_stated() -> None:
     cluster = types.Cluster(spec={"proxy": {"constraints": ["node.labels.edge==1"]}})
     chosen = sample(many, cluster)
     assert len(chosen) == SAMPLE and chosen[-3:] == many[-3:] and many[0] not in chosen
-    assert "10 of 40 nodes: n01" in next(Plan(Options(30), many, chosen, cluster).omissions())
+    assert "10 of 40 nodes: n01" in next(CheckPlan(Options(30), many, chosen, cluster).omissions())
     assert sample(many[:3], cluster) == many[:3]
 
 
 def test_one_node_can_pass_and_the_rest_is_named() -> None:
-    plan = Plan(Options(30), nodes(1), nodes(1), types.Cluster())
+    plan = CheckPlan(Options(30), nodes(1), nodes(1), types.Cluster())
     assert not {check for check, _ in plan.checks()} & {Check.TCP, Check.COPY, Check.MOVE}
     assert "need a second node" in next(plan.omissions())
 
@@ -73,7 +76,7 @@ def test_nodes_that_cannot_take_part(change: types.Node, reason: str) -> None:
 
 def test_clients_call_the_public_address() -> None:
     (node,) = nodes(1)
-    plan = Plan(Options(30), [node], [node], types.Cluster(), {node.id: "a.example.com"})
+    plan = CheckPlan(Options(30), [node], [node], types.Cluster(), {node.id: "a.example.com"})
     assert plan.address_of(node) == "a.example.com"
     node.behind_nat = True
     assert plan.address_of(node) == ""

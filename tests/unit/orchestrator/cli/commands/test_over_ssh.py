@@ -23,7 +23,7 @@ from orchestrator.cli.progress.hosts import HostProgress
 from orchestrator.client import contexts
 from orchestrator.servers import hosts
 from orchestrator.servers.setup import ports, steps
-from orchestrator.servers.setup.plan import Plan
+from orchestrator.servers.setup.plan import SetupPlan
 from orchestrator.servers.setup.wishes import Wish
 from tests.support.https.secrets import certificate_pem
 from tests.unit.orchestrator.servers.setup.test_plan import MEMBER, NODE, RUNNING, host
@@ -107,7 +107,9 @@ def test_the_firewall_admits_only_the_router_of_a_host_behind_nat_while_it_joins
     monkeypatch.setattr(hosts, "facts", lambda _: host("home", node_id="n2"))
     monkeypatch.setattr(hosts, "require_node", lambda *_: None)
     setup = over_ssh.Setup(["home,behind-nat=true,outer-addr=203.0.113.7"], Wish(), None)
-    setup.plans = {server: Plan(host("home"), wish, "worker", "", "26.1.1") for server, wish in setup.wishes.items()}
+    setup.plans = {
+        server: SetupPlan(host("home"), wish, "worker", "", "26.1.1") for server, wish in setup.wishes.items()
+    }
     managers: Any = SimpleNamespace(call=lambda *_: GetJoinTokensResponse(addresses=["192.0.2.1:2377"]))
     with pytest.raises(FailedPrecondition, match="no host was changed:\n  home: no manager"):
         setup.try_managers(managers)

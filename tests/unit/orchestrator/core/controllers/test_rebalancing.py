@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.controllers.rebalancing import Plan, plan_moves
+from orchestrator.core.controllers.rebalancing import MovePlan, plan_moves
 from orchestrator.core.store import Create, Snapshot, Update, copy_of
 
 RUNNING = types.TASK_STATE_RUNNING
@@ -42,11 +42,11 @@ def service(name: str, places: str, **task_spec: object) -> list[Create]:
     ]  # fmt: skip
 
 
-def plan(snapshot: Snapshot) -> Plan:
+def plan(snapshot: Snapshot) -> MovePlan:
     return plan_moves(snapshot, sorted(snapshot.services, key=lambda one: one.id), 1000.0)
 
 
-def after(snapshot: Snapshot, made: Plan) -> Snapshot:
+def after(snapshot: Snapshot, made: MovePlan) -> Snapshot:
     """The moves that may begin, ended."""
     changes = []
     for move in made.begin:
@@ -90,7 +90,7 @@ def test_one_move_is_enough_if_it_evens_a_service_and_the_nodes() -> None:
 )
 def test_a_task_stays_if_the_other_node_cannot_have_it_or_its_data_would_be_left(spec: dict[str, object]) -> None:
     snapshot = Snapshot().with_changes([Create(node("a")), Create(node("b")), *service("web", "aaaa", **spec)])
-    assert plan(snapshot) == Plan()
+    assert plan(snapshot) == MovePlan()
 
 
 @pytest.mark.parametrize("seed", range(60))

@@ -15,8 +15,8 @@ from orchestrator.core.consensus import Leadership, Member
 from orchestrator.core.raft import membership, recovery
 from orchestrator.core.raft.config import CompactionPolicy, Timings
 from orchestrator.core.raft.core import Core
-from orchestrator.core.raft.disk import Directory, LocalDirectory
-from orchestrator.core.raft.engine import MemberNode, Role
+from orchestrator.core.raft.disk import LocalDirectory, RaftDirectory
+from orchestrator.core.raft.engine import MemberNode, RaftRole
 from orchestrator.core.raft.journal import Journal
 from orchestrator.core.raft.links import Links
 from orchestrator.core.raft.replay import JournalDamaged
@@ -61,7 +61,7 @@ def nothing_in_background(work: Callable[[], Any], done: Callable[[Any, Exceptio
     pass
 
 
-def started(directory: Directory, machine: Log) -> Core:
+def started(directory: RaftDirectory, machine: Log) -> Core:
     """A member, as a manager's start opens it."""
     return Core(
         MemberNode(ME.node_id, ME.address),
@@ -79,7 +79,7 @@ def started(directory: Directory, machine: Log) -> Core:
     )
 
 
-def a_log(directory: Directory, last: int, term: int) -> None:
+def a_log(directory: RaftDirectory, last: int, term: int) -> None:
     journal = Journal(directory, THREE)
     journal.setCurrentTerm(term, None)
     for index in range(2, last + 1):
@@ -88,7 +88,7 @@ def a_log(directory: Directory, last: int, term: int) -> None:
     journal._destroy()
 
 
-def a_snapshot(directory: Directory, index: int, term: int, state: Iterable[bytes] = (b"state\n",)) -> None:
+def a_snapshot(directory: RaftDirectory, index: int, term: int, state: Iterable[bytes] = (b"state\n",)) -> None:
     SnapshotStore(directory).write(index, term, THREE, state)
 
 
@@ -108,7 +108,7 @@ def test_a_recovery_holds_where_a_snapshot_had_come_and_was_not_installed_yet(tm
     assert machine.commands == [b"state"]
     for _ in range(5):
         core.tick(0.01)
-    assert core.role is Role.LEADER
+    assert core.role is RaftRole.LEADER
 
 
 def test_a_recovery_keeps_what_follows_the_newest_snapshot(tmp_path: Path) -> None:

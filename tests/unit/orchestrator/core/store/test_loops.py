@@ -12,7 +12,7 @@ from swarm.v1.store_pb2 import Command
 
 from orchestrator.core.store import Change, Create, Remove, Snapshot, Store, Update, copy_of, kinds
 from orchestrator.core.store.changes import to_action
-from orchestrator.core.store.jobs import Job, run_jobs
+from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from tests.support.supervision import FaultySupervisor
 from tests.support.waiting import until
 
@@ -24,9 +24,9 @@ async def test_an_error_a_change_or_a_removal_touches_only_its_own_job() -> None
     def write(change: Change) -> None:
         store.apply(store.snapshot().index + 1, Command(actions=[to_action(change)]).SerializeToString())
 
-    def jobs(snapshot: Snapshot) -> Iterator[Job]:
+    def jobs(snapshot: Snapshot) -> Iterator[ObjectJob]:
         for stack in snapshot.table(kinds.STACK):
-            yield Job(stack.id, asyncio.Event().wait, stack.last_release)
+            yield ObjectJob(stack.id, asyncio.Event().wait, stack.last_release)
 
     running = asyncio.create_task(run_jobs(store, [kinds.STACK], jobs, supervisor))
     for name in ("shop", "blog"):

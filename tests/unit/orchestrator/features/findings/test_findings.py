@@ -15,7 +15,7 @@ from swarm.v1.overview_pb2 import Finding
 from orchestrator.core.consensus import ConsensusStatus, Member, MemberStatus
 from orchestrator.core.store import Create, Snapshot
 from orchestrator.core.store.decisions import Waiting
-from orchestrator.core.store.history import History
+from orchestrator.core.store.history import EventHistory
 from orchestrator.core.store.objects import StoreObject
 from orchestrator.core.volumes.remedies import why_undecided
 from orchestrator.core.volumes.slot_data import in_place_of
@@ -140,7 +140,7 @@ def test_a_host_that_ran_out_of_memory_or_keeps_no_reserve_is_a_note(kind: str) 
 
 
 def test_a_node_that_comes_and_goes_is_unstable() -> None:
-    history = History()
+    history = EventHistory()
 
     def lose(seconds_ago: float, **attributes: str) -> None:
         lost = types.Event(type="node", action="update", id="w1", attributes={"state.new": "down", **attributes})

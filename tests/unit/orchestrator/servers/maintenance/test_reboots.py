@@ -11,9 +11,9 @@ from orchestrator.servers.maintenance import boots, reboots
 from orchestrator.servers.maintenance.boots import Boot
 from orchestrator.servers.maintenance.reboots import Reboots, in_order
 from orchestrator.servers.maintenance.waiting import Waiter
-from orchestrator.servers.upgrade.plan import Host, Node
+from orchestrator.servers.upgrade.plan import InspectedHost, ListedNode
 
-NODES = [Node(name, name, "", "1", 8, True, is_manager=True, is_leader=name == "a") for name in "abc"]
+NODES = [ListedNode(name, name, "", "1", 8, True, is_manager=True, is_leader=name == "a") for name in "abc"]
 OFF, BOOTED, SERVING = 2, 4, 20  # seconds after the command to reboot
 
 
@@ -74,7 +74,7 @@ def site(monkeypatch: pytest.MonkeyPatch) -> Site:
     made = Site()
     monkeypatch.setattr(reboots, "boots", made)
     monkeypatch.setattr(reboots.host, "unlock", lambda name, key: made.locked.discard(name))
-    monkeypatch.setattr(reboots.host, "read_host", lambda name: Host(name, "1", "1"))
+    monkeypatch.setattr(reboots.host, "read_host", lambda name: InspectedHost(name, "1", "1"))
     return made
 
 

@@ -11,18 +11,18 @@ from swarm.basics.errors import InvalidArgument
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.servers.hosts import Address, Facts
-from orchestrator.servers.setup.checks import Swarm
+from orchestrator.servers.setup.checks import JoinedSwarm
 from orchestrator.servers.setup.choices import choose_roles
 from orchestrator.servers.setup.plan import first_manager, plan
 from orchestrator.servers.setup.wishes import Wish, parse_wish
 
-NEW = Swarm("26.1.1")
+NEW = JoinedSwarm("26.1.1")
 NODE = types.Node(
     id="n1",
     spec=types.NodeSpec(desired_role=types.NODE_ROLE_MANAGER),
     description=types.NodeDescription(hostname="a", address="10.0.0.1"),
 )
-RUNNING = Swarm("26.1.1", "ours", [NODE])
+RUNNING = JoinedSwarm("26.1.1", "ours", [NODE])
 MEMBER = {"version": "26.1.1", "state": "active", "node_id": "n1", "cluster_id": "ours", "role": "manager"}
 
 

@@ -15,7 +15,7 @@ from swarm.version import VERSION
 
 from orchestrator.servers.installation import layout
 from orchestrator.servers.upgrade.host import with_installed
-from orchestrator.servers.upgrade.plan import Host, Installed
+from orchestrator.servers.upgrade.plan import InspectedHost, Installed
 
 
 class ThisMachine:
@@ -46,7 +46,7 @@ def install(link: Path, directory: Path, python: str) -> str:
 @pytest.mark.slow
 def test_this_version_describes_itself_while_no_manager_answers(tmp_path: Path) -> None:
     directory = install(layout.CURRENT, tmp_path / "opt" / "pip", f'exec {sys.executable} "$@"')
-    seen = with_installed(ThisMachine(tmp_path), Host("n1", ""))
+    seen = with_installed(ThisMachine(tmp_path), InspectedHost("n1", ""))
     assert (seen.current, seen.previous) == (Installed(directory, VERSION, SUPPORTED), None)
 
 
@@ -56,5 +56,5 @@ def test_a_package_has_the_version_of_its_directory_and_early_releases_have_no_l
 
     current = install(layout.CURRENT, tmp_path / "27.1.1+py311.ab", printing(version="27.1.1", feature_level=10))
     previous = install(layout.PREVIOUS, tmp_path / "opt" / "pip", printing(version="0.1.0"))
-    seen = with_installed(ThisMachine(tmp_path), Host("n1", ""))
+    seen = with_installed(ThisMachine(tmp_path), InspectedHost("n1", ""))
     assert (seen.current, seen.previous) == (Installed(current, "27.1.1+ab", 10), Installed(previous, "0.1.0", 0))

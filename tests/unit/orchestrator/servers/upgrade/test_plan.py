@@ -9,10 +9,10 @@ import pytest
 from swarm.basics.errors import FailedPrecondition
 
 from orchestrator.servers.upgrade.plan import (
-    Host,
+    InspectedHost,
     Installed,
-    Plan,
-    Swarm,
+    ListedSwarm,
+    UpgradePlan,
     check_may_finish,
     plan_rollback,
     plan_upgrade,
@@ -23,16 +23,21 @@ ALL = "m1 m2 m3 w1 w2 w3"
 
 
 def upgrade(
-    swarm: Swarm, hosts: Mapping[str, Host], problems: Sequence[str] = (), *, parallelism: int = 1, force: bool = False
-) -> Plan:
+    swarm: ListedSwarm,
+    hosts: Mapping[str, InspectedHost],
+    problems: Sequence[str] = (),
+    *,
+    parallelism: int = 1,
+    force: bool = False,
+) -> UpgradePlan:
     return plan_upgrade(swarm, hosts, NEW.version, problems, parallelism=parallelism, force=force)
 
 
-def rollback(swarm: Swarm, hosts: Mapping[str, Host]) -> Plan:
+def rollback(swarm: ListedSwarm, hosts: Mapping[str, InspectedHost]) -> UpgradePlan:
     return plan_rollback(swarm, hosts, parallelism=1, force=False)
 
 
-def order(plan: Plan) -> str:
+def order(plan: UpgradePlan) -> str:
     return " ".join("+".join(step.node.name for step in batch) for batch in plan.batches)
 
 
@@ -146,10 +151,12 @@ def test_finishing_needs_every_manager_and_every_worker_that_is_up() -> None:
         check_may_finish(state("m1 m2", upgraded=["m1", "m2"], down=["m2"])[0])
 
 
-def with_old_node(name: str, swarm: Swarm, hosts: Mapping[str, Host]) -> tuple[Swarm, dict[str, Host]]:
+def with_old_node(
+    name: str, swarm: ListedSwarm, hosts: Mapping[str, InspectedHost]
+) -> tuple[ListedSwarm, dict[str, InspectedHost]]:
     """That node has missed the previous release."""
     nodes = [replace(node, version="26.1.1", level=9) if node.name == name else node for node in swarm.nodes]
-    return replace(swarm, nodes=nodes), {**hosts, name: Host(name, "26.1.1")}
+    return replace(swarm, nodes=nodes), {**hosts, name: InspectedHost(name, "26.1.1")}
 
 
 @pytest.mark.parametrize("force", [False, True])

@@ -10,7 +10,7 @@ from swarm.v1.types_pb2 import ClusterSpec
 
 from orchestrator.servers.remote import Server
 from orchestrator.servers.upgrade import host, settings
-from orchestrator.servers.upgrade.plan import Step, Swarm, plan_upgrade
+from orchestrator.servers.upgrade.plan import ListedSwarm, UpgradeStep, plan_upgrade
 from orchestrator.servers.upgrade.rollout import Rollout
 from tests.unit.orchestrator.servers.upgrade.swarms import NEW, state
 
@@ -29,13 +29,13 @@ class Site:
             host, "read_host", lambda server: state(NAMES, upgraded=self.upgraded, down=self.down)[1][server.name]
         )
 
-    def read(self) -> Swarm:
+    def read(self) -> ListedSwarm:
         return state(NAMES, upgraded=self.upgraded, down=self.down)[0]
 
     def change(self, edit: Callable[[ClusterSpec], None]) -> None:
         edit(self.spec)
 
-    def switch(self, server: Server, _: Step) -> None:
+    def switch(self, server: Server, _: UpgradeStep) -> None:
         assert self.spec.heartbeat_period.seconds == settings.HEARTBEAT and "swarm.upgrade" in self.spec.labels
         self.upgraded.append(server.name)
         self.down.append(self.fails.get(server.name, ""))

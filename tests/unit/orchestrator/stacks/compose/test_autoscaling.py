@@ -12,7 +12,7 @@ from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.installed import Installed
 from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
-from orchestrator.stacks.compose.project_files import Files
+from orchestrator.stacks.compose.project_files import FileAccess
 from orchestrator.stacks.model import Stack
 from tests.unit.orchestrator.stacks.compose.test_converting import stack
 from tests.unit.orchestrator.stacks.compose.test_kubernetes import other
@@ -37,7 +37,7 @@ def manifests(
 def deployed(text: str, *, may_autoscale: bool = True) -> tuple[Stack, list[str]]:
     installed, problems = Installed(may_autoscale=lambda name: may_autoscale), Problems()
     workspace = Workspace(Path("/p"), {}, {"/p/a": text}.get, installed=lambda name: installed)
-    made = converted(load(["a"], workspace, problems, name="s"), {}, Files(bytes), problems)
+    made = converted(load(["a"], workspace, problems, name="s"), {}, FileAccess(bytes), problems)
     return made, list(problems.warnings)
 
 

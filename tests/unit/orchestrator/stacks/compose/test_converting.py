@@ -17,7 +17,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
-from orchestrator.stacks.compose.project_files import MAX_BYTES, MAX_FILES, Files
+from orchestrator.stacks.compose.project_files import MAX_BYTES, MAX_FILES, FileAccess
 from orchestrator.stacks.model import Stack
 
 
@@ -35,7 +35,7 @@ def stack(text: str, problems: Problems | None = None, files: Mapping[str, bytes
 
     texts = {"/p/a.yaml": textwrap.dedent(text)}
     project = load(["a.yaml"], Workspace(Path("/p"), {}, texts.get), problems, name="s")
-    return converted(project, {"KEY": "sesame"}, Files(present.__getitem__, find, present.__getitem__), problems)
+    return converted(project, {"KEY": "sesame"}, FileAccess(present.__getitem__, find, present.__getitem__), problems)
 
 
 def service(text: str, others: str = "", problems: Problems | None = None) -> types.ServiceSpec:
@@ -122,7 +122,7 @@ def test_the_bridge_of_one_machine_becomes_the_network_of_the_stack() -> None:
 def test_variables_of_the_env_file_are_for_secrets_and_builds_too() -> None:
     text = "services: {web: {build: {args: [A]}}}\nsecrets: {key: {environment: A}}"
     project = load(["a.yaml"], Workspace(Path("/p"), {}, {"/p/a.yaml": text, "/p/.env": "A=1"}.get), Problems())
-    found = converted(project, {}, Files({}.__getitem__), Problems())
+    found = converted(project, {}, FileAccess({}.__getitem__), Problems())
     assert (found.secrets[0].data, found.builds[0].arguments) == (b"1", {"A": "1"})
 
 

@@ -13,7 +13,7 @@ from orchestrator.features.findings.stacks.gaps import gap_findings
 from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
-from orchestrator.stacks.compose.project_files import Deployed, Files
+from orchestrator.stacks.compose.project_files import Deployed, FileAccess
 from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.restoring import restored_stack
 from tests.unit.orchestrator.api.volumes.test_moves import world
@@ -25,7 +25,7 @@ def deploy(text: str, before: Stack | None = None, *, is_older: bool = False, ne
     problems = Problems(needs_inputs=needs_inputs)
     project = load(["a"], Workspace(Path("/p"), {"SET": "127.0.0.1"}, {"/p/a": text}.get), problems, name="s")
     deployed = Deployed(before.services if before else (), is_older=lambda name: is_older)
-    return converted(project, {}, Files(bytes), problems, deployed=lambda: deployed)
+    return converted(project, {}, FileAccess(bytes), problems, deployed=lambda: deployed)
 
 
 def gaps(stack: Stack) -> list[str]:

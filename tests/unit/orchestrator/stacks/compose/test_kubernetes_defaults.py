@@ -14,7 +14,7 @@ from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.kubernetes.verdicts import sections
 from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
-from orchestrator.stacks.compose.project_files import Deployed, Files
+from orchestrator.stacks.compose.project_files import Deployed, FileAccess
 from orchestrator.stacks.hooks import drop_phases
 from orchestrator.stacks.model import CurrentObjects
 from tests.unit.orchestrator.stacks.compose.test_converting import stack
@@ -112,7 +112,7 @@ def test_a_service_does_not_move_away_from_data_that_it_wrote_on_any_node(was_pi
         stored.task.ClearField("placement")
     problems = Problems()
     project = load(["a"], Workspace(Path("/p"), {}, {"/p/a": local_volume("w1")}.get), problems, name="s")
-    (spec,) = converted(project, {}, Files(bytes), problems, deployed=lambda: Deployed([stored])).services
+    (spec,) = converted(project, {}, FileAccess(bytes), problems, deployed=lambda: Deployed([stored])).services
     assert spec.task == stored.task
     assert ("--constraint-add node.hostname==w1 s_p" in "".join(problems.warnings)) != was_pinned
 

@@ -11,7 +11,7 @@ from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.installed import Installed
 from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
-from orchestrator.stacks.compose.project_files import Files
+from orchestrator.stacks.compose.project_files import FileAccess
 from orchestrator.stacks.model import Stack
 from tests.unit.orchestrator.stacks.compose.test_converting import stack
 from tests.unit.orchestrator.stacks.compose.test_kubernetes import MOUNT, other, pod
@@ -24,7 +24,7 @@ def redeployed(text: str, before: Stack) -> tuple[Stack, str]:
         {spec.name: spec.data for spec in before.configs}.get,
     )
     problems, workspace = Problems(), Workspace(Path("/p"), {}, {"/p/a": text}.get, installed=lambda name: installed)
-    made = converted(load(["a"], workspace, problems, name="s"), {}, Files(bytes), problems)
+    made = converted(load(["a"], workspace, problems, name="s"), {}, FileAccess(bytes), problems)
     return made, "\n".join(problems.warnings)
 
 

@@ -100,12 +100,14 @@ async def test_files_that_change_are_no_differences(pair: Pair) -> None:
 
 def test_a_busy_piece_is_judged_by_what_the_freeze_has_read() -> None:
     before, after = pieces.Reading(b"a", 1, b"v1"), pieces.Reading(b"c", 1, b"v2")
-    assert sender.judge(b"x", before, after) is sender.Verdict.BUSY
-    assert sender.judge(b"x", before, before) is sender.Verdict.WRONG
-    assert sender.judge(b"b", before, after, (b"b", b"b")) is sender.Verdict.RIGHT
-    assert sender.judge(b"a", before, after, (b"b", b"b")) is sender.Verdict.WRONG, "the round has missed a write"
-    assert sender.judge(b"x", before, after, (b"b", b"c")) is sender.Verdict.RIGHT, "a writer was not frozen"
-    assert sender.judge(b"x", before, pieces.Reading()) is sender.Verdict.RIGHT, "the file is gone"
+    assert sender.judge(b"x", before, after) is sender.ComparisonVerdict.BUSY
+    assert sender.judge(b"x", before, before) is sender.ComparisonVerdict.WRONG
+    assert sender.judge(b"b", before, after, (b"b", b"b")) is sender.ComparisonVerdict.RIGHT
+    assert sender.judge(b"a", before, after, (b"b", b"b")) is sender.ComparisonVerdict.WRONG, (
+        "the round has missed a write"
+    )
+    assert sender.judge(b"x", before, after, (b"b", b"c")) is sender.ComparisonVerdict.RIGHT, "a writer was not frozen"
+    assert sender.judge(b"x", before, pieces.Reading()) is sender.ComparisonVerdict.RIGHT, "the file is gone"
 
 
 @pytest.mark.parametrize("side", ["n1", "n2"])

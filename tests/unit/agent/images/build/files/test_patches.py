@@ -4,13 +4,20 @@ import stat
 
 import pytest
 
-from agent.images.build.files.patches import File, add_names, patch_between, read_listing, read_names, write_listing
+from agent.images.build.files.patches import (
+    PatchFile,
+    add_names,
+    patch_between,
+    read_listing,
+    read_names,
+    write_listing,
+)
 
-DIRECTORY = File(stat.S_IFDIR | 0o755, 0, "", "")
+DIRECTORY = PatchFile(stat.S_IFDIR | 0o755, 0, "", "")
 
 
-def file(content: str = "", size: int = 1, first_name: str = "") -> File:
-    return File(stat.S_IFREG | 0o644, size, first_name, content)
+def file(content: str = "", size: int = 1, first_name: str = "") -> PatchFile:
+    return PatchFile(stat.S_IFREG | 0o644, size, first_name, content)
 
 
 BASE = {"a": DIRECTORY, "a/b": DIRECTORY, "a/b/c": file(), "a/d": file(), "large": file(size=1 << 20)}
@@ -31,10 +38,10 @@ def test_a_file_whose_change_was_undone_is_written_again(tmp_path) -> None:
 
 @pytest.mark.parametrize(
     "instead",
-    [{}, {"a/e": file()}, {"a/d": DIRECTORY}, {"a/d": File(stat.S_IFLNK | 0o777, 0, "", "")}],
+    [{}, {"a/e": file()}, {"a/d": DIRECTORY}, {"a/d": PatchFile(stat.S_IFLNK | 0o777, 0, "", "")}],
     ids=["deleted", "renamed", "directory", "link"],
 )
-def test_a_file_that_is_gone_needs_a_whole_layer(instead: dict[str, File]) -> None:
+def test_a_file_that_is_gone_needs_a_whole_layer(instead: dict[str, PatchFile]) -> None:
     assert patch_between(BASE, {name: each for name, each in BASE.items() if name != "a/d"} | instead, 0) is None
 
 

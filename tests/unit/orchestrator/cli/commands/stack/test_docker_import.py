@@ -20,7 +20,7 @@ from orchestrator.docker.service_spec import read_spec
 from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
-from orchestrator.stacks.compose.project_files import Files
+from orchestrator.stacks.compose.project_files import FileAccess
 from orchestrator.stacks.model import Stack
 from tests.unit.orchestrator.cli.conftest import Result
 
@@ -115,7 +115,10 @@ def deployed(directory: Path, name: str) -> Stack:
     problems = Problems()
     place = Workspace(directory, {}, lambda path: Path(path).read_text() if Path(path).exists() else None)
     return converted(
-        load(["compose.yaml"], place, problems, name=name), {}, Files(lambda path: Path(path).read_bytes()), problems
+        load(["compose.yaml"], place, problems, name=name),
+        {},
+        FileAccess(lambda path: Path(path).read_bytes()),
+        problems,
     )
 
 

@@ -12,7 +12,7 @@ from swarm.v1 import types_pb2 as types
 from agent.session.interest import KEEP, TRIAL, Uses
 from agent.session.mirror import Mirror
 from orchestrator.core.dispatcher.assignments.large_services import VARIABLE, Threshold
-from orchestrator.core.dispatcher.assignments.samples import BACKENDS, Reader
+from orchestrator.core.dispatcher.assignments.samples import BACKENDS, SampleReader
 from orchestrator.core.dispatcher.assignments.tracker import Mirrors
 from orchestrator.core.store import Change, Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
 from tests.support.waiting import until
@@ -40,15 +40,15 @@ class Nodes:
     def __init__(self, world: World, threshold: Threshold) -> None:
         snapshot, self.watch = world.store.watch()
         self.mirrors = Mirrors(snapshot, threshold)
-        self.held = {Reader(id_): Mirror() for id_ in sorted(snapshot.nodes.ids())}
+        self.held = {SampleReader(id_): Mirror() for id_ in sorted(snapshot.nodes.ids())}
         for reader in self.held:
             self.connect(reader)
 
-    def connect(self, reader: Reader) -> None:
+    def connect(self, reader: SampleReader) -> None:
         held = dict(self.held[reader].holdings().sections)
         self.send(reader, *self.mirrors.complete(reader.node_id, held, reader), complete=True)
 
-    def send(self, reader: Reader, *fragments: bytes, complete: bool = False) -> None:
+    def send(self, reader: SampleReader, *fragments: bytes, complete: bool = False) -> None:
         message = dispatcher.Assignments.FromString(b"".join(fragments))
         message.complete = complete
         self.held[reader].receive(message)
@@ -68,7 +68,7 @@ class Nodes:
         return sizes
 
 
-def check(reader: Reader, held: Mirror, plain: Mirrors) -> None:
+def check(reader: SampleReader, held: Mirror, plain: Mirrors) -> None:
     """Compares what a node holds with what it would get if no service was large."""
     full, message = Mirror(), dispatcher.Assignments.FromString(b"".join(plain.complete(reader.node_id)))
     message.complete = True

@@ -12,7 +12,7 @@ from swarm.v1.sources_pb2 import Source
 from orchestrator.core.store import Create, Store
 from orchestrator.features.delivery.sources import budget
 from orchestrator.features.delivery.sources.budget import Workspaces
-from orchestrator.features.delivery.sources.workspace import Workspace
+from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 from tests.support.waiting import idle
 
 UNIT = 64 << 10  # bytes; a multiple of any disk's block
@@ -34,7 +34,7 @@ async def leading(kept: Workspaces) -> AsyncIterator[asyncio.Task[None]]:
     await cancel_and_wait(task)
 
 
-def write(workspace: Workspace, text: str) -> None:
+def write(workspace: SourceWorkspace, text: str) -> None:
     os.write(workspace.image, text.encode() * UNIT)
 
 

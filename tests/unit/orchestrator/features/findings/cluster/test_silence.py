@@ -10,7 +10,7 @@ from swarm.rpc.silence import Silence
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.consensus import Leadership
-from orchestrator.core.store.history import History
+from orchestrator.core.store.history import EventHistory
 from orchestrator.features.findings import observer
 from tests.support.clock import ManualClock
 from tests.unit.orchestrator.features.findings.test_findings import NOW, managers, node, swarm, three
@@ -37,7 +37,7 @@ async def watched(workers: int, *, leads: bool = True) -> tuple[list[str], dict[
         return {"m3:7946": Silence(clock_ahead=-3 * 86400), "w1:7946": Silence(True)}.get(address, Silence())
 
     watcher = observer.Observer(
-        SimpleNamespace(snapshot=lambda: snapshot, history=History()), consensus, ManualClock(NOW)
+        SimpleNamespace(snapshot=lambda: snapshot, history=EventHistory()), consensus, ManualClock(NOW)
     )
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(watcher.watch_silent_nodes(examine), 3.5 * observer.SILENCE_INTERVAL)

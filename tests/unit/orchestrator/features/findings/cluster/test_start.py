@@ -9,7 +9,7 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.dispatcher.liveness import Liveness
-from orchestrator.core.store.history import History
+from orchestrator.core.store.history import EventHistory
 from orchestrator.features.findings.observer import FIRST_REPORTS, Observer
 from orchestrator.features.findings.teams import member_of, seen_findings
 from tests.support.clock import ManualClock
@@ -20,7 +20,7 @@ from tests.unit.orchestrator.features.findings.test_findings import NOW, kinds, 
 async def test_status_does_not_know_until_each_node_has_reported_or_is_down() -> None:
     snapshot = swarm(types.Cluster(id="c"), *three(), service(), task("t", types.TASK_STATE_RUNNING))
     consensus = Mock(status=lambda: managers("m1", "m2", "m3").consensus)
-    observer = Observer(Mock(snapshot=lambda: snapshot, history=History()), consensus, ManualClock(NOW))
+    observer = Observer(Mock(snapshot=lambda: snapshot, history=EventHistory()), consensus, ManualClock(NOW))
     liveness = Liveness(1.0, 0.0)
     liveness.expect(["m1", "m2"])
     watching = asyncio.create_task(observer.watch_start(liveness.has_heard_all))
