@@ -117,7 +117,9 @@ class Consensus(Protocol):
     def leadership(self) -> Leadership: ...
 
     def check_leader(self) -> None:
-        """Call this before waiting for the leader. If it is gone, an idle swarm then elects another as soon as a busy one."""
+        """Finds out whether the leader is gone, so that an idle swarm elects another as soon as a busy one.
+
+        Call this before waiting for the leader."""
         ...
 
     def is_current(self) -> bool:

@@ -67,7 +67,9 @@ class TaskLeases:
         self._due.update(dict.fromkeys(filter(None, node_ids), 0.0))
 
     def touch_writers(self) -> None:
-        """Call this when any service or node has changed, because sole writers may no longer need their leases."""
+        """Marks the leases of sole writers for another look.
+
+        Call this when any service or node has changed, because they may no longer be needed."""
         self.touch(self._with_writers)
 
     def wake_at(self) -> float | None:

@@ -36,7 +36,7 @@ def _silent(snapshot: Snapshot) -> list[Node]:
 
 
 def doubt_ends(snapshot: Snapshot, now: float) -> float:
-    """If almost all nodes fell silent together, the wall-clock time until which nothing is replaced. Otherwise 0.
+    """The wall-clock time until which nothing is replaced, because almost all nodes fell silent together. Otherwise 0.
 
     Nodes that were never heard since a restore of the swarm do not count."""
     epoch = (snapshot.cluster or Cluster()).restored_epoch

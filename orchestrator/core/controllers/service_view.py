@@ -180,7 +180,9 @@ class ServiceState:
         return anonymous.written_path(self.snapshot, self.service)
 
     def why_stop_first(self, key: SlotKey) -> str:
-        """Empty unless the slot's next task may have to inherit a volume. A task's status knows before the nodes' reports."""
+        """Why the slot's old task must stop before the next one starts.
+
+        Empty unless the slot's next task may have to inherit a volume. A task's status knows before the nodes' reports."""
         own = (each.volume.target for each in anonymous.binding(self.snapshot, self.service, key))
         path = next(own, "") or self.written_path
         return path and f"it continues with the data at {path}"

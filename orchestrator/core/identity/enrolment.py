@@ -84,7 +84,9 @@ class EnrolmentService(EnrolmentServicer):
         self._adding = asyncio.Lock()  # each join changes the cluster object, so concurrent ones would only conflict
 
     async def admit(self, request: enrolment_pb2.JoinRequest | enrolment_pb2.RejoinRequest) -> None:
-        """Raises Unauthenticated if the secret is wrong. A manager that is catching up leaves the check to the leader."""
+        """Checks the secret of a host that wants to join.
+
+        Raises Unauthenticated if the secret is wrong. A manager that is catching up leaves the check to the leader."""
         try:
             self._authenticate(request)
         except (Unauthenticated, FailedPrecondition):
@@ -205,7 +207,7 @@ class CertificatesService(CertificatesServicer):
         self._renewals = RateLimit(*RENEWALS)
 
     async def admit(self, request: enrolment_pb2.RenewRequest) -> None:
-        """Raises ResourceExhausted if the node renews too often."""
+        """Limits the rate of a node's renewals. Raises ResourceExhausted if the node renews too often."""
         node_id = current_peer().name
         wait = self._renewals.take(node_id, self._clock.monotonic())
         if wait:

@@ -63,7 +63,7 @@ def returning_node(
 
 
 def redated_node(snapshot: Snapshot, request: RejoinRequest, now: float) -> tuple[Peer, NodeRole.ValueType]:
-    """For a request without a token: the old certificate, and the role for the new one. Raises Unauthenticated."""
+    """The old certificate and the new role of a node that rejoins without a token. Raises Unauthenticated."""
     peer, ca_pem = peer_from_certificate(request.certificate_pem), require_cluster(snapshot).ca.certificate_pem
     node = snapshot.nodes.get(peer.name)
     if (

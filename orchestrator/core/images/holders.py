@@ -91,7 +91,9 @@ class ImageHolders:
         return earliest(self._wakes.values())
 
     def step(self, snapshot: Snapshot, now: float) -> list[Change]:
-        """`now` is the wall-clock time. Call `touch_all` if the changes are not committed."""
+        """Decides which nodes hold the images that are due, and removes expired images.
+
+        `now` is the wall-clock time. Call `touch_all` if the changes are not committed."""
         images = catalog.table(snapshot)
         due = {*self._short, *self._wakes, *images.ids()} if self._touched is None else self._touched
         due |= {id_ for id_, at in self._wakes.items() if at <= now}

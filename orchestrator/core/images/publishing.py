@@ -147,7 +147,7 @@ def unpinned_warnings(snapshot: Snapshot, names: Collection[str]) -> list[str]:
 
 
 def named(snapshot: Snapshot, reference: str) -> Image:
-    """Raises NotFound, InvalidArgument."""
+    """The swarm's image with this name. Raises NotFound, InvalidArgument."""
     image = catalog.by_name(snapshot, reference)
     if image is None:
         raise NotFound(f'the swarm has no image "{reference}"; `swarmctl image ls --swarm` lists its images')

@@ -39,7 +39,7 @@ class Key(NamedTuple):
 
 
 class Advice(NamedTuple):
-    """If all fields are empty, the node continues or waits."""
+    """Where a node should get an image next. If all fields are empty, the node continues or waits."""
 
     peer_id: str = ""
     pull: bool = False
@@ -68,7 +68,9 @@ def period_for(nodes: int) -> float:
 
 
 class Tracker:
-    """`can_send` says whether the node with this id is ready and can send images. The leadership `began` then."""
+    """Knows which nodes have or fetch each image, and advises them on sources.
+
+    `can_send` says whether the node with this id is ready and can send images. The leadership `began` then."""
 
     def __init__(self, can_send: Callable[[str], bool], began: float = -math.inf) -> None:
         self._began = began

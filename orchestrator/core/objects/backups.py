@@ -35,7 +35,9 @@ def _user_of(snapshot: Snapshot, secret: str) -> Subject | None:
 
 
 def check_swarm_plan(snapshot: Snapshot, old: types.ClusterSpec, new: types.ClusterSpec, peer: Peer) -> None:
-    """Only a caller who may save snapshots may say where they go. Raises PermissionDenied, NotFound, InvalidArgument."""
+    """Checks a change of the swarm's own backups.
+
+    Only a caller who may save snapshots may say where they go. Raises PermissionDenied, NotFound, InvalidArgument."""
     if new.HasField("backups") and new.backups != old.backups:
         if not allowed(peer, Action.EXPORT_CA_KEY, ActionTarget("cluster", old)):
             raise PermissionDenied("backups: a snapshot holds the key of the swarm's CA; run this on a manager's host")

@@ -53,7 +53,9 @@ def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSo
 
 
 def remove_network(snapshot: Snapshot, network: types_pb2.Network, *, force: bool = False) -> list[Change]:
-    """Raises FailedPrecondition if the network belongs to the swarm itself, and InUse if services or tasks use it.
+    """Removes a network.
+
+    Raises FailedPrecondition if the network belongs to the swarm itself, and InUse if services or tasks use it.
 
     `force` allows removing the ingress network, so that another one can replace it."""
     name = network.spec.name

@@ -127,7 +127,7 @@ PLAIN: dict[Kind[Any], Checks] = {
 
 
 def create_object(snapshot: Snapshot, kind: Kind[Any], spec: Packed, *, ids: IdSource) -> list[Change]:
-    """Raises InvalidArgument, AlreadyExists."""
+    """Checks the spec, and creates an object of this kind. Raises InvalidArgument, AlreadyExists."""
     created = kind.message(id=ids(), spec=spec_of(kind, spec))
     if kind.versioned:
         created.number = 1
@@ -140,7 +140,9 @@ def create_object(snapshot: Snapshot, kind: Kind[Any], spec: Packed, *, ids: IdS
 def update_object(
     snapshot: Snapshot, kind: Kind[Any], request: control_pb2.UpdateObjectRequest, *, ids: IdSource
 ) -> list[Change]:
-    """Raises NotFound, Conflict (another version), InvalidArgument."""
+    """Checks the new spec, and updates an object of this kind.
+
+    Raises NotFound, Conflict (another version), InvalidArgument."""
     stored = find(snapshot, kind, request.reference)
     name = stored.spec.name
     if snapshot.table(kind).is_outdated(stored):
@@ -180,7 +182,9 @@ def _users(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> Uses:
 
 
 def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]:
-    """Raises InUse, and what the kind's `removal` check raises."""
+    """Removes all versions of an object, and the objects that depend on it.
+
+    Raises InUse, and what the kind's `removal` check raises."""
     versions, uses = snapshot.table(kind).versions(obj.spec.name), _users(snapshot, kind, obj)
     check_removable(snapshot, f'{kind.name} "{obj.spec.name}"', uses, obj.spec.labels.get(STACK_LABEL, ""))
     PLAIN[kind].removal(snapshot, obj)

@@ -41,7 +41,9 @@ def are_snapshots_due(release: Release) -> bool:
 
 
 def plan_snapshots(snapshot: Snapshot, release: Release) -> SnapshotPlan:
-    """Raises SwarmError if a node cannot take its snapshots. Volumes without files on any node need none."""
+    """Decides which volumes the nodes snapshot before a release.
+
+    Raises SwarmError if a node cannot take its snapshots. Volumes without files on any node need none."""
     running = [each.spec for each in snapshot.services if each.spec.labels.get(STACK_LABEL) == release.stack]
     specs = [*running, *release.contents.services]
     skipped = {

@@ -16,12 +16,12 @@ from orchestrator.core.store import Snapshot
 
 
 def check_new(snapshot: Snapshot, spec: TeamSpec) -> None:
-    """Raises InUse."""
+    """Checks that a new team can have its prefixes. Raises InUse."""
     _check_prefixes(snapshot, spec, set(prefixes_of(spec)))
 
 
 def check_update(snapshot: Snapshot, stored: TeamSpec, spec: TeamSpec) -> None:
-    """Raises InUse, but not for a prefix that the team has already."""
+    """Checks that the team can have the prefixes that the update adds. Raises InUse."""
     _check_prefixes(snapshot, spec, set(prefixes_of(spec)).difference(prefixes_of(stored)))
 
 

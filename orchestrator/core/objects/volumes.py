@@ -43,7 +43,7 @@ def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
 
 
 def check_new_pattern(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
-    """Raises SwarmError."""
+    """Checks that the swarm can take this pattern of volumes, and that it has an effect. Raises SwarmError."""
     if not (spec.copies.count or spec.backups.target):
         raise InvalidArgument(f'the pattern "{spec.name}" would give its volumes nothing; add --copies or --backup-to')
     if len(snapshot.table(kinds.VOLUME_PATTERN)) >= MAX_PATTERNS:

@@ -14,7 +14,7 @@ from orchestrator.core.store.tables import node_name
 
 
 def origin_of(snapshot: Snapshot, labels: Mapping[str, str]) -> Origin:
-    """For the object with these labels."""
+    """Where the settings of the object with these labels come from."""
     stack = labels.get(STACK_LABEL, "")
     source = snapshot.table(kinds.SOURCE).by_name(stack)
     if source is None or not source.spec.url:

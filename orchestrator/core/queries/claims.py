@@ -46,7 +46,9 @@ class Claim:
 
 
 def claim_of(snapshot: Snapshot, exited: Task) -> Claim | None:
-    """None if the task has left nothing, or must never keep another task from a node."""
+    """The resources and ports that an exited task keeps on its node.
+
+    None if the task has left nothing, or must never keep another task from a node."""
     if (revision := snapshot.revisions.get(exited.revision_id)) is None:
         return None
     sidecars = listed_sidecars(snapshot, exited).values()

@@ -14,7 +14,7 @@ from orchestrator.core.store.states import is_ended
 
 
 def stack_named(snapshot: Snapshot, name: str) -> Stack:
-    """Empty if there is none."""
+    """The stored stack of this name, or an empty one."""
     return snapshot.table(kinds.STACK).by_name(name) or Stack()
 
 

@@ -21,7 +21,9 @@ def exclusion_of(node: Node) -> str:
 
 
 def election_of(snapshot: Snapshot) -> Election | None:
-    """None without floating addresses. Also on standby, because the original swarm may still hold them."""
+    """Which nodes compete for which floating addresses.
+
+    None if there are no such addresses, and on standby, when the original swarm may still hold them."""
     cluster = snapshot.cluster
     if cluster is None or not cluster.spec.proxy.addresses or is_on_standby(cluster):
         return None

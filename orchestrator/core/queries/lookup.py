@@ -84,7 +84,7 @@ def find_service_or_task(snapshot: Snapshot, reference: str) -> types_pb2.Servic
 
 
 def name_of_task(task: types_pb2.Task) -> str:
-    """`web.1`, or `web.NODE_ID` for a global service."""
+    """The name by which users know a task: `web.1`, or `web.NODE_ID` for a global service."""
     return task_name(task.service_name, task.slot, task.node_id)
 
 

@@ -22,14 +22,16 @@ class KeyNeed(NamedTuple):
 
 
 def key_for_network(snapshot: Snapshot, network: Network | None) -> KeyNeed | None:
-    """None if the network is not encrypted."""
+    """The key of the mesh that a node needs for this network. None if the network is not encrypted."""
     if network is None or not network.encrypted or snapshot.cluster is None:
         return None
     return KeyNeed(sending_generation(snapshot.cluster.mesh.step), network.spec.name)
 
 
 def key_for_tasks(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> KeyNeed | None:
-    """None if the service's tasks with this spec join no encrypted network."""
+    """The key of the mesh that a node needs for the service's tasks with this spec.
+
+    None if they join no encrypted network."""
     networks = [snapshot.networks.get(network_id) for network_id, _ in networks_of(snapshot, spec)]
     service = snapshot.services.get(service_id)
     if service is not None and needs_ingress(service):

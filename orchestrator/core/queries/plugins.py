@@ -19,7 +19,7 @@ def plugins_of(snapshot: Snapshot, task: TaskSpec) -> list[str]:
 
 
 def driver_on(node: Node, name: str) -> VolumeDriver:
-    """Empty if the node does not have it."""
+    """The node's volume driver of this name, or an empty one."""
     return next((driver for driver in node.description.volume_drivers if driver.name == name), VolumeDriver())
 
 

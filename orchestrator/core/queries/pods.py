@@ -68,13 +68,13 @@ def pod_of(snapshot: Snapshot, service_id: str) -> Pod | None:
 
 
 def sidecars_of(snapshot: Snapshot, service_id: str) -> Sequence[Service]:
-    """Empty unless it is the main service of a pod."""
+    """The sidecars of a service. Empty unless it is the main service of a pod."""
     pod = pod_of(snapshot, service_id)
     return pod.sidecars if pod is not None and pod.main.id == service_id else ()
 
 
 def main_of(snapshot: Snapshot, service_id: str) -> Service | None:
-    """None unless it is a sidecar in a pod."""
+    """The main service of a sidecar's pod. None unless the service is a sidecar in a pod."""
     pod = pod_of(snapshot, service_id)
     return pod.main if pod is not None and pod.main.id != service_id else None
 
@@ -120,7 +120,9 @@ def listed_sidecars(snapshot: Snapshot, task: Task) -> dict[str, ServiceRevision
 
 
 def next_sidecars(snapshot: Snapshot, service_id: str, old: Task | None, *, is_update: bool) -> list[str]:
-    """`Task.sidecars` of the task that follows `old`. Only an update takes new revisions, as for the main container."""
+    """The revisions of sidecars (`Task.sidecars`) for the task that follows `old`.
+
+    Only an update takes new ones, as for the main container."""
     listed = {} if old is None else listed_sidecars(snapshot, old)
     revision_ids = []
     for sidecar in sidecars_of(snapshot, service_id):
@@ -138,7 +140,7 @@ def sidecar_task(snapshot: Snapshot, service_id: str, partner: Task) -> Task | N
 
 
 def whole_pod(revision: ServiceRevision, sidecars: Iterable[ServiceRevision]) -> ServiceRevision:
-    """For placement: the revision as if it also had the mounts, constraints, platforms and reservations of these sidecars."""
+    """The revision to place: as if it also had the mounts, constraints, platforms and reservations of these sidecars."""
     if not (specs := [each.spec for each in sidecars]):
         return revision
     whole = copy_of(revision)
@@ -161,6 +163,6 @@ def whole_pod(revision: ServiceRevision, sidecars: Iterable[ServiceRevision]) ->
 
 
 def pod_of_task(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
-    """`whole_pod` with the revisions that the task has."""
+    """The task's revision, combined with those of its sidecars as in `whole_pod`."""
     revision = snapshot.revisions.get(task.revision_id)
     return revision and whole_pod(revision, listed_sidecars(snapshot, task).values())

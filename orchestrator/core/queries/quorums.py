@@ -44,7 +44,7 @@ class QuorumMember(NamedTuple):
 
     @property
     def slot(self) -> int:
-        """0 in a global service."""
+        """The number of the member's slot, or 0 in a global service."""
         return self.key if isinstance(self.key, int) else 0
 
     @property

@@ -9,6 +9,6 @@ from orchestrator.stacks.states import has_outcome, is_waiting
 
 
 def open_rehearsals(snapshot: Snapshot, stack: str) -> list[Release]:
-    """Those that may still become a release."""
+    """The stack's rehearsals that may still become a release."""
     rehearsals = snapshot.releases.rehearsals_of(stack)
     return [each for each in rehearsals if is_waiting(each) or not (has_outcome(each) or each.rehearsal.spec.only)]

@@ -26,7 +26,9 @@ class Scraping(NamedTuple):
 
 
 def scraping_of(service: types.Service) -> Scraping | None:
-    """None without the label. Raises InvalidArgument, whose message completes "the service …"."""
+    """Where the service serves its own metrics.
+
+    None without the label. Raises InvalidArgument, whose message completes "the service …"."""
     spec = service.spec
     text = spec.labels.get(PORT_LABEL, spec.task.container.labels.get(PORT_LABEL))
     if text is None:
@@ -43,7 +45,7 @@ def scraping_of(service: types.Service) -> Scraping | None:
 
 
 def labelled_services(snapshot: Snapshot) -> Iterator[tuple[types.Service, Scraping]]:
-    """Those with a valid label. An invalid one is a finding."""
+    """The services with a valid label for scraping. An invalid one is a finding."""
     for service in snapshot.services:
         with suppress(InvalidArgument):
             if not service.removing and (scraping := scraping_of(service)):
@@ -51,7 +53,7 @@ def labelled_services(snapshot: Snapshot) -> Iterator[tuple[types.Service, Scrap
 
 
 def scraped_tasks(snapshot: Snapshot, service: types.Service) -> list[types.Task]:
-    """Those that the swarm's Prometheus reads."""
+    """The service's tasks that the swarm's Prometheus reads."""
     return [
         task
         for task in snapshot.heard_tasks(service.id)

@@ -11,13 +11,13 @@ from orchestrator.core.store import Snapshot, kinds
 
 
 def services_of(snapshot: Snapshot, stack: str) -> list[Service]:
-    """Without those that are being removed."""
+    """The services of a stack by name, except those that are being removed."""
     found = (each for each in snapshot.services.in_stack(stack) if not each.removing)
     return sorted(found, key=lambda service: service.spec.name)
 
 
 def stack_names(snapshot: Snapshot) -> set[str]:
-    """Of the stacks that have services, a history or a source."""
+    """The names of the stacks that have services, a history or a source."""
     stored = [each.spec.name for each in snapshot.table(kinds.STACK)]
     stored += (each.spec.name for each in snapshot.table(kinds.SOURCE))
     return {*stored, *(each.spec.labels.get(STACK_LABEL, "") for each in snapshot.services)} - {""}

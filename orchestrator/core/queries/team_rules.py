@@ -12,13 +12,13 @@ from orchestrator.validation.rehearsals import ANYWHERE
 
 
 def constraints_of(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
-    """Those of the service, and those of its team."""
+    """The placement constraints of the service and of its team."""
     team = snapshot.teams.owner_of(spec.name)
     return [*spec.task.placement.constraints, *(team.spec.constraints if team else ())]
 
 
 def limits_for(snapshot: Snapshot, service_name: str) -> TaskLimits:
-    """Those of its team, and those of a clone."""
+    """The limits that a service's tasks get from its team, and from the clone that it belongs to."""
     limits = team_limits_for(snapshot, service_name)
     if stack := clone_owning(snapshot, service_name):
         limits.copies_host_paths = True

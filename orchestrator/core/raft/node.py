@@ -102,7 +102,9 @@ class RaftNode(Consensus):
     # ---- lifecycle
 
     async def start(self, check: CheckStored | None = None) -> None:
-        """`check` runs before this member takes part, and may raise. The state machine then has only the snapshot."""
+        """Loads the stored state, and starts to take part in the consensus.
+
+        `check` runs before this member takes part, and may raise. The state machine then has only the snapshot."""
         self._mailbox.open()
         sys.setswitchinterval(_SWITCH_INTERVAL)
         core = await asyncio.to_thread(self._load)

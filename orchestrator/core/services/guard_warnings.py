@@ -32,7 +32,9 @@ _network = lru_cache(maxsize=8192)(ip_network)  # each subnet of a route is comp
 
 
 def guard_warnings(snapshot: Snapshot, before: Service, after: Service, *, rollback: bool = False) -> list[str]:
-    """`before` is empty for a new service. `snapshot` is the state before the change."""
+    """The warnings about routes whose guards a change removes, keeps or lets requests bypass.
+
+    `before` is empty for a new service. `snapshot` is the state before the change."""
     old, new = before.spec, after.spec
     if not rollback and (old.routes, old.task.networks) == (new.routes, new.task.networks):
         return []

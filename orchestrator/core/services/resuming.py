@@ -11,7 +11,9 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of
 
 
 def resumed_updates(snapshot: Snapshot, cluster: Cluster, now: float) -> list[Change]:
-    """For the transaction that writes `cluster`. The updates begin anew, so that the failures of closed tasks do not count."""
+    """Restarts the running updates when the swarm's isolation ends, so that the failures of closed tasks do not count.
+
+    The changes belong in the transaction that writes `cluster`."""
     if is_isolated(cluster) or not is_isolated(snapshot.cluster):
         return []
     changes: list[Change] = []

@@ -345,23 +345,23 @@ class ServiceTable(Table[Service]):
         return self._find("stack", stack)
 
     def depending_on(self, stack: str, name: str) -> tuple[Service, ...]:
-        """Those of `in_stack` that wait for the service of this name."""
+        """The stack's services that wait for the service of this name."""
         return self._find("dependency", (stack, name))
 
     def with_host_name(self, stack: str, name: str) -> tuple[Service, ...]:
-        """Those of `in_stack` to which this name leads."""
+        """The stack's services to which this name leads."""
         return self._find("host name", (stack, name))
 
     def mentioning(self, stack: str, host: str, port: int) -> tuple[Service, ...]:
-        """Those of `in_stack` whose command or variables have this address."""
+        """The stack's services whose command or variables have this address."""
         return self._find("mention", (stack, host, port))
 
     def with_configs(self, stack: str) -> tuple[Service, ...]:
-        """Those of `in_stack` that mount any config."""
+        """The stack's services that mount any config."""
         return self._find("configs", stack)
 
     def with_config(self, stack: str, config_id: str) -> tuple[Service, ...]:
-        """Those of `in_stack` that mount this config."""
+        """The stack's services that mount this config."""
         return self._find("config", (stack, config_id))
 
     def routed(self) -> tuple[Service, ...]:

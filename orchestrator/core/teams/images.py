@@ -29,7 +29,7 @@ _STACK_MATCHERS: WeakKeyDictionary[ServiceTable, Callable[[str], object]] = Weak
 
 
 def owns_image(snapshot: Snapshot, team: TeamSpec, reference: str) -> bool:
-    """Raises InvalidArgument."""
+    """Whether the image's name belongs to the team. Raises InvalidArgument."""
     registry = default_registry(snapshot)
     return f"{repository_of(reference, registry)}/".startswith(tuple(_own_names(team, registry)))
 
@@ -70,7 +70,7 @@ def image_rights(snapshot: Snapshot, teams: Sequence[TeamSpec], digests: Collect
 
 
 def closed_names(snapshot: Snapshot) -> dict[str, bool]:
-    """`ImageRights.names` for a caller who owns nothing, apart from the `built_names`."""
+    """The open and closed names (`ImageRights.names`) for a caller who owns nothing, apart from the `built_names`."""
     registry = default_registry(snapshot)
     names = {f"{parse_repository(login.spec.name)}/": False for login in snapshot.table(kinds.LOGIN)}
     names[f"{PUBLIC_REGISTRY}/library/"] = True

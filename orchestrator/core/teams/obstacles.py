@@ -41,7 +41,7 @@ def advised(team: TeamSpec, obstacle: Obstacle) -> str:
 
 
 def refuse(team: TeamSpec, obstacles: Iterable[Obstacle]) -> None:
-    """Raises PermissionDenied if there are any."""
+    """Raises PermissionDenied with the obstacles, if there are any."""
     if found := list(obstacles):
         raise refusal(team, found)
 

@@ -40,7 +40,9 @@ def rights_to_run(snapshot: Snapshot, source: SourceSpec, digests: Collection[st
 
 
 def rights_to_build(snapshot: Snapshot, source: SourceSpec) -> ImageRights:
-    """For base images. Only those of teams and of other stacks are closed, unless the running images were built from them."""
+    """Which base images the builds of a push may use.
+
+    Only those of teams and of other stacks are closed, unless the running images were built from them."""
     running = _containers(snapshot, services_of(snapshot, source.name))
     images = filter(None, (catalog.by_digest(snapshot, each.image_digest) for each in running))
     bases = filter(None, (catalog.table(snapshot).get(base) for image in images for base in image.bases))

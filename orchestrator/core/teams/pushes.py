@@ -42,7 +42,9 @@ def foreign_uses(snapshot: Snapshot, stack: str, specs: Specs) -> list[str]:
 
 
 def check_build_network(snapshot: Snapshot, stack: str, network: str) -> None:
-    """Raises PermissionDenied, because a build comes before the request that could wait for approval."""
+    """Raises PermissionDenied if a push would build in a network that its stack does not use.
+
+    It cannot wait for approval, because a build comes before the request."""
     if network not in _OF_BUILDS and not _Owner(snapshot, stack, ()).may(Use("network", network)):
         raise PermissionDenied(
             f'a push may not build in the network "{network[:80]}", which its stack does not use; remove `build.network`'

@@ -49,12 +49,14 @@ _PUBLIC_FIELDS = {
 
 
 def seen_by(snapshot: Snapshot, caller: Peer) -> Snapshot:
-    """Only for reading. Responses must pass its cluster and its nodes through `hide_private`."""
+    """The part of the state that the caller may see.
+
+    It is only for reading. Responses must pass its cluster and its nodes through `hide_private`."""
     return Sight(snapshot, caller).view() if is_member(caller) else snapshot
 
 
 def hides(snapshot: Snapshot, caller: Peer, reference: str) -> bool:
-    """For the audit log: whether a name, a domain or the beginning of an id means something that the caller does not see."""
+    """Whether a name, a domain or the beginning of an id means something that the caller does not see. The audit log asks."""
     if not is_member(caller) or not reference:
         return False
     if (owner := snapshot.teams.owner_of(reference)) is not None:  # also for removed services, which still have logs
@@ -75,7 +77,7 @@ def seen_routed(snapshot: Snapshot, caller: Peer) -> Sequence[Service]:
 
 
 def seen_service_ids(snapshot: Snapshot, caller: Peer, ids: Sequence[str]) -> Sequence[str] | None:
-    """For requests in which no ids mean all services. None if the caller sees none of them."""
+    """The ids of those requested services that the caller sees, or None if there are none. No `ids` mean all services."""
     if not is_member(caller):
         return ids
     services = seen_by(snapshot, caller).services
@@ -101,7 +103,7 @@ class Sight:
         self._owns = name_matcher(prefix for team in self._teams for prefix in prefixes_of(team))
 
     def sees(self, type_: str, name: str) -> bool:
-        """For things outside the store's tables. `type_` is that of an event or a finding."""
+        """Whether the caller sees the subject of an event or a finding, which need not be in the store's tables."""
         if not is_member(self._caller):
             return True
         if type_ == kinds.IMAGE.name:

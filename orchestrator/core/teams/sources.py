@@ -42,7 +42,9 @@ def owner_id(snapshot: Snapshot, stack: str) -> str:
 
 
 def team_of(snapshot: Snapshot, source: Source) -> TeamSpec | None:
-    """Raises FailedPrecondition if the stack has another owner now. Removing a team must not give its members more rights."""
+    """The team with whose rights the source deploys, or None for an administrator's source.
+
+    Raises FailedPrecondition if the stack has another owner now. Removing a team must not give its members more rights."""
     name = source.spec.name
     if owner_id(snapshot, name) != source.team_id:
         raise FailedPrecondition(f"the stack's team has changed; run `swarmctl source rm {name}`, and follow it again")
@@ -62,7 +64,7 @@ def deploying(snapshot: Snapshot, peer: Peer) -> Source:
 
 
 def with_source_rights(snapshot: Snapshot, peer: Peer) -> Peer:
-    """Raises Unauthenticated, FailedPrecondition."""
+    """Gives a peer that deploys a source the rights of that source. Raises Unauthenticated, FailedPrecondition."""
     source = deploying(snapshot, peer)
     team = team_of(snapshot, source)
     rights = Rights(teams=[Membership(team=team.name, deploy=True)]) if team else Rights(admin=True)

@@ -23,7 +23,9 @@ from orchestrator.core.volumes.ways_out import waits_for
 
 
 def waits_for_node(snapshot: Snapshot, task: Task, spec: TaskSpec, each: Inherited, why: str) -> Waiting:
-    """`why` completes a sentence that begins with the volume's node."""
+    """The status of a task whose anonymous volume is on a node that cannot run it.
+
+    `why` completes a sentence that begins with the volume's node."""
     node = snapshot.nodes[each.node_id]
     if node.status.state == NODE_STATE_READY and not node.description.shutting_down:
         return waits_for(snapshot, task, spec, SlotData(name=each.name, node_id=node.id), why)
@@ -34,7 +36,7 @@ def waits_for_node(snapshot: Snapshot, task: Task, spec: TaskSpec, each: Inherit
 
 
 def waits_for_last_write(snapshot: Snapshot, task: Task) -> Waiting | None:
-    """For a task that would start at once, while an old one is stopping and may still report data. Else None."""
+    """The status of a task that must wait, because its old task is stopping and may still report data. Otherwise None."""
     for old in (
         () if task.desired_state != TASK_STATE_RUNNING else snapshot.tasks.in_slot(task.service_id, slot_key(task))
     ):

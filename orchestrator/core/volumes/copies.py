@@ -132,7 +132,9 @@ def demands_on(snapshot: Snapshot, volume: Volume) -> Sequence[Demand]:
 
 
 def demand_on(snapshot: Snapshot, service: Service) -> Demand:
-    """Without keys and plugins: a node lacks those for a moment after it starts, which must not move its copies."""
+    """What the service's tasks need from a node that holds a copy.
+
+    Keys and plugins are left out: a node lacks those for a moment after it starts, which must not move its copies."""
     return replace(whole_demand(snapshot, service.id, service.spec.task), key=None, plugins=())
 
 

@@ -32,7 +32,7 @@ class Directory(NamedTuple):
 
 
 def directories_of(snapshot: Snapshot, task: Task) -> Iterator[Directory]:
-    """Those that bind the task's slot, including those of its sidecars. Their nodes may have been removed."""
+    """The directories that bind the task's slot, including those of its sidecars. Their nodes may have been removed."""
     own = snapshot.services.get(task.service_id)
     for service in (own, *sidecars_of(snapshot, own.id)) if own is not None and task.slot else ():
         if data_mounts(service):
@@ -46,7 +46,7 @@ def directories_of_service(snapshot: Snapshot, service: Service) -> list[Directo
 
 
 def directories_on(snapshot: Snapshot, node_id: str) -> list[Directory]:
-    """Those that bind slots to this node, by service and slot."""
+    """The directories that bind slots to this node, by service and slot."""
     services = sorted((each for each in snapshot.services if not each.removing), key=lambda each: each.spec.name)
     found = (each for service in services for each in directories_of_service(snapshot, service))
     return [each for each in found if each.data.node_id == node_id]

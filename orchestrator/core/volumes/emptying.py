@@ -55,7 +55,7 @@ class Replacement:
 
 
 def replacements(snapshot: Snapshot, wanted: Sequence[ServiceSpec]) -> list[Replacement]:
-    """Those of a deployment. `wanted` are services of one stack."""
+    """The mounts whose storage a deployment replaces. `wanted` are services of one stack."""
     stack = wanted[0].labels.get(STACK_LABEL) if wanted else None
     current = [each.spec for each in snapshot.services if stack and each.spec.labels.get(STACK_LABEL) == stack]
     return replacements_between(snapshot, current, wanted)
@@ -64,7 +64,9 @@ def replacements(snapshot: Snapshot, wanted: Sequence[ServiceSpec]) -> list[Repl
 def replacements_between(
     snapshot: Snapshot, current: Sequence[ServiceSpec], wanted: Sequence[ServiceSpec]
 ) -> list[Replacement]:
-    """`current` are the specs of stored services. Caches are left out."""
+    """The mounts whose storage changes from `current` to `wanted`.
+
+    `current` are the specs of stored services. Caches are left out."""
     return [
         each
         for mounts in _replaced_with_anonymous(snapshot, current, wanted)
@@ -132,7 +134,9 @@ def _storage(snapshot: Snapshot, mount: Mount) -> VolumeSpec:
 
 
 def emptied(snapshot: Snapshot, found: Iterable[Replacement], empty: Collection[str] = ()) -> list[Replacement]:
-    """Those that replace files by none. `empty`: the volumes and subpaths in which the nodes have just found no file."""
+    """The replacements that would leave a mount without its files.
+
+    `empty`: the volumes and subpaths in which the nodes have just found no file."""
     return [each for each in found if had_files(snapshot, each, empty) and _starts_empty(snapshot, each, empty)]
 
 

@@ -78,7 +78,7 @@ def only_on(snapshot: Snapshot, node: Node) -> list[NodeData]:
 
 
 def listed(found: Sequence[NodeData]) -> str:
-    """For a sentence: `the volumes a, b, and the directory web:/srv`."""
+    """Names the data for a sentence: `the volumes a, b, and the directory web:/srv`."""
     parts = []
     for one, many in (("volume", "volumes"), ("directory", "directories")):
         if names := [each.name for each in found if each.type == one]:

@@ -25,7 +25,9 @@ _NEVER_MOVES = (
 
 
 def why_not_leave(snapshot: Snapshot, node: Node, empty: Collection[str] = ()) -> str:
-    """`empty`: the volumes that have no files now, although tasks use them."""
+    """Why the node must not leave: it has data that no other node has.
+
+    `empty`: the volumes that have no files now, although tasks use them."""
     return _refusal(snapshot, node, [each for each in only_on(snapshot, node) if each.name not in empty])
 
 

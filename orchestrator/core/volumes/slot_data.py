@@ -43,13 +43,13 @@ def data_of(snapshot: Snapshot, task: Task) -> list[SlotData]:
 
 
 def data_of_service(snapshot: Snapshot, service: Service) -> Iterator[SlotData]:
-    """`data_of` for all numbered slots, also for those that the service may get back."""
+    """The data of all numbered slots, including the slots that the service may get back."""
     for slot in slot_numbers(snapshot, service):
         yield from data_of(snapshot, in_place_of(service, slot))
 
 
 def slot_numbers(snapshot: Snapshot, service: Service) -> list[int]:
-    """Those that have tasks or stored entries."""
+    """The numbers of the service's slots that have tasks or stored data."""
     slots = {tasks[0].slot for _, tasks in snapshot.tasks.slots(service.id)} | {each.slot for each in service.slot_data}
     return sorted(slots - {0})
 

@@ -130,7 +130,7 @@ def has_one_place(snapshot: Snapshot, volume: Volume) -> bool:
 
 
 def stranded(snapshot: Snapshot, places: Sequence[DataPlace]) -> list[DataPlace]:
-    """Those whose nodes are lost. If there are none, those that cannot run on their nodes for another reason."""
+    """The places whose nodes are lost. If there are none, the places whose slots cannot run there for another reason."""
     lost = [each for each in places if _is_lost(snapshot, each)]
     return lost or [each for each in places if is_stranded(snapshot, each)]
 

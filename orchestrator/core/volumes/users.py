@@ -80,7 +80,7 @@ class Users:
         return self._mounts.get(name, ())
 
     def labels(self, name: str) -> Mapping[str, str]:
-        """Those that a task gives the volume. The reports of nodes have none."""
+        """The labels that a task gives the volume. The reports of nodes have none."""
         return next((each.spec.labels for each in self.mounts(name)), {})
 
     def names_of(self, service_id: str, slot: int) -> list[str]:
@@ -95,7 +95,7 @@ class Users:
         return self._users[name]
 
     def place(self, name: str, owner: Owner) -> str:
-        """`User.node_id` of one slot."""
+        """The id of the node on which one slot has the volume (`User.node_id`)."""
         if name not in self._places:
             self._places[name] = {user.owner: user.node_id for user in self.of(name)}
         return self._places[name].get(owner, "")

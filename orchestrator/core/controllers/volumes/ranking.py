@@ -16,7 +16,7 @@ from orchestrator.core.volumes.users import Users
 
 
 def best_target(snapshot: Snapshot, users: Users, group: Group) -> Node | None:
-    """None if no node may get the group.
+    """The node to which the group should move, or None if no node may get it.
 
     It prefers the node with the other volumes of these tasks, then one apart from their peers and other replicas, then the one
     with the newest copy, and then the one with the fewest volumes."""

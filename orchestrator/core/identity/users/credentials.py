@@ -33,7 +33,7 @@ MAX_SWEPT = 500  # in one transaction
 def new_credential(
     token: str, user: User, type_: Credential.Type.ValueType, expires_at: float, ends_at: float = 0.0
 ) -> Credential:
-    """`ends_at` is 0 if a session may last as long as it is used."""
+    """The credential to store for a token. `ends_at` is 0 if a session may last as long as it is used."""
     return Credential(
         id=token[:ID_LENGTH],
         user_id=user.id,
@@ -56,7 +56,7 @@ def owner(snapshot: Snapshot, credential: Credential | None, now: float) -> User
 
 
 def proven_by(snapshot: Snapshot, token: str, now: float) -> tuple[User, Credential]:
-    """Raises Unauthenticated."""
+    """The user and the valid credential that the token proves. Raises Unauthenticated."""
     credential = snapshot.table(kinds.CREDENTIAL).get(token[:ID_LENGTH])
     user = owner(snapshot, credential, now)
     if credential is None or user is None or not hmac.compare_digest(credential.secret_hash, _hash(token)):
@@ -67,7 +67,7 @@ def proven_by(snapshot: Snapshot, token: str, now: float) -> tuple[User, Credent
 
 
 def valid_credentials(snapshot: Snapshot, now: float) -> list[Credential]:
-    """Those that expire first come first."""
+    """The credentials that still let a user in, in the order in which they expire."""
     valid = (each for each in snapshot.table(kinds.CREDENTIAL) if owner(snapshot, each, now))
     return sorted(valid, key=lambda each: (seconds_of(each.expires_at), each.id))
 
@@ -91,7 +91,7 @@ def end(credential: Credential) -> Change:
 
 
 def end_all(snapshot: Snapshot) -> list[Change]:
-    """Also those that have expired, because the clock may be wrong."""
+    """Ends all credentials that have an expiry, even expired ones, because the clock may be wrong."""
     return [end(each) for each in snapshot.table(kinds.CREDENTIAL) if each.HasField("expires_at")]
 
 

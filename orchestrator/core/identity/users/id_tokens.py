@@ -21,7 +21,7 @@ warnings.filterwarnings("ignore", "EdDSA is deprecated")  # only its name is; pr
 
 
 def unverified_claims(token: str) -> dict[str, Any]:
-    """Only for finding out whose keys verify the token. Raises Unauthenticated."""
+    """Reads the token's claims without checking them, to find out whose keys verify it. Raises Unauthenticated."""
     with suppress(*_MALFORMED):
         claims = json.loads(jws.extract_compact(token.encode()).payload)
         if isinstance(claims, dict):
@@ -30,7 +30,9 @@ def unverified_claims(token: str) -> dict[str, Any]:
 
 
 def verified_claims(token: str, key_set: dict[str, Any], *, issuer: str, audience: str, now: float) -> dict[str, Any]:
-    """`key_set` is the issuer's JWKS. Raises Unauthenticated."""
+    """The token's claims, after checking its signature, issuer, audience and expiry.
+
+    `key_set` is the issuer's JWKS. Raises Unauthenticated."""
     _check_algorithm(token, issuer)
     claims = _signed_claims(token, key_set)
     if claims is None or claims.get("iss") != issuer:

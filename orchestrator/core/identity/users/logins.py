@@ -39,7 +39,7 @@ class Login(NamedTuple):
 
 
 def by_token(snapshot: Snapshot, shown: str, token: str, now: float) -> Login:
-    """Raises Unauthenticated."""
+    """Logs a user in with an invitation, a token or an existing session. Raises Unauthenticated."""
     user, credential = credentials.proven_by(snapshot, shown, now)
     if credential.type == Credential.INVITATION:
         session = new_credential(token, user, Credential.SESSION, now + IDLE_TIMEOUT, seconds_of(credential.ends_at))
@@ -203,7 +203,9 @@ def _matches(value: Any, pattern: str) -> bool:
 
 
 def by_job(snapshot: Snapshot, claims: Claims, token: str, now: float) -> Login:
-    """Raises Unauthenticated. The claims decide the session's id, so they log in only once, whatever their encoding."""
+    """Logs a CI job in with the claims of its OIDC token.
+
+    Raises Unauthenticated. The claims decide the session's id, so they log in only once, whatever their encoding."""
     user, session_id = trusting(snapshot, claims), _id_from(claims)
     if session_id in snapshot.table(kinds.CREDENTIAL):
         raise Unauthenticated("the job's token was used already; request a new one for each login")

@@ -136,7 +136,7 @@ async def problem_of(spec: IdentityProviderSpec) -> str:
 
 
 async def start_login(spec: IdentityProviderSpec, redirect_uri: str) -> StartLoginResponse:
-    """Without a `redirect_uri`, starts the device flow."""
+    """Starts a login at the provider. Without a `redirect_uri`, it uses the device flow."""
     issuer = await Issuer.discover(spec.issuer, spec.ca_pem)
     client = _client(spec, device=not redirect_uri)
     if spec.callback_host:

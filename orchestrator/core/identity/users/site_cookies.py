@@ -29,7 +29,9 @@ def code_of(session_id: str, secret: str) -> str:
 
 
 def add_code(snapshot: Snapshot, request: CreateSiteCodeRequest, code: str, now: float) -> list[Change]:
-    """Raises PermissionDenied unless a route of the host admits the user of the code's session."""
+    """Stores a code that a browser can exchange for a site's cookie.
+
+    Raises PermissionDenied unless a route of the host admits the user of the code's session."""
     host = request.host
     if not re.fullmatch(r"[a-z0-9._-]{1,253}", host):
         raise InvalidArgument("the host is not a domain")
@@ -47,7 +49,9 @@ def add_code(snapshot: Snapshot, request: CreateSiteCodeRequest, code: str, now:
 
 
 def redeem_code(snapshot: Snapshot, request: RedeemSiteCodeRequest, now: float) -> list[Change]:
-    """Raises Unauthenticated. A request may be repeated, but never with another cookie."""
+    """Exchanges a code for a site's cookie.
+
+    Raises Unauthenticated. A request may be repeated, but never with another cookie."""
     if not re.fullmatch(r"[0-9A-F]{64}", request.digest):
         raise InvalidArgument("digest: give the SHA-256 of the cookie, in hexadecimal capitals")
     session = copy_of(_session_of(snapshot, request.code))
