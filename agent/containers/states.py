@@ -82,7 +82,7 @@ TRANSITIONS: Mapping[State, Mapping[Event, State]] = {
 
 
 def after(state: State, event: Event) -> State:
-    """Raises AssertionError if the event is impossible in this state."""
+    """The container's state after the event. Raises AssertionError if the event is impossible in this state."""
     if event not in TRANSITIONS[state]:
         raise AssertionError(f"the event {event.name} is impossible for a container that is {state.value}")
     return TRANSITIONS[state][event]

@@ -32,7 +32,7 @@ class FileView:
     read_only: bool = False
 
     def places(self) -> dict[str, object]:
-        """For `copier.enter_rootfs`."""
+        """The root directory and the mounts, as `copier.enter_rootfs` takes them."""
         mounts = [
             (str(mount.source), mount.target, mount.read_only) for mount in self.mounts if isinstance(mount, BindMount)
         ]
@@ -52,7 +52,7 @@ class ProcessView:
     container_id: str
 
     def places(self) -> dict[str, object]:
-        """For `copier.enter_process`."""
+        """The process and its cgroup, as `copier.enter_process` takes them."""
         return {"pid": self.pid, "group": self.container_id}
 
 

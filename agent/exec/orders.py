@@ -26,7 +26,7 @@ class Orders:
 
     @classmethod
     def unpacked(cls, data: bytes) -> Orders:
-        """Only for what `packed` has returned in the agent."""
+        """Reads what `packed` has returned in the agent. Never give it other data."""
         orders = cls.__new__(cls)
         vars(orders).update(marshal.loads(data))
         return orders

@@ -34,7 +34,7 @@ class Storage:
 
 
 def storage_of(path: Path) -> Storage:
-    """Raises OSError, and hangs if the path is on a file server that is gone."""
+    """The storage that holds the path. Raises OSError, and hangs if the path is on a file server that is gone."""
     return storage_in(read_mounts(), path.resolve())
 
 
@@ -47,7 +47,7 @@ def storage_in(mounts: Iterable[Mount], path: Path) -> Storage:
 
 
 def birth_time(path: Path) -> float | None:
-    """None if the file is missing, or its file system does not record that."""
+    """When the file was created. None if it is missing, or its file system does not record that."""
     found = ctypes.create_string_buffer(_STATX.size)
     has_failed = libc.statx(_AT_FDCWD, bytes(path), 0, _STATX_BTIME, found) != 0
     mask, seconds, nanoseconds = _STATX.unpack(found.raw)

@@ -24,7 +24,9 @@ class KernelTable(NamedTuple):
 
 
 def raise_limits(memory_bytes: int = 0, proc: Path = PROC) -> None:
-    """Never lowers one. In a container or a lab they belong to the machine, and the kernel refuses the change.
+    """Raises the limits of the kernel's tables to suit the host's memory, and never lowers one.
+
+    In a container or a lab they belong to the machine, and the kernel refuses the change.
 
     The sysctls of conntrack exist only after a rule has loaded its module."""
     memory_bytes = memory_bytes or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
@@ -40,12 +42,16 @@ def raise_limits(memory_bytes: int = 0, proc: Path = PROC) -> None:
 
 
 def tracked_connections(proc: Path = PROC) -> int:
-    """Those of the calling thread's network namespace. Each has its own count, and the same limit. Raises OSError."""
+    """Counts the tracked connections of the calling thread's network namespace.
+
+    Each namespace has its own count, and the same limit. Raises OSError."""
     return _read(proc, "net.netfilter.nf_conntrack_count")
 
 
 def tables(proc: Path = PROC, containers: Mapping[str, int] | None = None) -> Iterator[KernelTable]:
-    """Those that this host can read. `containers`: their `tracked_connections`, by what messages call them."""
+    """The kernel's tables whose usage this host can read.
+
+    `containers`: their `tracked_connections`, by what messages call them."""
     with suppress(OSError):
         counts = {"": tracked_connections(proc), **{f" in {name}": count for name, count in (containers or {}).items()}}
         where = max(counts, key=counts.__getitem__)

@@ -63,7 +63,9 @@ class Directories:
         return self.state if owner is Owner.TASK else self.state / "engine"
 
     def run_of(self, owner: Owner) -> Path:
-        """For sockets and pid files. The name is short, because the length of a socket's path is limited."""
+        """The directory for the sockets and pid files of this owner's containers.
+
+        The name is short, because the length of a socket's path is limited."""
         return self.run if owner is Owner.TASK else self.run / ("e" if owner is Owner.STANDALONE else "p")
 
     def containers(self, owner: Owner) -> Path:
@@ -77,7 +79,9 @@ class Directories:
         return self.containers(owner) / container_id
 
     def owner_of(self, container_id: str) -> Owner:
-        """For code that has only an id. The directory of a standalone container is created before its other parts, and
+        """The owner of the container with this id.
+
+        The directory of a standalone container is created before its other parts, and
         removed after them. Raises OSError."""
         if container_id.startswith(PLUGIN_PREFIX):
             return Owner.PLUGIN

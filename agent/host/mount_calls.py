@@ -28,20 +28,20 @@ def last_error(subject: object) -> OSError:
 
 
 def mount(source: str | Path | None, target: str | Path, kind: str, flags: int = 0, options: str = "") -> None:
-    """Raises OSError."""
+    """Calls mount(2). Raises OSError."""
     from_where = os.fsencode(source) if source is not None else None
     if libc.mount(from_where, os.fsencode(target), kind.encode(), flags, os.fsencode(options)) != 0:
         raise last_error(target)
 
 
 def unshare(flags: int) -> None:
-    """Raises OSError."""
+    """Calls unshare(2). Raises OSError."""
     if libc.unshare(flags) != 0:
         raise last_error("unshare")
 
 
 def mount_overlay(target: Path, options: str) -> None:
-    """Raises OSError."""
+    """Mounts an overlay file system. Raises OSError."""
     length = len(os.fsencode(options))
     if length > MAX_OPTIONS:
         raise OSError(errno.E2BIG, f"the image has too many layers: {length} bytes of mount options")
@@ -81,7 +81,7 @@ def detached_mount(kind: str) -> int:
 
 
 def attach_tree(tree: int, target: str) -> None:
-    """Raises OSError."""
+    """Attaches the detached mount with the descriptor `tree` at `target`. Raises OSError."""
     _call(_MOVE_MOUNT, tree, b"", _AT_FDCWD, os.fsencode(target), _MOVE_MOUNT_F_EMPTY_PATH)
 
 

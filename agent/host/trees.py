@@ -36,7 +36,9 @@ class Cursor:
         self.above.append(here)
 
     def leave(self) -> None:
-        """Raises OSError if the directory was moved meanwhile, because its new parent may be outside the tree."""
+        """Goes up to the parent directory.
+
+        Raises OSError if the directory was moved meanwhile, because its new parent may be outside the tree."""
         self._move(os.pardir)
         if not os.path.samestat(os.fstat(self.directory), self.above.pop()):
             raise OSError(errno.ESTALE, "a directory was moved during the walk")
@@ -161,7 +163,7 @@ def _copy_attributes(source: str, status: os.stat_result, target: int) -> None:
 
 
 def chown(root: str, user: str, group: str) -> None:
-    """`user` and `group` are numbers."""
+    """Changes the owner of all files in a tree. `user` and `group` are numbers."""
     with Cursor(root) as cursor:
         for name, _, is_entered in walk(cursor):
             if not is_entered:

@@ -324,7 +324,7 @@ class ImageStore(Protocol):
     async def load(self, archive: Path) -> list[str]: ...
 
     async def missing_layers(self, diff_ids: Sequence[str]) -> list[str]:
-        """Those of the layers that are not stored here, each once."""
+        """The given layers that are not stored here, each once."""
         ...
 
     async def add(self, config: bytes, archives: Mapping[str, Path]) -> str:

@@ -51,7 +51,9 @@ class _Duty(NamedTuple):
 
 
 class ImageKeeper:
-    """`assigned` returns the images in the node's mirror. `report` is called when `reports` has changed."""
+    """Keeps the swarm's images that the managers assign to this node.
+
+    `assigned` returns the images in the node's mirror. `report` is called when `reports` has changed."""
 
     def __init__(
         self,
@@ -72,12 +74,12 @@ class ImageKeeper:
         self._changed, self._checked = Pulse(), Pulse()
 
     def assigned(self) -> None:
-        """Call this when the mirror has changed. Most changes concern only tasks."""
+        """Looks for new duties after the mirror has changed. Most changes concern only tasks."""
         if list(self._duties()) != self._handled:
             self.changed()
 
     def removed(self, image_id: str) -> None:
-        """Call this when an image has left the store."""
+        """Notes that an image has left the store, so that it returns if this node must hold it."""
         if any(duty.variant.image_id == image_id for duty in self._duties()):
             self.changed()
 

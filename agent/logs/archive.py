@@ -86,7 +86,7 @@ class LogArchive:
         return found if found.task_id == task_id else None
 
     async def all(self) -> list[ArchivedLog]:
-        """Raises OSError. Callers must not change the results."""
+        """Lists the archived logs. Raises OSError. Callers must not change the results."""
 
         def described() -> dict[str, ArchivedLog]:
             return {id_: found for id_ in self._ids() if (found := self._known.get(id_) or self._read(id_))}

@@ -23,7 +23,7 @@ class Stream:
         self._open: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
     async def send(self, data: bytes) -> None:
-        """Raises OSError."""
+        """Sends the data, and connects first if necessary. Raises OSError."""
         if self._open is not None and self._open[0].at_eof():  # the server has closed it
             self.close()
         if self._open is None:
@@ -58,7 +58,7 @@ class Datagrams:
         self._socket: socket.socket | None = None
 
     async def send(self, message: bytes) -> None:
-        """Raises OSError."""
+        """Sends the message as one datagram. Raises OSError."""
         loop = asyncio.get_running_loop()
         if self._socket is None:
             family = socket.AddressFamily.AF_UNIX

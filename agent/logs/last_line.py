@@ -19,7 +19,9 @@ _ERROR = re.compile(rb"(error|exception|fatal|panic)[:\]]", re.IGNORECASE)
 
 
 async def last_line(path: Path, hide: Callable[[bytes], bytes] = bytes) -> str:
-    """Empty if the container printed nothing. `hide` masks secrets before the line is cut. Raises OSError."""
+    """The line at the end of a log that best explains an exit.
+
+    Empty if the container printed nothing. `hide` masks secrets before the line is cut. Raises OSError."""
     with LogFile(path) as file:
         lines, _ = await file.tail(EXAMINED_LINES, exited=True)
     lines = sorted((line for line in lines if line.line.strip()), key=lambda line: line.at_ns)

@@ -25,7 +25,7 @@ def masked_end(log: Path) -> Path:
 
 
 async def keep_masked_end(log: Path, hide: Callable[[bytes], bytes]) -> None:
-    """`hide` masks the secrets in a line. Raises OSError."""
+    """Stores the last lines of a log with their secrets masked. `hide` masks the secrets in a line. Raises OSError."""
     if not log.exists():
         return
     with LogFile(log) as file:

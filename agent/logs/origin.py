@@ -25,7 +25,9 @@ class Origin:
 
 
 def origin_of(container: LocalContainer, placeholders: Values) -> Origin:
-    """`placeholders` are those of its service, if it has one. Placeholders without a value are empty."""
+    """How log servers get to know the container: its tag and attributes.
+
+    `placeholders` are those of its service, if it has one. Placeholders without a value are empty."""
     spec, options = container.spec.task.container, container.spec.task.log.options
     values = dict.fromkeys(SAMPLE.plain, "") | dict(placeholders.plain)
     values |= tag_values(container.id, container.name, container.image)

@@ -65,7 +65,9 @@ class Rotation:
 
     @staticmethod
     def load(file: Path) -> Rotation | None:
-        """None if the container keeps no log, or if an older version started its monitor. Raises InternalError."""
+        """Reads how a container's log is rotated.
+
+        None if the container keeps no log, or if an older version started its monitor. Raises InternalError."""
         try:
             stored = json.loads(file.read_text())
             return Rotation(Path(stored["path"]), stored["limit"], stored["files"], stored.get("compress", False))

@@ -74,7 +74,7 @@ class FlowCleaner:
         self._running: asyncio.Task[None] | None = None
 
     def withdraw_from_virtual_ips(self, addresses: Mapping[str, Collection[str]]) -> None:
-        """`addresses`: by network id."""
+        """Schedules the removal of flows from virtual IPs to these backends. `addresses` are by network id."""
         for network_id, gone in addresses.items():
             work = self._scheduled()
             backends = (Backend(address, protocol) for address in gone for protocol in PROTOCOLS.values())
@@ -82,7 +82,9 @@ class FlowCleaner:
             work.addresses.update(gone)
 
     def withdraw_from_ports(self, backends: Collection[tuple[str, str]], opened: Collection[int]) -> None:
-        """`backends`: addresses, each with the name of its port's protocol. `opened`: see `conntrack.flush`."""
+        """Schedules the removal of flows from published ports to these backends.
+
+        `backends`: addresses, each with the name of its port's protocol. `opened`: see `conntrack.flush`."""
         if backends or opened:
             work = self._scheduled()
             work.of_ports.update(Backend(address, PROTOCOLS[protocol]) for address, protocol in backends)

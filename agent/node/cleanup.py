@@ -57,7 +57,9 @@ class CleanedStore(Protocol):
 
 @dataclass(eq=False)
 class Cleanup:
-    """`tasks` returns the node's tasks, also the exited ones. It returns None unless a manager has listed them."""
+    """Removes old images and logs from the node.
+
+    `tasks` returns the node's tasks, also the exited ones. It returns None unless a manager has listed them."""
 
     options: Options
     images: CleanedStore

@@ -21,7 +21,9 @@ STORE_PERIOD = 3600.0  # seconds; a restart of `swarmd` prolongs the delay by at
 
 
 def note_first_start(state: Path) -> None:
-    """Call this before anything else writes to the state directory."""
+    """Decides at the first start whether the cleanup must wait, as it does on an upgraded host.
+
+    Call this before anything else writes to the state directory."""
     with suppress(OSError):  # the disk is full; the host then counts as upgraded
         if not (state / FILE_NAME).exists():
             is_upgraded = any((state / name).exists() for name in (record.FILE_NAME, "images"))
@@ -40,11 +42,11 @@ class CleanupDelay:
 
     @property
     def left(self) -> float:
-        """In seconds."""
+        """The seconds until the cleanup may begin."""
         return max(0.0, self._ends_at - self._clock.monotonic())
 
     async def store(self) -> None:
-        """Call this regularly. Raises OSError."""
+        """Stores the remaining delay, so that a restart continues it. Call this regularly. Raises OSError."""
         left = self.left
         if self._stored - left >= STORE_PERIOD or left == 0 < self._stored:
             await asyncio.to_thread(_store, self._state, left)

@@ -72,7 +72,9 @@ def _of_disk(place: Path, disk: os.statvfs_result, known: Collection[str]) -> It
 def memory_problems(
     pressure: Path = Path("/proc/pressure/memory"), known: Collection[str] = ()
 ) -> Iterator[HostProblem]:
-    """`pressure`: the kernel's pressure stall information. Some kernels have none."""
+    """Reports a host that stalls for lack of memory.
+
+    `pressure`: the kernel's pressure stall information. Some kernels have none."""
     try:
         found = re.search(r"^full .*\bavg60=([\d.]+)", pressure.read_text(), re.MULTILINE)
     except OSError:
@@ -99,7 +101,7 @@ def kernel_table_problems(tables: Iterable[KernelTable], known: Collection[str] 
 
 
 def clock_problems(ahead: float) -> Iterator[HostProblem]:
-    """`ahead` is how many seconds this host's clock is ahead of a manager's."""
+    """Reports a clock that differs too much. `ahead` is how many seconds this host's clock is ahead of a manager's."""
     if abs(ahead) > MAX_SKEW:
         yield HostProblem(
             kind=CLOCK_DIFFERS,
@@ -109,7 +111,9 @@ def clock_problems(ahead: float) -> Iterator[HostProblem]:
 
 
 def certificate_problems(peer: Peer, now: float) -> Iterator[HostProblem]:
-    """`peer` is the node's certificate, whose last renewal failed. It is renewed after half of its life."""
+    """Reports a certificate that is near its expiry.
+
+    `peer` is the node's certificate, whose last renewal failed. It is renewed after half of its life."""
     left = peer.expires_at - now
     if left < (peer.expires_at - peer.issued_at) * LATE_SHARE:
         when = f"expires in {left / 86400:.0f} days" if left > 0 else "has expired"
@@ -121,7 +125,9 @@ def certificate_problems(peer: Peer, now: float) -> Iterator[HostProblem]:
 
 
 def manager_problems(manager: ManagerProcess | None) -> Iterator[HostProblem]:
-    """`manager` is the node's manager process, if it should have one."""
+    """Reports a manager that keeps exiting, or whose loops have failed.
+
+    `manager` is the node's manager process, if it should have one."""
     if manager is not None and manager.pid:
         yield from manager.failed_loops()
     elif manager is not None and manager.problem:

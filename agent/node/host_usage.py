@@ -16,7 +16,9 @@ _COLUMNS = 8  # the later ones are part of the first ones
 
 
 def host_usage(state: Path, proc: Path = Path("/proc")) -> HostUsage:
-    """`state`: the directory of the agent. Of its disks, the fullest one counts."""
+    """Measures the host's CPU, memory and disk usage.
+
+    `state`: the directory of the agent. Of its disks, the fullest one counts."""
     cpus = re.findall(r"^cpu(\d*) (.*)$", (proc / "stat").read_text(), re.MULTILINE)
     ticks = [int(word) for word in cpus[0][1].split()[:_COLUMNS]]  # the first line is the sum
     memory = memory_sizes(proc)

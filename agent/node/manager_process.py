@@ -46,7 +46,9 @@ def _settings(command: Sequence[str]) -> set[tuple[str, str]]:
 
 
 class ManagerProcess:
-    """`run` keeps the manager running until `stop`. If `run` is cancelled, the manager process continues."""
+    """The manager as a child process of the daemon.
+
+    `run` keeps the manager running until `stop`. If `run` is cancelled, the manager process continues."""
 
     def __init__(
         self,

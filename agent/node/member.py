@@ -231,7 +231,7 @@ class Member:
         return self._step_problem or self._port_problem
 
     async def run(self) -> None:
-        """Raises NodeRemoved if the managers say that this node is no longer a member."""
+        """Runs the node's part in the swarm. Raises NodeRemoved if the managers say that this node is no longer a member."""
         self._parts.use_registry(self.record.default_registry)  # first: on a full disk the next step waits
         await self._retry_step(self._write_record, ResourceExhausted)  # the boot counter, before any session
         self._parts.images.logins.expect()

@@ -47,7 +47,7 @@ READY_TIMEOUT = 300.0  # seconds until the first session
 
 
 class Membership:
-    """`member` is None if the node is in no swarm."""
+    """Begins and ends this node's memberships of swarms. `member` is None if the node is in no swarm."""
 
     def __init__(self, parts: NodeParts, add_services: Callable[[RpcServer], None]) -> None:
         self._parts = parts

@@ -158,7 +158,9 @@ class PathProbes:
         return names.WIREGUARD_PORTS if ingress.encrypted else (ingress.port,)
 
     async def run(self, watch: PathWatch, neighbours: Callable[[int], list[list[Port]]]) -> None:
-        """`neighbours` gets the port of the tunnels, or 0 without an ingress network, which their probes need."""
+        """Probes the paths to the node's neighbours, and answers their probes.
+
+        `neighbours` gets the port of the tunnels, or 0 without an ingress network, which their probes need."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._serve())
             while True:

@@ -89,7 +89,9 @@ class NodeFile:
         self.path = state / FILE_NAME
 
     def load(self) -> NodeRecord | None:
-        """None if the node is not a member. Raises FailedPrecondition if the file is not readable."""
+        """Reads the node's record.
+
+        None if the node is not a member. Raises FailedPrecondition if the file is not readable."""
         try:
             value = json.loads(self.path.read_bytes())
             if value.pop("schema") != SCHEMA_VERSION:

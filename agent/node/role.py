@@ -40,7 +40,7 @@ _REFUSED = Backoff(first=1.0, maximum=300.0)  # used after a manager said that t
 
 
 class NodeRole:
-    """`run` keeps the certificate and the manager process in the state that the managers want."""
+    """Follows the node's role. `run` keeps the certificate and the manager process in the state that the managers want."""
 
     def __init__(
         self, parts: NodeParts, tls: TlsFiles, record: Callable[[], NodeRecord], session: SessionClient

@@ -46,7 +46,7 @@ POLL_PERIOD = 0.05
 
 @dataclass(frozen=True)
 class Timeouts:
-    """In seconds."""
+    """How many seconds each step of a shutdown may take."""
 
     recovery: float = 20.0  # for a daemon that has just started to adopt its tasks
     manager: float = 5.0  # for the managers to confirm, and for a lost session to return; covers an election

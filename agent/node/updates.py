@@ -36,7 +36,9 @@ class Restartable(Protocol):
 async def restart_after_updates(
     member: Callable[[], Restartable | None], work: Sequence[Path], restart: Callable[[], None], rng: random.Random
 ) -> None:
-    """`work`: directories that have files while a build, backup or transfer runs. A restart would abort it."""
+    """Restarts the daemon at a quiet moment after Python or a library was updated.
+
+    `work`: directories that have files while a build, backup or transfer runs. A restart would abort it."""
 
     def is_busy() -> bool:
         return any(any(directory.glob("*")) for directory in work)

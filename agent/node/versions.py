@@ -46,7 +46,9 @@ def kernel_problems(release: str) -> Iterator[HostProblem]:
 
 
 def program_problems(name: str, printed: str) -> Iterator[HostProblem]:
-    """`printed`: what the program says about its version. One that names none counts as new enough."""
+    """Reports a program that is too old.
+
+    `printed`: what the program says about its version. One that names none counts as new enough."""
     oldest, purpose = OLDEST[name]
     found = _VERSION.search(printed.partition("\n")[0])
     if found and (int(found[1]), int(found[2])) < oldest:
@@ -58,7 +60,7 @@ def program_problems(name: str, printed: str) -> Iterator[HostProblem]:
 
 
 class Versions:
-    """`problems` is the result of the last check."""
+    """Checks the versions of the kernel and of the host's programs. `problems` is the result of the last check."""
 
     def __init__(self) -> None:
         self.problems: list[HostProblem] = []

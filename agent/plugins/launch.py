@@ -30,7 +30,7 @@ _PROPAGATIONS = ("private", "slave", "shared")
 
 
 class PluginPaths:
-    """Those of one plugin on this host."""
+    """The paths of one plugin on this host."""
 
     def __init__(self, directories: Directories, container_id: str) -> None:
         self.sockets = directories.run_of(Owner.PLUGIN) / container_id
@@ -39,7 +39,7 @@ class PluginPaths:
 
 
 class PluginLaunch(Launch):
-    """`config` has the plugin's settings."""
+    """Prepares the container of a plugin. `config` has the plugin's settings."""
 
     owner = Owner.PLUGIN
     missing_device = "load its kernel module"

@@ -24,7 +24,9 @@ class ProxyCommand(NamedTuple):
 def commands_between(
     old: Configuration, new: Configuration, retired: Mapping[str, BackendServer]
 ) -> list[ProxyCommand] | None:
-    """None if the change needs a reload. `retired`: servers that earlier commands disabled, but HAProxy still has."""
+    """The commands that turn the old configuration into the new one.
+
+    None if the change needs a reload. `retired`: servers that earlier commands disabled, but HAProxy still has."""
     current = {**{path: BackendServer(one.settings, one.weight, False) for path, one in retired.items()}, **old.servers}
     renewed = [domain for domain, pem in new.certificates.items() if old.certificates.get(domain) != pem]
     if (

@@ -34,7 +34,9 @@ TIMEOUT = 60.0  # seconds for an answer; the first one includes the start
 
 
 class ConsoleProcess:
-    """`directory` is the proxy's. `settings` takes the console's domain."""
+    """Runs the console as a child process behind the proxy.
+
+    `directory` is the proxy's. `settings` takes the console's domain."""
 
     def __init__(self, directory: Path, settings: Callable[[str], ConsoleSettings], timeout: float = TIMEOUT) -> None:
         self._socket, self._settings, self._timeout = directory / CHROOT / CONSOLE_SOCKET, settings, timeout
@@ -48,7 +50,7 @@ class ConsoleProcess:
         self._changed.beat()
 
     async def run(self) -> None:
-        """Raises SwarmError if the process exits or hangs."""
+        """Runs the console while it has a domain. Raises SwarmError if the process exits or hangs."""
         while True:
             await self._changed.wait_until(lambda: self._domain)
             if not self._socket.parent.is_dir():  # the proxy cannot write its files, or the host shuts down

@@ -40,7 +40,9 @@ STRIP_COOKIE = (
 
 
 def entries_of(login: ProxyLogin) -> Iterator[tuple[str, str]]:
-    """`DIGEST@HOST` and `EXPIRY:USER:/TEAM/TEAM/` for each cookie. Raises InvalidArgument."""
+    """The entries of HAProxy's map for a login's cookies: `DIGEST@HOST` and `EXPIRY:USER:/TEAM/TEAM/`.
+
+    Raises InvalidArgument."""
     teams = "/".join(quote(team, safe="@") for team in login.teams)
     for cookie in login.cookies:
         key = f"{cookie.digest}@{cookie.host}"

@@ -42,7 +42,7 @@ class Process:
         self._socket = socket_path
 
     def handle(self) -> processes.Handle | None:
-        """None if it has exited. Raises InternalError."""
+        """A handle of the process, or None if it has exited. Raises InternalError."""
         return processes.adopt(self.pid, self._socket.with_name(MAIN))
 
     def send(self, number: int) -> bool:

@@ -91,7 +91,9 @@ async def _none_published() -> Mapping[int, str]:
 
 
 class Proxy:
-    """`published` maps the TCP ports that containers get by NAT on this host to their owners, as in `service web`."""
+    """Keeps HAProxy running with the node's routes.
+
+    `published` maps the TCP ports that containers get by NAT on this host to their owners, as in `service web`."""
 
     def __init__(
         self,
@@ -127,11 +129,11 @@ class Proxy:
 
     @property
     def pid(self) -> int:
-        """Of the process that has the ports, or 0."""
+        """The id of the process that has the ports, or 0."""
         return self._process.pid if self._process else 0
 
     def is_running(self) -> bool:
-        """Also before the process is adopted. Raises InternalError."""
+        """Whether HAProxy runs, also before its process is adopted. Raises InternalError."""
         return bool(self._process or process.find(self._directory.path, process.ACTIVE))
 
     def problems(self) -> list[HostProblem]:

@@ -93,7 +93,9 @@ class Sites:
 
 
 def sites_of(snapshot: ProxySnapshot, usable_pem: Callable[[bytes], str]) -> Sites:
-    """`usable_pem` returns a chain and its key as HAProxy needs them, or raises InvalidArgument."""
+    """Checks the snapshot, and keeps what HAProxy can load.
+
+    `usable_pem` returns a chain and its key as HAProxy needs them, or raises InvalidArgument."""
     sites = Sites()
     for subnet in snapshot.settings.spec.trusted:
         with sites.checking("a trusted source"):

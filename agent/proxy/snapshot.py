@@ -27,7 +27,7 @@ class ProxySnapshot:
 
     @property
     def console_domain(self) -> str:
-        """Empty while the console is off."""
+        """The console's domain. Empty while the console is off."""
         return next((route.domain for one in self.services if one.id == CONSOLE_ID for route in one.routes), "")
 
 

@@ -27,7 +27,7 @@ async def record(active: Process) -> None:
 
 
 async def close_ended(process: Process, logins: Iterable[str]) -> None:
-    """`logins` are the values of `logins.MAP`. Raises InternalError, OSError."""
+    """Closes the streams whose logins have ended. `logins` are the values of `logins.MAP`. Raises InternalError, OSError."""
     keys = text_or_empty(process.streams_file).split()
     if not keys:
         return

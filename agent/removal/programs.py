@@ -60,7 +60,7 @@ def _containers(directories: Directories) -> Iterator[tuple[Owner, str, int, typ
 
 
 async def kill_the_rest(options: Options) -> None:
-    """Raises DeadlineExceeded if a process survives."""
+    """Kills the processes that the node has left. Raises DeadlineExceeded if a process survives."""
     host, parent = cgroups.hierarchies(), options.cgroup_parent
     await DockerSocket(options).stop()
     await Proxy(options.run / PROXY_DIRECTORY).apply(None)

@@ -109,7 +109,7 @@ class CdiFiles:
 
 
 def device_nodes(edits: Iterable[Edits]) -> tuple[DeviceNode, ...]:
-    """Raises InvalidArgument if the host lacks one."""
+    """The device files that the edits give a container. Raises InvalidArgument if the host lacks one."""
     found = []
     for path, node in {node["path"]: node for each in edits for node in each.nodes}.items():
         access = node["permissions"]

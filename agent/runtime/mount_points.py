@@ -13,7 +13,9 @@ from agent.runtime.interface import BindMount, TmpfsMount
 
 
 def provide(mounts: Sequence[BindMount | TmpfsMount]) -> None:
-    """`mounts` are in the order of mounting. If a mount point cannot be created, the runtime will report it."""
+    """Creates the mount points that are inside read-only bind mounts.
+
+    `mounts` are in the order of mounting. If a mount point cannot be created, the runtime will report it."""
     for position, mount in enumerate(mounts):
         target = PurePosixPath(mount.target)
         outer = next((one for one in reversed(mounts[:position]) if target.is_relative_to(one.target)), None)

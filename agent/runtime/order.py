@@ -38,7 +38,9 @@ class Share(NamedTuple):
 
 
 def share_of(rank: Rank, reserved_bytes: int, reserved_nano_cpus: int, *, host_bytes: int, daemon_score: int) -> Share:
-    """If the daemon could not lower its own score, the scale is squeezed into the scores above `daemon_score`."""
+    """A container's OOM score and CPU weight.
+
+    If the daemon could not lower its own score, the scale is squeezed into the scores above `daemon_score`."""
     score, weight = rank.value
     if rank is Rank.CLONE:
         reserved_bytes = reserved_nano_cpus = 0

@@ -32,7 +32,7 @@ class ParentMemory:
         self._write(self._limit_file, size or ("max" if self._host.version_2_only else -1))
 
     def used(self) -> int:
-        """Without the cached files, which the kernel can drop."""
+        """The bytes that the cgroup uses, without the cached files, which the kernel can drop."""
         file, prefix = ("memory.current", "") if self._host.version_2_only else ("memory.usage_in_bytes", "total_")
         parts = cgroups.counters(self._group / "memory.stat") if self._group else {}
         cached = sum(parts.get(prefix + name, 0) for name in ("active_file", "inactive_file"))

@@ -17,7 +17,9 @@ from agent.host import processes
 
 
 async def release(directory: Path, process: processes.Handle | None) -> bool:
-    """`directory` is what the OCI runtime keeps about the container, and `process` its first process.
+    """Lets a created container execute its command.
+
+    `directory` is what the OCI runtime keeps about the container, and `process` its first process.
 
     Returns False if it exited before its command was executed. Raises OSError."""
     fifo = directory / "exec.fifo"

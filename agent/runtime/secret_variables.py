@@ -15,7 +15,7 @@ from typing import Any
 
 
 class SecretVariables:
-    """Those of one container. `directory` holds its secrets. The methods raise OSError."""
+    """The variables of one container that hold secrets. `directory` holds its secrets. The methods raise OSError."""
 
     def __init__(self, directory: Path) -> None:
         self._values = directory / "variables.json"
@@ -23,7 +23,9 @@ class SecretVariables:
         self._configuration = directory / "config.json"
 
     def save(self, values: Mapping[str, str], command: Sequence[str] = ()) -> None:
-        """`command` replaces the last words of the container's command line. It may contain the values."""
+        """Stores the values in private files.
+
+        `command` replaces the last words of the container's command line. It may contain the values."""
         _write_private(self._command, command)
         _write_private(self._values, values)
 

@@ -37,7 +37,9 @@ class ImagePeersService:
         self._slots = Slots(MAX_UPLOADS_TO_ONE, MAX_UPLOADS)
 
     def register(self, server: RpcServer) -> None:
-        """`fetch` writes its responses itself, so that it can give up on a receiver that does not read."""
+        """Adds the handlers to the server.
+
+        `fetch` writes its responses itself, so that it can give up on a receiver that does not read."""
         handlers: dict[str, Any] = {
             "Fetch": grpc.stream_stream_rpc_method_handler(
                 self.fetch, FetchImageRequest.FromString, FetchImageResponse.SerializeToString

@@ -40,7 +40,9 @@ MAX_CONNECTIONS = 1000  # of one request
 
 
 class SystemService(NodeSystemServicer):
-    """`member` returns this node's membership. It raises FailedPrecondition if the host is not in a swarm."""
+    """Serves the calls about this host as a whole.
+
+    `member` returns this node's membership. It raises FailedPrecondition if the host is not in a swarm."""
 
     def __init__(self, engine: Engine, member: Callable[[], Member], options: Options) -> None:
         self._options = options

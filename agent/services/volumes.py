@@ -39,7 +39,9 @@ PROCEED_TIMEOUT = 3600.0  # seconds in which the caller of a restore stops the t
 
 @dataclass(eq=False)
 class NodeVolumesService(NodeVolumesServicer):
-    """`users` asks the managers which services use the named volumes. It raises SwarmError."""
+    """Serves the calls about this node's volumes.
+
+    `users` asks the managers which services use the named volumes. It raises SwarmError."""
 
     volumes: VolumeStore
     freezer: Freezer

@@ -16,7 +16,9 @@ TIMEOUT = 5.0  # seconds that a start waits for clients that want to see the fir
 
 
 class AttachClient:
-    """`streams` has a result when the client can connect, or None if it waits in vain. The client then sets `connected`."""
+    """A client that waits to attach to a container.
+
+    `streams` has a result when the client can connect, or None if it waits in vain. The client then sets `connected`."""
 
     def __init__(self) -> None:
         self.streams: asyncio.Future[Streams | None] = asyncio.get_running_loop().create_future()

@@ -150,7 +150,7 @@ class StandaloneContainers:
         return {container.view.name: container.id for container in self._engine.all(Owner.STANDALONE)}
 
     async def rename(self, reference: str, name: str) -> LocalContainer:
-        """Raises NotFound, InvalidArgument, AlreadyExists."""
+        """Gives a container another name. Raises NotFound, InvalidArgument, AlreadyExists."""
         controller = self.find(reference)
         before, name = controller.record.name, name.removeprefix("/")
         names.check_name(name)
@@ -209,7 +209,9 @@ class StandaloneContainers:
         return StandaloneLaunch(record, self._backends, self._networks)
 
     async def create_volume(self, spec: types.VolumeSpec) -> containers.LocalVolume:
-        """Raises InvalidArgument, or NotFound for an unknown driver."""
+        """Creates a volume, which is anonymous if it has no name.
+
+        Raises InvalidArgument, or NotFound for an unknown driver."""
         wanted = deepcopy(spec)
         wanted.name = spec.name or self._new_id()
         if not spec.name:

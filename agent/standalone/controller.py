@@ -76,7 +76,7 @@ class StandaloneController:
 
     @property
     def record(self) -> LocalContainer:
-        """Never modify it; call `save`."""
+        """The container's record. Never modify it; call `save`."""
         return self.container.view
 
     def save(self, **values: Any) -> None:
@@ -370,7 +370,7 @@ class StandaloneController:
         self.container.emit("restart")
 
     async def kill(self, signal_number: int) -> None:
-        """Raises FailedPrecondition if the container does not run."""
+        """Sends the container a signal. Raises FailedPrecondition if the container does not run."""
         self.check_running("Cannot kill container")
         if signal_number in (signal.SIGKILL, self._stop_signal):
             self.save(stopped=True)
@@ -397,7 +397,7 @@ class StandaloneController:
             self.save(state=RUNNING)
 
     async def remove(self, *, force: bool, volumes: bool) -> None:
-        """Raises FailedPrecondition if the container runs, unless `force` is set."""
+        """Removes the container. Raises FailedPrecondition if the container runs, unless `force` is set."""
         if (self.container.is_running or self.record.state == RESTARTING) and not force:
             state = "running" if self.container.is_running else "restarting"
             raise FailedPrecondition(
@@ -433,7 +433,7 @@ class StandaloneController:
             raise NoSuchContainer(f"No such container: {self.record.name}")
 
     def check_running(self, refusal: str = "") -> None:
-        """Raises FailedPrecondition."""
+        """Raises FailedPrecondition unless the container runs. `refusal` begins the message."""
         self._check_present()
         if not self.container.is_running:
             sentence = f"container {self.id} is not running"

@@ -25,7 +25,9 @@ SHARED = "container:"  # the prefix of a mode that names another container
 
 
 class StandaloneLaunch(Launch):
-    """`attachment` has the addresses and ports of this run, once the network is connected."""
+    """Prepares one run of a standalone container.
+
+    `attachment` has the addresses and ports of this run, once the network is connected."""
 
     owner = Owner.STANDALONE
 

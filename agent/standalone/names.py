@@ -24,7 +24,7 @@ _ANIMALS = (
 
 
 def check_name(name: str) -> None:
-    """Raises InvalidArgument."""
+    """Raises InvalidArgument unless Docker allows this name for a container."""
     if len(name) == 1:
         raise InvalidArgument(f"Invalid container name ({name}), it needs at least two characters")
     if not _NAME.fullmatch(name):
@@ -41,7 +41,7 @@ def new_name(rng: random.Random, taken: Container[str]) -> str:
 
 
 def check_free(name: str, taken: Mapping[str, str]) -> None:
-    """`taken` has the ids by name. Raises AlreadyExists with Docker's message."""
+    """Raises AlreadyExists with Docker's message if the name is taken. `taken` has the ids by name."""
     if name in taken:
         raise AlreadyExists(
             f'Conflict. The container name "/{name}" is already in use by container "{taken[name]}". You have to remove '

@@ -66,7 +66,7 @@ class Records:
             durable.sync(path, self._directory)
 
     def remove(self, container_id: str) -> None:
-        """Call it before the container's directory is removed."""
+        """Removes a container's record. Call it before the container's directory is removed."""
         self._path(container_id).unlink(missing_ok=True)
 
     def load(self) -> list[LocalContainer]:

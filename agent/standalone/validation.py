@@ -29,7 +29,9 @@ _NUMBERS_OR_RANGES = re.compile(r"\s*(-?[0-9][0-9a-fA-FxX\s,-]*)?")
 
 
 def check_startable(spec: LocalContainerSpec, settings: ContainerSettings, runtime: Runtime) -> tuple[str, ...]:
-    """`settings` are those of `spec`. Returns what this host cannot give the container. Raises InvalidArgument."""
+    """Checks that this host can start the container.
+
+    `settings` are those of `spec`. Returns what this host cannot give the container. Raises InvalidArgument."""
     on_host = spec.network_mode == HOST_NETWORK
     notices = runtime.notices(replace(settings, network_namespace=None if on_host else SOMEWHERE))
     check_known_sysctls(settings.sysctls)

@@ -35,7 +35,9 @@ class ApplicationSnapshots:
         self._problems: dict[str, str] = {}  # by volume: why it has none
 
     async def take(self, task: types.Task, spec: types.TaskSpec, wait_for_turn: Turn) -> None:
-        """Call this before the task starts. If a snapshot is needed, it calls `wait_for_turn`, which stops the old task."""
+        """Snapshots the task's volumes, if the managers ask for that.
+
+        Call this before the task starts. If a snapshot is needed, it calls `wait_for_turn`, which stops the old task."""
         if not task.HasField("snapshot_at") or self._snapshots:
             return
         self._snapshots = {name: superseded_volume(name, task.snapshot_at.seconds) for name in self._volumes(spec)}

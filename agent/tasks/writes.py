@@ -62,7 +62,9 @@ class TaskWrites:
         return status
 
     async def begin(self, launch: Launch) -> None:
-        """Call this when a step or the container has been created, and before it starts."""
+        """Starts to watch the data mounts for writes.
+
+        Call this when a step or the container has been created, and before it starts."""
         if mounts := list(self._data_mounts(launch, launch.image.config)):
             pid = await self._current_pid()
             async for place, _ in self._places(mounts):
@@ -84,7 +86,7 @@ class TaskWrites:
         self._is_watching = True
 
     def restart(self) -> None:
-        """Call this when the container has exited, and will start again."""
+        """Notes that the next container needs a new watch. Call this when the container has exited, and will start again."""
         self._is_watching = False
 
     async def report(self, send: Callable[[], Awaitable[None]]) -> None:
@@ -96,7 +98,7 @@ class TaskWrites:
                 await send()
 
     async def settle(self) -> None:
-        """Call this when the task has ended, while it still has its volumes."""
+        """Finds out finally where the task has written. Call this when the task has ended, while it still has its volumes."""
         await self._watch.settle()
 
     def close(self) -> None:

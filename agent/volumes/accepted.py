@@ -41,7 +41,7 @@ class AcceptedOptions:
         return _digest(wanted, existing) in self._digests(wanted.name)
 
     def forget(self, name: str) -> None:
-        """Raises OSError."""
+        """Forgets the options of a volume. Raises OSError."""
         self._unstored.pop(name, None)
         self._file(name).unlink(missing_ok=True)
 

@@ -122,7 +122,7 @@ class CopyStore:
         return record
 
     def store_comparison(self, volume: str, record: ComparisonRecord) -> None:
-        """Raises OSError, also if the copy was removed."""
+        """Stores the record of a copy's comparison. Raises OSError, also if the copy was removed."""
         durable.write_atomically(self._directory / volume / _COMPARISON, record.SerializeToString())
 
     def earlier(self, volume: str) -> Sequence[tuple[About, Path]]:
@@ -139,7 +139,7 @@ class CopyStore:
     async def hold(
         self, volume: str, *, interrupt_after: float = 2 * LOCK_TIMEOUT, is_pass: bool = False
     ) -> AsyncIterator[None]:
-        """In this context, no other pass changes the copies of the volume. Raises Unavailable.
+        """Keeps other passes from changing the copies of the volume while the block runs. Raises Unavailable.
 
         A pass waits long for a sender that may be dead. It is cancelled after `interrupt_after` seconds, unless this call
         has timed out by then."""
@@ -256,7 +256,9 @@ class CopyStore:
             raise disk_error(error, place) from error
 
     async def finish(self, start: About, *, partial: bool = False) -> None:
-        """Call this after a successful pass. The last one makes `incoming` the complete copy, unless it belongs to a set.
+        """Completes a pass.
+
+        Call this after a successful pass. The last one makes `incoming` the complete copy, unless it belongs to a set.
         The caller holds the volume.
 
         Raises Conflict if a `partial` pass leaves other files than the sender listed, or another SwarmError."""
@@ -443,7 +445,7 @@ def copied_to(volume: types.Volume) -> tuple[str, ...]:
 
 
 def read_about(path: Path) -> About | None:
-    """None if the contents have no metadata."""
+    """Reads the metadata of a volume's contents. None if they have none."""
     try:
         return About.FromString(path.read_bytes())
     except (OSError, DecodeError):

@@ -29,7 +29,7 @@ class Discarder:
             self.changed()
 
     def changed(self) -> None:
-        """Call this when a volume has changed: its last task may have stopped."""
+        """Wakes the discarder, because a volume has changed: its last task may have stopped."""
         self._changed.beat()
 
     async def run(self) -> None:

@@ -42,7 +42,7 @@ class ExpectedVolumes:
         return sorted({path.name for path in self._directory.glob("*")}.difference(present))
 
     def check_new(self, name: str, node_id: str) -> None:
-        """Call this before creating a volume. Raises FailedPrecondition if the node should have it already. `node_id`
+        """Raises FailedPrecondition if a volume that is about to be created should be on the node already. `node_id`
         is empty outside of a swarm."""
         if name in self:
             command = f"swarmctl volume rm --node {node_id}" if node_id else "docker volume rm"

@@ -97,7 +97,7 @@ def packed(listing: IO[bytes]) -> Iterator[bytes]:
 
 
 def unpacked(chunk: bytes) -> bytes:
-    """Raises InvalidArgument."""
+    """Decompresses a chunk of the list. Raises InvalidArgument."""
     try:
         return zlib.decompressobj().decompress(chunk, _CHUNK_BYTES)
     except zlib.error as error:

@@ -35,7 +35,7 @@ class VersionHistory:
         self._tips: dict[str, tuple[int, int]] = {}  # volume → the branch and position that this process wrote last
 
     def read(self, name: str) -> About | None:
-        """None if the volume has no metadata."""
+        """The volume's metadata, or None if it has none."""
         return read_about(self._file(name))
 
     def all(self) -> Sequence[About]:
@@ -70,13 +70,15 @@ class VersionHistory:
                 self._advance(name, about)
 
     def before_writes(self, name: str) -> None:
-        """Call this before a container that may write to the volume starts."""
+        """Gives the volume a new version, if it needs one.
+
+        Call this before a container that may write to the volume starts."""
         with self.changing(name) as about:
             if about.volume_id or not about.version.branches:
                 self._advance(name, about)
 
     def before_copy(self, name: str, *, in_use: bool) -> About:
-        """Call this before the files are copied or backed up. Returns the metadata for the result.
+        """Returns the metadata for a copy or a backup. Call this before its files are read.
 
         If containers use the volume, the result is ahead of all earlier states, and the volume is ahead of the result."""
         with self.changing(name) as about:
@@ -88,7 +90,7 @@ class VersionHistory:
             return label
 
     def restored(self, name: str, backup: Contents | None, latest: Contents | None) -> None:
-        """Call this after a restore, which counts as a write. The operator has then chosen `backup` over `latest`."""
+        """Records a restore, which counts as a write. The operator has then chosen `backup` over `latest`."""
         with self.changing(name) as about:
             self._ensure_term(about)
             if backup is not None:
@@ -116,7 +118,7 @@ class VersionHistory:
         self._tips.pop(name, None)
 
     def forget(self, name: str) -> None:
-        """Call this when the contents are gone."""
+        """Removes the metadata of contents that are gone."""
         self._file(name).unlink(missing_ok=True)
         self._tips.pop(name, None)
 

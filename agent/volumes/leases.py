@@ -37,7 +37,9 @@ def needs_lease(volume: types.Volume) -> bool:
 
 
 class Leases:
-    """`volumes` returns the volumes whose primary node is this one, `tasks` whether each task still needs its lease,
+    """Holds this node's leases for volumes and tasks.
+
+    `volumes` returns the volumes whose primary node is this one, `tasks` whether each task still needs its lease,
     `users` the containers that use each volume, by its name, and `parent_of` the parent cgroup of a container.
     `on_first` is called when a volume has got its first lease: the managers let it fail over only after this node has
     reported that."""
@@ -133,7 +135,9 @@ class Leases:
         await self._granted.wait_until(lambda: self._lasts(task_id))
 
     async def admit_task(self, task_id: str) -> None:
-        """Call this before the container of a task with a lease starts. Raises Unavailable if the task has no lease."""
+        """Lets a task start under its lease.
+
+        Call this before the container of a task with a lease starts. Raises Unavailable if the task has no lease."""
         await self._admit(task_id, "run the task, which could be running elsewhere")
 
     async def _admit(self, id_: str, purpose: str) -> None:

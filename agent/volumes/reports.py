@@ -35,7 +35,9 @@ async def list_volumes(volumes: VolumeStore, *, sizes: bool) -> ListNodeVolumesR
 
 @dataclass(eq=False)
 class VolumeReporter:
-    """`report` sends the report to the manager, if it differs from the last one."""
+    """Tells the managers which volumes this node has.
+
+    `report` sends the report to the manager, if it differs from the last one."""
 
     volumes: VolumeStore
     report: Callable[[VolumeReport], None]

@@ -26,7 +26,7 @@ class Earlier:
 
 
 def kept(copies: Sequence[Earlier], now: float) -> set[Earlier]:
-    """Those of `copies` that stay. There is at least one. `now`: the moment that the complete copy shows."""
+    """The earlier copies that stay. There is at least one. `now`: the moment that the complete copy shows."""
     copies = sorted(copies)
     old = next((each for each in reversed(copies) if now - each.contents_at >= KEPT_FOR), copies[0])
     waiting = [each for each in copies if each > old and abs(each.contents_at - old.contents_at) >= KEPT_FOR]

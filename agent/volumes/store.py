@@ -210,7 +210,9 @@ class VolumeStore(VolumeUses):
                 await durable.sync_file_system(self.path(name))
 
     def note_restore(self, name: str, content: Path) -> None:
-        """Call this before a restored directory replaces the volume. Raises OSError."""
+        """Records whether a restore leaves the volume empty.
+
+        Call this before a restored directory replaces the volume. Raises OSError."""
         if is_empty(content):
             durable.write_atomically(self._restored_marker(name), b"")
         else:
@@ -220,7 +222,7 @@ class VolumeStore(VolumeUses):
         return self._directory / name
 
     def plugin_of(self, name: str) -> str:
-        """Empty if the volume is local, or does not exist."""
+        """The volume's plugin. Empty if the volume is local, or does not exist."""
         return plugin_of(self._spec(name))
 
     def bound_path(self, spec: types.VolumeSpec) -> str:
@@ -255,7 +257,9 @@ class VolumeStore(VolumeUses):
         return sorted(found, key=lambda each: not each.volume_id)
 
     def is_single_writer(self, name: str, *specs: types.VolumeSpec) -> bool:
-        """`specs`: those of a mount. A declaration overrides the labels that the volume was made with."""
+        """Whether the volume allows only one writer.
+
+        `specs`: those of a mount. A declaration overrides the labels that the volume was made with."""
         declared = self.swarm.declared(name)
         return is_single_writer(*specs, self._spec(name) if declared is None else declared.spec)
 
@@ -311,7 +315,7 @@ class VolumeStore(VolumeUses):
         return self._directory / ".subpaths" / container_id
 
     async def release(self, container_id: str) -> None:
-        """Call this when the container is gone. Removes its anonymous volumes except shared ones, and unmounts the unused."""
+        """Removes the anonymous volumes of a container that is gone, except shared ones, and unmounts the unused volumes."""
         release_subpaths(self.subpaths(container_id))  # an earlier agent process may have been killed meanwhile
         await self.plugins.let_go(container_id)
         used = await asyncio.to_thread(self.used_by, container_id)

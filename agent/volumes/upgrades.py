@@ -57,7 +57,9 @@ def _digest(descriptor: int) -> str:
 
 
 async def take_snapshots(store: VolumeStore, snapshots: Mapping[str, str], quiesce: Quiesce, clock: Clock) -> None:
-    """`snapshots`: their names by volume. Copies most files before it enters `quiesce`. Raises OSError, SwarmError."""
+    """Snapshots several volumes at one instant.
+
+    `snapshots`: their names by volume. Copies most files before it enters `quiesce`. Raises OSError, SwarmError."""
     for name in snapshots:
         await _prune(store, name, SNAPSHOT)
     async with _copied(store, snapshots, quiesce, clock) as contents:

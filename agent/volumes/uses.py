@@ -32,7 +32,7 @@ class VolumeUses:
                     durable.sync(path, path.parent)
 
     def stop_writing(self, container_id: str) -> None:
-        """Call this when a standalone container has exited."""
+        """Notes that a standalone container has exited, and writes to no volume any more."""
         self._list(container_id, _WRITES).unlink(missing_ok=True)
 
     def stop_using(self, container_id: str) -> None:
@@ -43,7 +43,7 @@ class VolumeUses:
         return self._listed(container_id, _USED)
 
     def written_by(self, container_id: str) -> set[str]:
-        """Only of a standalone container."""
+        """The names of the volumes to which a standalone container may write."""
         return self._listed(container_id, _WRITES)
 
     def users(self, name: str) -> list[str]:

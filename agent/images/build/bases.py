@@ -74,7 +74,9 @@ class BaseImages:
         self.ids: set[str] = set()  # of the images that were resolved
 
     async def resolve(self, image: BaseImage, stages: Collection[str]) -> Snapshot:
-        """`stages` are the names of stages that the user may have meant instead. Raises SwarmError."""
+        """Finds or pulls a base image, and reserves it for the build.
+
+        `stages` are the names of stages that the user may have meant instead. Raises SwarmError."""
         layers, _ = await self._store.storage.open()
         with self._progress.step(f"[internal] load metadata for {image.reference}") as report:
             async with self._store.holding():

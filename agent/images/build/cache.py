@@ -167,7 +167,7 @@ class BuildCache:
                 os.utime(entry.directory / "entry.json", (entry.used_at, entry.used_at))
 
     def set_layer(self, entry: CacheEntry, digest: str, size_bytes: int | None = None) -> None:
-        """Call it before the files are lent. Raises OSError."""
+        """Records which layer was made from the entry. Call it before the files are lent. Raises OSError."""
         entry.layer, entry.size_bytes = digest, size_bytes or entry.size_bytes
         self._write(entry)
         (entry.directory / "layer").write_text(digest)
@@ -179,7 +179,7 @@ class BuildCache:
     # ---------------------------------------------------------------------------------------------------- housekeeping
 
     async def records(self, stored_layers: Collection[str] = (), needed: Collection[str] = ()) -> list[CacheRecord]:
-        """`needed` has the ids of the entries from which stored images were built."""
+        """Lists the entries with their sizes. `needed` has the ids of the entries from which stored images were built."""
         unmeasured = [entry for entry in self._entries.values() if entry.size_bytes is None]
         for start in range(0, len(unmeasured), _MEASURED_AT_ONCE):
             some = unmeasured[start : start + _MEASURED_AT_ONCE]

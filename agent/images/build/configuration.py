@@ -20,7 +20,9 @@ class Layer(NamedTuple):
 
 
 def image_config(plan: Plan, base: Mapping[str, Any], layers: Sequence[Layer]) -> bytes:
-    """`layers` are those of the plan's steps. All times come from them or from the plan, so a cached build has the same id."""
+    """The configuration document of the built image.
+
+    `layers` are those of the plan's steps. All times come from them or from the plan, so a cached build has the same id."""
     epoch = plan.epoch
     below = list((base.get("rootfs") or {}).get("diff_ids") or ())
     history = list(base.get("history") or ())

@@ -46,7 +46,9 @@ def steps_of(result: Tree) -> Iterator[Step]:
 
 
 def step_key(parent: str, operation: Operation, digests: Sequence[str], settings: object = None) -> str:
-    """`parent` is the identity of the parent's result. `settings` are options of the build that the step can observe."""
+    """The key of a step's result in the cache.
+
+    `parent` is the identity of the parent's result. `settings` are options of the build that the step can observe."""
     return digest_of(parent, operation, digests, settings)
 
 

@@ -25,7 +25,9 @@ from agent.images.build.snapshots import Snapshot, Workspace
 
 
 def series_of(step: graph.Step, parent: str, repositories: Collection[str]) -> str:
-    """`parent` is as in `keys.step_key`. Returns "" for a step that never gets a patch."""
+    """The name of the series whose base the step may patch.
+
+    `parent` is as in `keys.step_key`. Returns "" for a step that never gets a patch."""
     copy = step.operation
     if not isinstance(copy, graph.Copy) or len(copy.sources) != 1 or copy.parents or not repositories:
         return ""
@@ -88,7 +90,9 @@ class Series:
         return entry
 
     async def make_base(self, entry: CacheEntry, listing: Listing) -> None:
-        """Call it before the whole result `entry` is added to the cache. Raises OSError."""
+        """Makes a result the base of later patches.
+
+        Call it before the whole result `entry` is added to the cache. Raises OSError."""
         await asyncio.to_thread(patches.write_listing, listing, entry.listing)
         entry.series = self.name
 

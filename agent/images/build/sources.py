@@ -42,7 +42,7 @@ def context_patterns(result: graph.Tree) -> dict[str, list[str]]:
 
 
 class BuildSources:
-    """`resources` ends with the build."""
+    """Provides the trees that a build's steps read. `resources` ends with the build."""
 
     def __init__(
         self,

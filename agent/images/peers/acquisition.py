@@ -92,7 +92,9 @@ async def until_delivered(attempt: Callable[[], Awaitable[T]], on_stall: OnStall
 
 
 class Acquisition:
-    """`own` images are never pulled. `subject` begins the messages of errors."""
+    """Gets one image from a peer or a registry, as the leader advises.
+
+    `own` images are never pulled. `subject` begins the messages of errors."""
 
     def __init__(
         self, sources: Sources, digest: str, subject: str, on_stall: OnStall, now: Callable[[], float], *, own: bool

@@ -41,7 +41,9 @@ class Chain:
 
 
 def follow(digest: str, documents: Iterable[bytes], machine: str) -> Chain:
-    """`machine` is the processor as the kernel names it. Raises NoVariant, and FailedPrecondition for unusable documents."""
+    """Follows the documents from `digest` to the image for this processor.
+
+    `machine` is the processor as the kernel names it. Raises NoVariant, and FailedPrecondition for unusable documents."""
     known = {digest_of(data): data for data in documents}
     chain: list[bytes] = []
     registry_bytes = 0

@@ -17,7 +17,9 @@ OnProgress = Callable[[str], None]
 
 
 class Progress:
-    """`done` and `total` are bytes of the missing layers. `transferred` counts those that crossed the network."""
+    """Reports how far the fetch of an image has come.
+
+    `done` and `total` are bytes of the missing layers. `transferred` counts those that crossed the network."""
 
     def __init__(self, emit: OnProgress, now: Callable[[], float]) -> None:
         self.done = self.total = self.transferred = 0

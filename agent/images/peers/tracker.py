@@ -22,7 +22,9 @@ _OPTIONS = {"grpc.client_idle_timeout_ms": 5000, "grpc.keepalive_permit_without_
 
 
 class TrackerClient:
-    """`manager` returns the address of the session's manager, or "". All calls raise SwarmErrors."""
+    """Calls the leader's tracker of images.
+
+    `manager` returns the address of the session's manager, or "". All calls raise SwarmErrors."""
 
     def __init__(self, manager: Callable[[], str], tls: Callable[[], TlsMaterial]) -> None:
         self._manager = manager
@@ -31,7 +33,7 @@ class TrackerClient:
         self._closing: set[asyncio.Task[None]] = set()
 
     async def locate(self, request: messages.LocateImageRequest, wait: float = 0.0) -> messages.ImageAdvice:
-        """`wait` is for how many seconds the leader may hold back its response."""
+        """Asks where to get an image. `wait` is for how many seconds the leader may hold back its response."""
         advice: messages.ImageAdvice = await self._call("Locate", request, wait + CALL_TIMEOUT)
         return advice
 

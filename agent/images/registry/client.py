@@ -54,7 +54,7 @@ FindLogin = Callable[[str], Awaitable[LoginSpec | None]]  # takes a registry as 
 
 @dataclass(frozen=True)
 class Timeouts:
-    """In seconds."""
+    """How many seconds each kind of request to a registry may take."""
 
     idle: float = 10.0  # for each read from the connection
     digest: float = 60.0
@@ -177,7 +177,7 @@ class Registries:
         return ""
 
     async def manifest_size(self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None) -> int:
-        """In bytes. 0 unless the registry itself tells quickly."""
+        """The size of the image's manifest in bytes, or 0 unless the registry itself tells quickly."""
         with contextlib.suppress(SwarmError, TimeoutError):
             async with (
                 asyncio.timeout(self._timeouts.access),

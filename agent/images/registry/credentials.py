@@ -35,7 +35,9 @@ SESSION_TIMEOUT = 10.0  # seconds to wait for the managers' credentials after a 
 
 
 class Logins:
-    """`use` sets the swarm's credentials. Between `expect` and `use`, readers wait for a while."""
+    """The credentials for registries.
+
+    `use` sets the swarm's credentials. Between `expect` and `use`, readers wait for a while."""
 
     def __init__(self, session_timeout: float = SESSION_TIMEOUT) -> None:
         self._session_timeout = session_timeout

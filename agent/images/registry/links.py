@@ -40,7 +40,9 @@ class Links:
 
     @asynccontextmanager
     async def to(self, source: Source, tls: TlsFiles | None) -> AsyncIterator[Link]:
-        """`tls` is the node's certificate. After an error, the next user gets a new link."""
+        """Lends a link to the source's registry.
+
+        `tls` is the node's certificate. After an error, the next user gets a new link."""
         registry = source.reference.registry
         key = registry, source.insecure, tls
         link = self._idle.pop(key, None) or Link(only_cluster=tls is not None and certificates_of(registry) is None)

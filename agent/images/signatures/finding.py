@@ -27,7 +27,7 @@ _PAYLOAD, _BUNDLE = "application/vnd.dev.cosign.simplesigning", "application/vnd
 
 
 async def find_signatures(read: Read, digest: str) -> list[Signature]:
-    """Raises SwarmError if the registry fails."""
+    """Downloads the signatures of the image with this digest. Raises SwarmError if the registry fails."""
     found, size = [], 0
     async for layer in _layers(read, digest):
         kind, length = str(layer.get("mediaType")), layer.get("size")

@@ -31,7 +31,9 @@ class SignatureClaim:
 
 
 def claim_of(signature: Signature, digest: str) -> SignatureClaim | None:
-    """None if it is malformed, or about another image, or only an attestation: a scan report approves nothing."""
+    """What a signature claims about the image.
+
+    None if it is malformed, or about another image, or only an attestation: a scan report approves nothing."""
     try:
         content = b64decode(signature["content"])
         if "annotations" in signature:
@@ -80,7 +82,9 @@ def _predicate_about(bundle: Any, digest: str) -> object:
 
 
 def is_signed_by(key: object, message: bytes, signature: bytes) -> bool:
-    """`key` is a public key. With larger curves, cosign's hash depends on its version."""
+    """Whether the signature of the message is valid for the key.
+
+    `key` is a public key. With larger curves, cosign's hash depends on its version."""
     schemes: list[tuple[Any, ...]]
     if isinstance(key, ec.EllipticCurvePublicKey):
         schemes = [(ec.ECDSA(each),) for each in (hashes.SHA256(), hashes.SHA384(), hashes.SHA512())]

@@ -55,7 +55,7 @@ class Verifier:
             log.error("the trust rules cannot be saved for the next start: %s", error)
 
     async def verify(self, reference: str, auth: str, rule: TrustRuleSpec) -> Verification:
-        """Raises NotFound if the registry lacks the tag."""
+        """Checks the image's signatures against a rule. Raises NotFound if the registry lacks the tag."""
         from google.protobuf.json_format import MessageToDict, ParseDict  # most nodes never verify
 
         try:

@@ -125,7 +125,7 @@ class Storage:
         return (await self.open())[0]
 
     async def sync(self) -> None:
-        """Call this before a new image is acknowledged."""
+        """Makes the stored files durable. Call this before a new image is acknowledged."""
         await (await self.integrity()).sync()
 
     async def remove_images(self, image_ids: Collection[str], aside: Path) -> int:

@@ -14,7 +14,9 @@ from agent.images.storage.layers import NAMELESS
 
 
 async def push_index(storage: Storage, reference: str, digests: Sequence[str], auth: str) -> str:
-    """`digests` are those of the parts in the registry. Returns the digest of the index."""
+    """Pushes an index that lists the images of several platforms.
+
+    `digests` are those of the parts in the registry. Returns the digest of the index."""
     wanted = storage.reference(reference)
     parts = [wanted.with_digest(digest).pullable for digest in digests]
     if wanted.digest or not parts:

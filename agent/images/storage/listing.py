@@ -92,7 +92,7 @@ class Listing(Generic[T]):
                 self._known = Version(self.stamp(), texts, items)
 
     def parse_again(self, id_: str) -> None:
-        """Call this when other files have changed that `parse` reads for the entry."""
+        """Parses one entry again. Call this when other files have changed that `parse` reads for the entry."""
         with self._lock:
             if (text := (known := self._known).texts.get(id_)) is not None:
                 self._known = Version(known.stamp, known.texts, known.items | {id_: self._parse(json.loads(text))})

@@ -80,7 +80,9 @@ class GivenNames:
         self._waiting: dict[str, list[str | float]] = {}
 
     async def note(self, name: str, image_id: str, at: float, existing: Callable[[], Collection[str]]) -> None:
-        """`at` is a wall-clock time, or 0 if the name means a registry's image. Forgets names that are not `existing`.
+        """Records when an image got a name.
+
+        `at` is a wall-clock time, or 0 if the name means a registry's image. Forgets names that are not `existing`.
 
         The calls that arrive during a write share the next one."""
         self._waiting[name] = [image_id, at]

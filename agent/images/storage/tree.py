@@ -37,7 +37,9 @@ _MAX_SECONDS = (1 << 63) // 10**9
 
 
 def parse(header: bytes, size: int) -> tarfile.TarInfo:
-    """Raises ValueError unless the blocks describe exactly one member, with `size` bytes of content."""
+    """Reads the header of one member of a tar archive.
+
+    Raises ValueError unless the blocks describe exactly one member, with `size` bytes of content."""
     try:
         archive = tarfile.TarFile(fileobj=io.BytesIO(header), encoding="utf-8")
         member = archive.next()
@@ -61,7 +63,9 @@ def name_of(member: tarfile.TarInfo) -> bytes:
 
 
 class Tree:
-    """Call `finish` after the last member. The methods block, and also raise ResourceExhausted."""
+    """Writes the members of a layer into a directory.
+
+    Call `finish` after the last member. The methods block, and also raise ResourceExhausted."""
 
     def __init__(self, root: Path) -> None:
         root.mkdir()

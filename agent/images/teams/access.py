@@ -41,7 +41,9 @@ class TeamAccess:
             yield
 
     async def require_image(self, rights: ImageRights, reference: str) -> None:
-        """Raises NotFound, in the same words for the id of another's image as for an unknown id."""
+        """Checks that the rights allow this image.
+
+        Raises NotFound, in the same words for the id of another's image as for an unknown id."""
         layers, _ = await self._storage.open()
         if not self._is_usable(layers, lookup.by_text(layers, reference, self._storage.reference), rights):
             raise lookup.unknown_id(reference)

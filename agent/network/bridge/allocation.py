@@ -34,7 +34,7 @@ _NAME = re.compile(r"[a-zA-Z0-9_][a-zA-Z0-9_.-]*( [a-zA-Z0-9_.-]+)*")
 
 
 def check_spec(spec: containers.LocalNetworkSpec) -> None:
-    """Raises InvalidArgument, or NotFound for an unknown driver."""
+    """Checks the spec of a new bridge network. Raises InvalidArgument, or NotFound for an unknown driver."""
     if not _NAME.fullmatch(spec.name):
         raise InvalidArgument(
             f'invalid network name "{spec.name}": use letters, digits, "_", "." and "-", and do not begin with "." or "-"'
@@ -108,7 +108,9 @@ def _overlaps(subnet: str) -> PermissionDenied:
 
 
 def choose_subnet(wanted: str, used: Iterable[str], local: Iterable[str]) -> IPv4Network:
-    """`used`: subnets of this host's interfaces and routes; `local`: those of the other bridge networks.
+    """The subnet for a new bridge network.
+
+    `used`: subnets of this host's interfaces and routes; `local`: those of the other bridge networks.
 
     As in Docker, a subnet that the user asks for may be one that the host uses, but not that of another network.
     """

@@ -33,7 +33,7 @@ class Allocation:
 
 
 class Allocations:
-    """`containers` has what each container holds, by id."""
+    """The addresses and ports of standalone containers. `containers` has what each container holds, by id."""
 
     def __init__(self, store: NetworkStore) -> None:
         self.containers: dict[str, Allocation] = {}

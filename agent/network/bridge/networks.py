@@ -61,7 +61,9 @@ def wanted_endpoints(spec: containers.LocalContainerSpec) -> list[containers.Loc
 
 
 class StandaloneNetworks:
-    """Call `start` before anything else. All methods may run concurrently. They raise SwarmError with Docker's words."""
+    """The networks of standalone containers.
+
+    Call `start` before anything else. All methods may run concurrently. They raise SwarmError with Docker's words."""
 
     def __init__(self, directory: Path, plane: StandalonePlane, clock: Clock, rng: random.Random) -> None:
         self._store = NetworkStore(directory)

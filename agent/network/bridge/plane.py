@@ -25,7 +25,7 @@ from agent.network.wiring import BridgeNetwork, OpenPort
 
 
 class BridgePlane:
-    """`networks` has the bridge networks of this host by id."""
+    """Sets up the bridge networks in the kernel. `networks` has the bridge networks of this host by id."""
 
     def __init__(
         self,

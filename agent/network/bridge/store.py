@@ -40,7 +40,7 @@ class NetworkStore:
         return iter(sorted(self._networks.values(), key=lambda one: (one.created_at.ToNanoseconds(), one.id)))
 
     async def put(self, network: containers.LocalNetwork) -> None:
-        """Raises OSError."""
+        """Stores a network durably. Raises OSError."""
         await asyncio.to_thread(durable.make_directory, self._directory)
         await asyncio.to_thread(durable.write_atomically, self._directory / network.id, network.SerializeToString())
         self._networks[network.id] = network

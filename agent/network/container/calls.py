@@ -38,7 +38,7 @@ _REQUEST = struct.pack(">BBH", socket.AF_INET, 0, 0) + text(1, TABLE) + text(2, 
 
 
 def called(backends: Iterable[Backend]) -> set[Backend]:
-    """Those that the calling thread's namespace called lately. All, if another program has removed the record."""
+    """The backends that the calling thread's namespace called lately. All, if another program has removed the record."""
     with NetlinkSocket(NETLINK_NETFILTER) as netlink:
         try:
             listing = b"".join(netlink.dump(_GET_ELEMENTS, _REQUEST))

@@ -62,7 +62,7 @@ def is_plain_question(query: bytes) -> bool:
 
 
 def question_of(query: bytes) -> Question | None:
-    """None if the query is invalid."""
+    """Parses a query. None if it is invalid."""
     return _parse(b"\0\0" + query[2:]) if is_plain_question(query) else None  # each query has another id
 
 
@@ -99,7 +99,9 @@ def named_records(question: Question, kind: int, data: object, others: Iterable[
 
 
 def reply(query: bytes, question: Question, records: Records, flags: int, *, stream: bool) -> bytes:
-    """`flags` includes the response code. If the records do not fit into a datagram, the client must retry over TCP.
+    """Packs the reply to a query.
+
+    `flags` includes the response code. If the records do not fit into a datagram, the client must retry over TCP.
 
     A truncated reply keeps its question. Otherwise glibc ignores it, and the lookup times out."""
     size = HEADER_BYTES + len(question.section) + len(records.packed) + len(question.option)

@@ -68,7 +68,7 @@ class UntrackedTunnels:
         self._table = table
 
     async def remove(self) -> None:
-        """Raises SwarmError."""
+        """Removes the table, if it may exist. Raises SwarmError."""
         if self._may_exist:
             self._table = None
             await host.run_nft(removal(_EMPTY))

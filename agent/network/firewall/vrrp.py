@@ -52,7 +52,7 @@ class VrrpFilter:
         return ["the rules that protect the floating addresses were gone or changed"] if was_changed else []
 
     async def turn_off(self) -> None:
-        """Raises SwarmError and OSError."""
+        """Removes the filter. Raises SwarmError and OSError."""
         if self.is_on:
             self._is_programmed = False
             await host.run_nft(removal(_TABLE))

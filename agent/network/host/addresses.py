@@ -35,7 +35,7 @@ class HostAddresses:
     """The methods raise OSError."""
 
     async def read(self) -> list[HostAddress]:
-        """In the kernel's order, which has an interface's primary address first."""
+        """The host's addresses in the kernel's order, which has an interface's primary address first."""
         return await asyncio.to_thread(_read)
 
     async def interfaces(self) -> set[str]:

@@ -25,7 +25,9 @@ _ELEMENT = re.compile(r"\b(tcp|udp) \. (\d+)(?: \. ([\d./]+))?")  # tables of ol
 
 
 class PortClaims:
-    """`conflicts` maps the published ports that services do not get here to the programs that use them."""
+    """Claims the published ports on this host.
+
+    `conflicts` maps the published ports that services do not get here to the programs that use them."""
 
     def __init__(self, contexts: NftContexts) -> None:
         self._contexts = contexts

@@ -124,7 +124,9 @@ def publishers(view: NetworkView) -> dict[tuple[str, int], str]:
 
 
 def openings(targets: Mapping[PublishedPort, tuple[str, ...]]) -> Openings:
-    """`targets`: the rules that each port leads to; none if the port has no backend."""
+    """The firewall's rules that open the published ports.
+
+    `targets`: the rules that each port leads to; none if the port has no backend."""
     chains = {port.chain: Chain(rules) for port, rules in targets.items() if rules}
     chains["published"] = Chain(("ip protocol . th dport . ip daddr vmap @ports",))
     # Other hosts can forge packets to 127.0.0.1. The kernel drops them, but not if we change their destination before.

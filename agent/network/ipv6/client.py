@@ -32,7 +32,9 @@ TIMEOUT = 20.0  # seconds for the relay to start, and to reply
 
 
 class RelayClient:
-    """`on_all`: whether ports without an address are open on IPv6. `open`: the ports that the relay has."""
+    """Tells the relay for IPv6 which ports to serve.
+
+    `on_all`: whether ports without an address are open on IPv6. `open`: the ports that the relay has."""
 
     def __init__(self, run_dir: Path, log_path: Path, *, on_all: bool = False) -> None:
         self._run_dir, self._log_path, self._on_all = run_dir.absolute(), log_path, on_all

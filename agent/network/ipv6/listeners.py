@@ -49,7 +49,9 @@ def source_for(client: str) -> str:
 
 
 def listeners(ports: Iterable[tuple[str, int, str]], *, on_all: bool) -> list[PortListener]:
-    """`ports`: protocol, number, and the bound address or "". `on_all`: whether those without an address are relayed."""
+    """The sockets that the relay needs for these ports.
+
+    `ports`: protocol, number, and the bound address or "". `on_all`: whether those without an address are relayed."""
     return sorted(
         {
             PortListener(protocol, number, address or ANY)

@@ -322,7 +322,7 @@ def list_addresses(netlink: NetlinkSocket) -> list[tuple[int, str]]:
 
 
 def list_all_addresses(netlink: NetlinkSocket, wanted: int = socket.AF_UNSPEC) -> list[Address]:
-    """Those of one family, or of IPv4 and IPv6."""
+    """The addresses of all interfaces: those of one family, or of IPv4 and IPv6."""
     found = []
     for body in netlink.dump(RTM_GETADDR, _IFADDR.pack(wanted, 0, 0, 0, 0)):
         family, length, flags, scope, index = _IFADDR.unpack_from(body)

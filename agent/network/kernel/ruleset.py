@@ -148,7 +148,9 @@ def commands(old: Table, new: Table) -> Iterator[Command]:
 
 
 def balanced(backends: Iterable[str], rotation: int) -> Dnat:
-    """`rotation` selects the first backend, so that not every load balancer starts with the same."""
+    """The translation that spreads connections over the backends.
+
+    `rotation` selects the first backend, so that not every load balancer starts with the same."""
     ordered = sorted(backends)
     start = rotation % len(ordered)
     return Dnat((*ordered[start:], *ordered[:start]))

@@ -42,7 +42,7 @@ class Programmed:
 
 
 class Devices:
-    """`ready` has the working devices by generation."""
+    """The WireGuard devices of the mesh. `ready` has the working devices by generation."""
 
     def __init__(self, tools: Tools, path: Path, clock: Clock) -> None:
         self._clock = clock

@@ -59,7 +59,7 @@ def _is_recent(times: dict[str, float], address: str, now: float) -> bool:
 
 
 def open_pings() -> socket.socket:
-    """Call it inside the namespace of the mesh."""
+    """Opens a raw socket for ICMP. Call it inside the namespace of the mesh."""
     return socket.socket(socket.AF_INET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_ICMP)
 
 

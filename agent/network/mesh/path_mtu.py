@@ -49,7 +49,9 @@ class PathMtu:
         self._send()
 
     def smallest(self) -> int:
-        """0 if there is no path. After a router's answer it sends again, because a later one may pass even less."""
+        """The smallest known MTU of the paths.
+
+        0 if there is no path. After a router's answer it sends again, because a later one may pass even less."""
         if (size := self._known()) < self._size:
             self._size = size
             self._send()

@@ -59,7 +59,9 @@ def with_keys(peers: Iterable[NodePeer], generation: int) -> Iterator[tuple[Node
 
 
 def reachable_address(peer: NodePeer, *, from_behind_nat: bool) -> str:
-    """Of a peer that is not behind NAT. A data path is a private network, which a node behind NAT cannot reach."""
+    """The address at which this node reaches a peer that is not behind NAT.
+
+    A data path is a private network, which a node behind NAT cannot reach."""
     return peer.address if from_behind_nat else peer.data_path_address or peer.address
 
 
@@ -68,7 +70,9 @@ def probe_address(generation: int, node_number: int) -> str:
 
 
 class Planner:
-    """Keep it for the next view: it plans again only the nodes that changed, and those behind NAT if this node is, too."""
+    """Plans the peers of the mesh's devices.
+
+    Keep it for the next view: it plans again only the nodes that changed, and those behind NAT if this node is, too."""
 
     def __init__(self) -> None:
         self._behind_nat = Incremental(_if_behind_nat)

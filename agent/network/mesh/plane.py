@@ -81,7 +81,9 @@ class MeshPlane:
 
     @contextlib.asynccontextmanager
     async def applying(self, view: NetworkView) -> AsyncIterator[None]:
-        """In the block, the namespace exists even if this host cannot encrypt, and the caller moves its networks there.
+        """Applies the mesh of a view around a block.
+
+        In the block, the namespace exists even if this host cannot encrypt, and the caller moves its networks there.
 
         The status changes only after the block: it tells the managers that this host sends no more clear text."""
         mesh = view.mesh

@@ -34,7 +34,9 @@ class MeshStepProgress:
         return self.needs_handshakes and now >= self.since + CALL_TIMEOUT
 
     def is_finished(self, direct: Mapping[int, frozenset[str]], now: float) -> bool:
-        """`direct`: by generation, the nodes behind NAT that this one reaches without the relay."""
+        """Whether this node is ready for the next step.
+
+        `direct`: by generation, the nodes behind NAT that this one reaches without the relay."""
         if phase_of(self.step) is not MeshPhase.LEARN:
             return True
         old, new = held_generations(self.step)

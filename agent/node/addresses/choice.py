@@ -29,7 +29,7 @@ def place_of(address: str, present: Sequence[HostAddress]) -> list[HostAddress]:
 def successor(
     address: str, place: Sequence[HostAddress], present: Sequence[HostAddress], interfaces: Collection[str]
 ) -> str:
-    """Empty if there is none. `place` is the last result of `place_of`, or empty if that is unknown. `interfaces` are those
+    """The address that replaces a lost one, or "". `place` is the last result of `place_of`, or empty. `interfaces` are those
     that the host has now."""
     old, names = ip_address(address), {one.interface for one in place if one.ip == address}
     neighbours = {one.interface for one in place} - names

@@ -31,7 +31,9 @@ Places = dict[str, list[HostAddress]]  # by address
 
 
 class AddressWatch:
-    """`change` replaces the `record`. `problems` names an address that is gone and has not been replaced."""
+    """Follows the node's addresses when the host gets new ones.
+
+    `change` replaces the `record`. `problems` names an address that is gone and has not been replaced."""
 
     def __init__(
         self,
@@ -52,7 +54,7 @@ class AddressWatch:
                 await changed()
 
     async def check(self) -> None:
-        """Raises OSError."""
+        """Looks for addresses that are gone, and replaces them if it can. Raises OSError."""
         before = self._places if self._places is not None else await asyncio.to_thread(self._load)
         present, problems = await self._host.read(), []
         for address in self._addresses():

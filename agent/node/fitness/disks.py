@@ -82,7 +82,7 @@ class DiskProbe:
         self._orders.put(False)
 
     def round(self) -> HostFault | None:
-        """Never blocks."""
+        """Judges the disk by its last probe. Never blocks."""
         if self.is_writing:
             before, self._completed = self._completed, self._count(self._device)
             self._stuck_rounds = self._stuck_rounds + 1 if self._completed == before else 1

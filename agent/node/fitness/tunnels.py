@@ -16,7 +16,9 @@ START_ROUNDS = 15  # further ones after a start, for the handshakes of WireGuard
 
 
 class TunnelProbe:
-    """`neighbours` returns their node ids, by the MACs of their bridges, and `ends` the addresses of the tunnels to them.
+    """Finds out whether the tunnels to the node's neighbours work.
+
+    `neighbours` returns their node ids, by the MACs of their bridges, and `ends` the addresses of the tunnels to them.
 
     Silence counts anew if one of those changes, because the probes went to the old address."""
 
@@ -28,7 +30,9 @@ class TunnelProbe:
         self.targets: Collection[bytes] = ()  # of this round's probes
 
     def round(self, answered: Collection[bytes] | None) -> HostFault | None:
-        """`answered` has the MACs that have answered since the last round. None if that is unknown, which is no fault."""
+        """Judges the tunnels by the answers of one round.
+
+        `answered` has the MACs that have answered since the last round. None if that is unknown, which is no fault."""
         if answered is None:
             self._silent_rounds = 0
             return None

@@ -42,7 +42,9 @@ class FitnessWatch:
         self.is_unfit = is_unfit
 
     async def run(self, state: Path, bridge: Callable[[], str]) -> None:
-        """`bridge` returns the name of the ingress network's bridge, or "" if there is none."""
+        """Probes the host until it is cancelled.
+
+        `bridge` returns the name of the ingress network's bridge, or "" if there is none."""
         with ExitStack() as probes:
             disk, echo = probes.enter_context(closing(DiskProbe(state))), None
             try:

@@ -56,7 +56,9 @@ class _Report(NamedTuple):
 
 
 class MemoryKeeper:
-    """`begin`, `end` and `check` write files, and may wait while the kernel frees memory."""
+    """Limits the memory of all containers together, so that the host keeps a reserve.
+
+    `begin`, `end` and `check` write files, and may wait while the kernel frees memory."""
 
     def __init__(
         self,

@@ -11,7 +11,7 @@ WORST_SHORTAGE = len(_STEPS)
 
 
 def limit_of(host_bytes: int) -> int:
-    """Of all containers together. It is a multiple of every page size, so the kernel does not round it."""
+    """The memory limit of all containers together. It is a multiple of every page size, so the kernel does not round it."""
     return (host_bytes - reserve_of(host_bytes)) // MIB * MIB
 
 

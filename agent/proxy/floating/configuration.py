@@ -35,7 +35,7 @@ _HIGHEST_PRIORITY = 250
 
 @dataclass(frozen=True)
 class Interfaces:
-    """Of this host."""
+    """The network interfaces of this host."""
 
     addresses: Sequence[tuple[str, IPv4Interface | IPv6Interface]]  # each with the name of its interface before it
     default: str  # the interface of the default route

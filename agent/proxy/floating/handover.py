@@ -29,7 +29,9 @@ _TABLE = Table("inet", HANDOVER_TABLE)
 
 @contextlib.asynccontextmanager
 async def new_connections_delayed(addresses: Sequence[str]) -> AsyncIterator[None]:
-    """For TCP, also to published ports. A failure is only logged, because the addresses must move anyway."""
+    """Delays new TCP connections to the addresses while they move, also those to published ports.
+
+    A failure is only logged, because the addresses must move anyway."""
     try:
         await run_shielded(_run(removal(_TABLE) + _rules(addresses)))
         yield

@@ -68,7 +68,9 @@ def read_interfaces() -> Interfaces:
 
 
 class FloatingAddresses:
-    """`held` and `problems` are the results of the last look. The next one applies `hears_nobody`."""
+    """Takes part in the election for the floating addresses.
+
+    `held` and `problems` are the results of the last look. The next one applies `hears_nobody`."""
 
     def __init__(self, proxy_directory: Path) -> None:
         self._path = proxy_directory / "floating"

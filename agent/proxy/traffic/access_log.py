@@ -62,7 +62,9 @@ RULES = (
 
 
 class AccessLog:
-    """`root` is HAProxy's root directory. `settings` returns None while the node has no proxy, or does not know yet."""
+    """Receives HAProxy's access log, and writes it to a file.
+
+    `root` is HAProxy's root directory. `settings` returns None while the node has no proxy, or does not know yet."""
 
     def __init__(
         self, directory: Path, root: Path, settings: Callable[[], ProxySnapshot | None], *, limit: int = LIMIT

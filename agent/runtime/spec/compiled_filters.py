@@ -28,7 +28,9 @@ class CompiledFilters:
         return document
 
     def learn(self, document: dict[str, Any], state: Path) -> None:
-        """`state`: the runtime's directory of a container that it has just created from `document`."""
+        """Keeps the seccomp filter that the runtime has compiled.
+
+        `state`: the runtime's directory of a container that it has just created from `document`."""
         if (rules := document["linux"].get("seccomp")) and not self._find(document):
             with contextlib.suppress(OSError):
                 compiled = base64.b64encode((state / "seccomp.bpf").read_bytes()).decode()

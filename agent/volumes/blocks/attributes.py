@@ -23,7 +23,7 @@ def read_attributes(path: str, status: os.stat_result) -> FileAttributes:
 
 
 def write_attributes(path: Path, attributes: FileAttributes, *, is_new: bool = True) -> None:
-    """Unless the file `is_new`, it may have extended attributes that must go."""
+    """Gives a file these attributes. Unless the file `is_new`, it may have extended attributes that must go."""
     os.lchown(path, attributes.uid, attributes.gid)  # first, because it clears setuid and capabilities
     with ignoring(errno.ENOTSUP):
         for name in () if is_new else os.listxattr(path):

@@ -19,7 +19,9 @@ MAX_RUNNING = 200_000  # writes; more would take too much memory
 
 
 class Bios:
-    """`reports_parts`: each part of a split bio has its own completion."""
+    """Keeps track of the writes that a disk has not completed yet.
+
+    `reports_parts`: each part of a split bio has its own completion."""
 
     def __init__(self, *, reports_parts: bool) -> None:
         self._reports_parts = reports_parts

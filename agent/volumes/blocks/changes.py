@@ -114,7 +114,9 @@ class ChangedBlocks:
 
 
 def follow(directory: Path) -> ChangedBlocks | None:
-    """For a file on the file system of `directory`. None if its disk cannot be traced. Blocks, and raises OSError."""
+    """Starts to follow changed blocks on the file system of `directory`.
+
+    None if its disk cannot be traced. Blocks, and raises OSError."""
     key = _key(directory)
     with _lock:
         if key not in _disks or _disks[key].is_closed:
@@ -132,7 +134,7 @@ def follow(directory: Path) -> ChangedBlocks | None:
 
 
 def why_not_followed(directory: Path) -> str:
-    """Empty unless the last attempt to trace the disk failed. Raises OSError."""
+    """Why the last attempt to trace the disk failed. Empty if it did not. Raises OSError."""
     return _refused.get(_key(directory), (0.0, ""))[1]
 
 

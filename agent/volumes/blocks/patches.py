@@ -48,7 +48,9 @@ class Baseline:
         self.files: dict[bytes, _File] = {}
 
     def follow(self, source: Path, paths: Sequence[bytes]) -> None:
-        """Call this with the large files, before a round reads any. Blocks, and raises OSError."""
+        """Follows the changed blocks of these files.
+
+        Call this with the large files, before a round reads any. Blocks, and raises OSError."""
         before, self.files = self.files, {}
         with Tree(str(source)) as tree:
             for path in sorted(paths):
@@ -74,7 +76,7 @@ class Baseline:
         return [path for path, file in self.files.items() if file.is_sent and file.busy_for > 0]
 
     def advance(self, moment: str) -> None:
-        """Call this when a node has completed a round with `Patches`."""
+        """Marks all blocks as sent. Call this when a node has completed a round with `Patches`."""
         self.moment = moment
         for file in self.files.values():
             file.unsent, file.is_sent = [], True
@@ -119,7 +121,9 @@ class Patches:
         return True
 
     def complete(self, path: bytes, handle: int, status: os.stat_result) -> None:
-        """Call this after the last `add` of a file, while no container writes. Blocks, and raises OSError.
+        """Ends the patch of a file with its attributes.
+
+        Call this after the last `add` of a file, while no container writes. Blocks, and raises OSError.
 
         About one patch of each round gets a sample, with which the receiver checks its result."""
         end = self._ends[path]

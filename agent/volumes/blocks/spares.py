@@ -46,7 +46,7 @@ class _Version:
 
 
 class Spares:
-    """Those of one volume. The methods block, and raise OSError. The caller holds the volume."""
+    """The spare versions of one volume's large files. The methods block, and raise OSError. The caller holds the volume."""
 
     def __init__(self, directory: Path) -> None:
         self.moment = ""  # of the last round that this process has received whole, if the next copy starts from it

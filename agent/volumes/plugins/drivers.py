@@ -19,7 +19,9 @@ PROBE_TIMEOUT = 10.0
 
 
 class Drivers:
-    """`directories` hold the sockets of the host's own plugins. A managed plugin hides one of the same name."""
+    """The volume plugins that this host has.
+
+    `directories` hold the sockets of the host's own plugins. A managed plugin hides one of the same name."""
 
     def __init__(self, directories: Sequence[Path] = ()) -> None:
         self._directories = directories

@@ -54,7 +54,9 @@ class _Mount:
 
 
 class PluginVolumes:
-    """`directory` holds all volumes. `users` returns the containers that still exist and use a volume.
+    """Mounts the volumes of plugins while containers use them.
+
+    `directory` holds all volumes. `users` returns the containers that still exist and use a volume.
 
     The methods raise PluginError, other SwarmErrors and OSError."""
 
@@ -107,7 +109,7 @@ class PluginVolumes:
             await self._save(name)
 
     async def let_go(self, container_id: str) -> None:
-        """Call this when a container has exited. Raises nothing, because `run` unmounts what is left."""
+        """Releases the volumes of a container that has exited. Raises nothing, because `run` unmounts what is left."""
         for name in [name for name, known in self._mounts.items() if container_id in known.holders]:
             async with self._lock(name):
                 if (known := self._mounts.get(name)) is None or container_id not in known.holders:

@@ -28,7 +28,7 @@ _PEER = struct.Struct("3i")  # struct ucred
 
 
 class PluginError(FailedPrecondition):
-    """`problem` completes a sentence that begins with the plugin."""
+    """A volume plugin has failed. `problem` completes a sentence that begins with the plugin."""
 
     def __init__(self, plugin: str, problem: str) -> None:
         super().__init__(f"the volume plugin {plugin} {problem}")

@@ -33,7 +33,9 @@ class VolumeBackups:
     clock: Clock
 
     async def make(self, repositories: Sequence[BackupRepository], frozen: Frozen, label: BackupSet) -> list[Result]:
-        """`label` is read after the freeze; an empty one means no set. Raises SwarmError if the capture fails.
+        """Backs up the volumes as they are at one instant.
+
+        `label` is read after the freeze; an empty one means no set. Raises SwarmError if the capture fails.
 
         Other errors concern one volume, and are in its result."""
         results = {each.volume: Result(volume=each.volume) for each in repositories}

@@ -145,7 +145,9 @@ class Capture:
             await asyncio.to_thread(self._thread.shutdown)  # the thread must not write while the files are removed
 
     async def prepare(self, unsent: Iterable[bytes] = ()) -> None:
-        """`unsent`: files that count as changed. Raises DeadlineExceeded if `take` would be too slow."""
+        """Copies most files while the containers still run.
+
+        `unsent`: files that count as changed. Raises DeadlineExceeded if `take` would be too slow."""
         async with self._step(SYNC_TIMEOUT):
             self._changed = await self._processes.enter_async_context(comparing(self._source, self._listing))
         async with self._step():
@@ -174,7 +176,7 @@ class Capture:
                 await self._run(self._pool.keep_up)
 
     async def take(self) -> None:
-        """Call this while no container writes. Raises DeadlineExceeded if it takes too long."""
+        """Copies the rest of the files. Call this while no container writes. Raises DeadlineExceeded if it takes too long."""
         async with self._step(self._limits.max_frozen):
             await cancel_and_wait(*self._keeping_up)
             await self._run(self._pool.add_rest, await self._changed())

@@ -26,7 +26,9 @@ Frozen = Callable[[Callable[[], Iterable[str]]], AbstractAsyncContextManager[Non
 
 
 class Freezer:
-    """`place` lists the frozen containers, so that a new agent thaws what a killed one left."""
+    """Freezes containers while their volumes are captured.
+
+    `place` lists the frozen containers, so that a new agent thaws what a killed one left."""
 
     def __init__(self, runtime: Runtime, place: Path) -> None:
         self.runtime = runtime
@@ -35,13 +37,13 @@ class Freezer:
         self._admitted_until = 0.0
 
     async def admit(self) -> None:
-        """Call this before a command starts in a container. Waits for the thaw, and briefly delays the next freeze."""
+        """Waits for the thaw, and briefly delays the next freeze. Call this before a command starts in a container."""
         async with self._lock:
             self._admitted_until = asyncio.get_running_loop().time() + EXEC_GRACE
 
     @asynccontextmanager
     async def frozen(self, users: Callable[[], Iterable[str]]) -> AsyncIterator[None]:
-        """In this context, no container runs whose id is in `users()`. Those that a user paused stay paused.
+        """Freezes the containers whose ids are in `users()` while the block runs. Those that a user paused stay paused.
 
         Raises SwarmError, also at the end if a container started meanwhile."""
         async with self._lock, AsyncExitStack() as stack:
@@ -94,7 +96,7 @@ class Freezer:
             raise FailedPrecondition(f"{failure}: {output}" if output else failure)
 
     async def thaw_all(self) -> None:
-        """Call this when the agent starts."""
+        """Resumes the containers that an earlier process left frozen. Call this when the agent starts."""
         for path in list(self._place.glob("*")):
             log.warning("container %s was left frozen by an earlier process and is resumed now", path.name)
             with suppress(SwarmError):  # it has exited

@@ -154,7 +154,7 @@ def _check_still_here(store: VolumeStore, volume: types.Volume, own: About | Non
 
 
 async def protect_copy(store: VolumeStore, volume: types.Volume, incoming: About, clock: Clock) -> None:
-    """Call this before `incoming` replaces this node's copy. Sets the copy aside if it has writes that would be lost.
+    """Sets this node's copy aside if `incoming` lacks some of its writes. Call this before `incoming` replaces it.
 
     Raises Conflict if no decision has discarded those, and other SwarmErrors."""
     name = volume.spec.name

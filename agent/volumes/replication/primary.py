@@ -114,7 +114,7 @@ class ReplicationState:
         self.cycles = [*self.cycles, cycle][-JUDGED_ROUNDS:]
 
     def shortest_interval(self) -> float:
-        """0 unless all recent rounds were expensive."""
+        """The seconds that must pass between rounds. 0 unless all recent rounds were expensive."""
         return min(self.cycles) if len(self.cycles) == JUDGED_ROUNDS else 0.0
 
 
@@ -128,7 +128,9 @@ async def _always(_: dispatcher.NodePeer) -> bool:
 
 @dataclass(eq=False)
 class PrimaryVolumes:
-    """`report` sends the node's description to the managers, with what `describe` adds. `answers` probes a peer's host."""
+    """Replicates the volumes whose primary node is this one.
+
+    `report` sends the node's description to the managers, with what `describe` adds. `answers` probes a peer's host."""
 
     store: VolumeStore
     freezer: Freezer
@@ -156,12 +158,12 @@ class PrimaryVolumes:
                 self.store.expected.add(used.name)
 
     def assigned(self) -> None:
-        """Call this after new assignments. It costs nothing on a node without volumes."""
+        """Looks for work after new assignments. It costs nothing on a node without volumes."""
         if self.used or self._reported or self._progress or self.mirror().every(types.Volume):
             self.changed()
 
     def changed(self) -> None:
-        """Call this when a volume has changed, or a copy has arrived."""
+        """Wakes the loop, because a volume has changed or a copy has arrived."""
         self._changed.beat()
 
     async def stop_copying(self, name: str) -> None:
@@ -188,7 +190,9 @@ class PrimaryVolumes:
         )
 
     async def make_last_copies(self, timeout: float) -> list[str]:
-        """For a shutdown, after the containers have stopped. Returns the volumes whose copies may lack writes."""
+        """Updates the copies at a shutdown, after the containers have stopped.
+
+        Returns the volumes whose copies may lack writes."""
         now = self.clock.monotonic()
 
         def copied() -> dict[str, ReplicationState]:

@@ -28,7 +28,7 @@ GROWTH = 1.1  # by this factor, the room for a copy must grow before it is repor
 
 
 class Subjects(NamedTuple):
-    """Names of volumes."""
+    """The names of the volumes for which this node measures sizes and free space."""
 
     own: Collection[str] = ()
     sending: Collection[str] = ()  # own ones of which a node still awaits its copy
@@ -37,7 +37,9 @@ class Subjects(NamedTuple):
 
 @dataclass(eq=False)
 class RoomReporter:
-    """`report` sends the node's description to the managers, with what `describe` adds."""
+    """Measures the sizes of volumes and the room for copies.
+
+    `report` sends the node's description to the managers, with what `describe` adds."""
 
     store: VolumeStore
     clock: Clock

@@ -29,7 +29,9 @@ from agent.volumes.replication.comparison.receiver import ComparedCopies
 
 @dataclass(eq=False)
 class NodeCopiesService(NodeCopiesServicer):
-    """`volumes` returns the volumes that the managers assigned to this node. `prepare` is called before each pass,
+    """Receives copies of volumes from their primary nodes.
+
+    `volumes` returns the volumes that the managers assigned to this node. `prepare` is called before each pass,
     and `arrived` after it."""
 
     copies: CopyStore

@@ -31,7 +31,7 @@ Result = Round | SwarmError | OSError
 
 @dataclass(frozen=True)
 class VolumeInSet:
-    """`copy` runs the volume's round with the set's freeze."""
+    """One of the volumes that are copied at one instant. `copy` runs the volume's round with the set's freeze."""
 
     copy: Callable[[Quiesce], Awaitable[Round]]
     targets: Mapping[str, CopyTarget]  # by node id

@@ -101,7 +101,7 @@ def _keyword(instruction: Instruction) -> str:
 def instruction_findings(
     instruction: Instruction, earlier: set[str], *, has_shell: bool, undefined: Iterable[str]
 ) -> Iterator[Finding]:
-    """`earlier` are the names of the stage's instructions before this one."""
+    """The warnings about one instruction. `earlier` are the names of the stage's instructions before this one."""
     name, location, arguments = instruction.name, instruction.location, instruction.arguments
     for variable in undefined:
         yield Finding(location, "UndefinedVar", f"declare the variable {quoted(variable)} with ARG or ENV")

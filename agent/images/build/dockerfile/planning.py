@@ -67,7 +67,9 @@ class MissingImages:
 def plan(
     dockerfile: Dockerfile, options: PlanOptions, images: Mapping[BaseImage, Mapping[str, Any]]
 ) -> Plan | MissingImages:
-    """`images` has the configuration documents of the base images that are known so far. Raises InvalidArgument."""
+    """Plans the build of a Dockerfile, or names the base images that it needs first.
+
+    `images` has the configuration documents of the base images that are known so far. Raises InvalidArgument."""
     _check_build_args(options.build_args)
     build_platform = platforms.normalize(options.build_platform, "")
     platform = platforms.normalize(options.platform or build_platform, build_platform)

@@ -66,5 +66,5 @@ class State:
 
 
 def absolute(directory: str, path: str) -> str:
-    """`path` as seen from `directory`, without `.`, `..` and repeated slashes."""
+    """Resolves `path` against `directory`, and removes `.`, `..` and repeated slashes."""
     return posixpath.normpath(re.sub("^/+", "/", posixpath.join(directory, path)))

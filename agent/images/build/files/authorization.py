@@ -12,7 +12,7 @@ from agent.images.build.client import BuildClient
 
 
 async def for_download(url: str, client: BuildClient) -> str:
-    """Empty if there are no credentials."""
+    """The Authorization header for a download. Empty if there are no credentials."""
     host = urlsplit(url).hostname
     if header := _from_url(url) or await _secret(client, f"HTTP_AUTH_HEADER_{host}"):
         return header
@@ -21,7 +21,7 @@ async def for_download(url: str, client: BuildClient) -> str:
 
 
 async def for_git(url: str, client: BuildClient) -> str:
-    """Empty if there are no credentials."""
+    """The Authorization header for a Git repository. Empty if there are no credentials."""
     if header := _from_url(url):
         return header
     for suffix in (f".{urlsplit(url).netloc}", ""):

@@ -35,7 +35,9 @@ class CopyDestination(NamedTuple):
 
 
 async def copy(operation: Copy, sources: Sequence[Path], target: Path) -> None:
-    """`sources` has the root of each of the operation's sources. Raises SwarmError; `target` is then half written."""
+    """Executes a COPY or an ADD in `target`.
+
+    `sources` has the root of each of the operation's sources. Raises SwarmError; `target` is then half written."""
     with file_errors([target, *sources]):
         copier = await in_thread(lambda _: _Copier(operation, str(target), _owner(operation, target)))
         for selection, root in zip(operation.sources, sources, strict=True):
@@ -46,7 +48,9 @@ async def copy(operation: Copy, sources: Sequence[Path], target: Path) -> None:
 
 
 async def place_of_patch(operation: Copy, below: Path) -> CopyDestination:
-    """`below` is the tree without the base. Raises SwarmError."""
+    """The destination and the owner of a copy that is made as a patch.
+
+    `below` is the tree without the base. Raises SwarmError."""
 
     def work(_: Checkpoint) -> CopyDestination:
         return CopyDestination(follow(str(below), clean(operation.destination)), _owner(operation, below))
@@ -72,7 +76,7 @@ def _owner(operation: Copy, root: Path) -> Owner | None:
 
 
 async def make_directory(operation: MakeDirectory, target: Path) -> None:
-    """Raises SwarmError."""
+    """Creates the operation's directory and its parents in `target`. Raises SwarmError."""
 
     def work(_: Checkpoint) -> None:
         owner = None

@@ -18,7 +18,9 @@ class _Stopped(Exception):
 
 
 async def in_thread(work: Callable[[Checkpoint], T]) -> T:
-    """`work` must call its checkpoint often. A cancellation waits for that, so the caller can then remove the files."""
+    """Runs `work` in a thread of its own.
+
+    `work` must call its checkpoint often. A cancellation waits for that, so the caller can then remove the files."""
     stop = threading.Event()
 
     def checkpoint() -> None:

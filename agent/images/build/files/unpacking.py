@@ -66,7 +66,9 @@ def is_archive(path: Path) -> bool:
 
 
 async def unpack(archive: Match, directory: Path, owner: Owner | None, mode: str) -> None:
-    """`owner` and `mode` are those of --chown and --chmod. Raises SwarmError."""
+    """Unpacks an archive of ADD in a confined process.
+
+    `owner` and `mode` are those of --chown and --chmod. Raises SwarmError."""
     subject = f'the archive "{archive.name}"'
     values = {"subject": subject, "owner": owner, "mode": mode}
     await confined.read(__name__, "unpack", subject, Path(archive.path), directory, values=values)

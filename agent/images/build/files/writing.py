@@ -72,7 +72,7 @@ class Writer:
     def file(
         self, path: str, attributes: Attributes, size: int, fill: Callable[[int], None], capabilities: bytes
     ) -> None:
-        """`fill` writes the content to a descriptor."""
+        """Creates a regular file. `fill` writes the content to a descriptor."""
         self._reserve(size)
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
         try:

@@ -52,7 +52,9 @@ class Runner:
         self._idle_networks: list[Path] = []
 
     async def run(self, run: graph.Run, root: Path, digests: Mapping[graph.Mount, str], report: StepReport) -> None:
-        """`digests`: see `RunMounts.prepare`. Raises SwarmError, also if the command fails, and OSError."""
+        """Executes a RUN step in `root`.
+
+        `digests`: see `RunMounts.prepare`. Raises SwarmError, also if the command fails, and OSError."""
         if any("\0" in text for text in (*run.arguments, *run.environment, *run.proxies)):
             raise InvalidArgument("the command or one of its variables contains a zero byte")
         async with AsyncExitStack() as stack:

@@ -36,7 +36,7 @@ class StepSettings:
 
 
 def step_settings(options: BuildOptions, network: Path | None) -> StepSettings:
-    """Raises InvalidArgument."""
+    """What the build's options mean for the containers of its steps. Raises InvalidArgument."""
     hosts = tuple(fields.host(text, "--add-host") for text in options.hosts)
     if any(line.split()[0] == HOST_GATEWAY for line in hosts):
         raise InvalidArgument(

@@ -27,14 +27,14 @@ _MAX_HINTS = 250_000  # 2 MB, so that they fit into one message
 
 @dataclass(frozen=True)
 class Limits:
-    """Of the files of one context that a build uses."""
+    """The limits for the files of one context that a build uses."""
 
     files: int = 500_000
     size_bytes: int = MAX_CONTEXT_BYTES
     list_bytes: int = 100 << 20
 
     def check(self, *, files: int = 0, size_bytes: int = 0, list_bytes: int = 0) -> None:
-        """Raises ResourceExhausted."""
+        """Raises ResourceExhausted if one of the amounts is over its limit."""
         if files > self.files:
             excess = f"{self.files:,} files"
         elif size_bytes > self.size_bytes:
@@ -86,7 +86,7 @@ class ListingChanges(NamedTuple):
 
 
 def check_entries(entries: Sequence[FileEntry]) -> None:
-    """Raises InvalidArgument."""
+    """Raises InvalidArgument unless the client's list describes a valid tree of files."""
     paths, directories = set[bytes](), {b""}
     for entry in entries:
         path = entry.path

@@ -96,7 +96,9 @@ class Mirror:
         return stat.S_ISREG(entry.mode) and (status.st_mode, status.st_size) == (entry.mode, entry.size)
 
     def keep_equal(self, digests: FileContents, own: Mapping[str, str]) -> None:
-        """`own` has the hexadecimal digests of the similar files, by their paths."""
+        """Stops asking for the similar files whose digests equal the client's.
+
+        `own` has the hexadecimal digests of the similar files, by their paths."""
         for part in digests.parts:
             if part.file not in self.similar:
                 raise InvalidArgument("the client sent a digest of the build context that the node did not ask for")

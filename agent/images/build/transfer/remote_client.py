@@ -24,7 +24,9 @@ from agent.images.build.transfer.mirror import Mirror
 
 
 class RemoteClient:
-    """`unpacked` has the directories of the contexts that came as archives."""
+    """The client of a build, at the other end of its stream.
+
+    `unpacked` has the directories of the contexts that came as archives."""
 
     def __init__(
         self,

@@ -21,7 +21,9 @@ log = logging.getLogger(__name__)
 
 @dataclass(eq=False)
 class Leftover:
-    """`if_same` is called if the `successor` has all that is needed of the `old` contents."""
+    """Old contents of a volume that are compared with their successor.
+
+    `if_same` is called if the `successor` has all that is needed of the `old` contents."""
 
     volume: str
     old: Path

@@ -60,7 +60,7 @@ class ComparedCopies:
         return ChecksumResponse(checksums=[each.checksum for each in found])
 
     async def update(self, request: UpdateComparisonRequest) -> ComparisonRecord:
-        """Do not cancel it."""
+        """Stores the primary node's record of a comparison, and prepares the repairs that it asks for. Do not cancel it."""
         _check_paths((*request.set_aside, *request.send_again))
         copies, name, record = self.store.copies, request.volume, request.record
         record.DiscardUnknownFields()

@@ -59,7 +59,9 @@ class _Failure:
 
 @dataclass(eq=False)
 class Comparisons:
-    """`changed` is called when a comparison has ended, or waits for a round."""
+    """Schedules the comparisons of this node's volumes with their copies.
+
+    `changed` is called when a comparison has ended, or waits for a round."""
 
     store: VolumeStore
     clock: Clock
@@ -75,7 +77,9 @@ class Comparisons:
     # ---------------------------------------------------------------------------------------------------------- copies
 
     def follow(self, volumes: Iterable[Volume]) -> None:
-        """Call this with the volumes whose primary node is this one, whenever they may have changed."""
+        """Adapts the comparisons to the current volumes.
+
+        Call this with the volumes whose primary node is this one, whenever they may have changed."""
         self._volumes = {each.id: each for each in volumes if not each.home.conflict}
         self._copies = {id_: each for id_, each in self._copies.items() if id_ in self._volumes}
         for id_, comparisons in self._copies.items():
@@ -102,7 +106,9 @@ class Comparisons:
         return quiesced
 
     async def after_round(self, volume: Volume, targets: Mapping[str, CopyTarget], made: Round, began: float) -> None:
-        """Call this before the volume's next round. `began` is monotonic. It can be cancelled."""
+        """Advances the comparisons of a volume's copies.
+
+        Call this before the volume's next round. `began` is monotonic. It can be cancelled."""
         name, primary = volume.spec.name, volume.home
         for node_id, target in targets.items():
             is_complete, record = node_id not in made.problems, made.comparisons.get(node_id)
@@ -142,7 +148,9 @@ class Comparisons:
     # ------------------------------------------------------------------------------------------------------- leftovers
 
     async def find_leftovers(self) -> None:
-        """Call this now and then. A leftover is compared once, unless it or its successor's comparison changes."""
+        """Finds the leftovers that need a comparison.
+
+        Call this now and then. A leftover is compared once, unless it or its successor's comparison changes."""
         store = self.store
         wanted = {aside: (name, store.path(name), self._remove_duplicate) for aside, name in store.duplicates.items()}
         states: dict[str, object] = dict.fromkeys(wanted)
