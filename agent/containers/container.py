@@ -41,7 +41,7 @@ from agent.host.layout import Owner
 from agent.logs.masked import keep_masked_end
 from agent.logs.origin import origin_of
 from agent.logs.shipping import DESTINATIONS, ship
-from agent.runtime.interface import ContainerPhase, ContainerSettings, ContainerState, Streams
+from agent.runtime.interface import AttachmentFiles, ContainerPhase, ContainerSettings, ContainerState
 from agent.runtime.masks import Masks
 from agent.runtime.spec.users import identity
 
@@ -243,7 +243,7 @@ class Container:
         backends = self._backends
         return HealthMonitor(self.id, check, self._runtime, backends.clock, backends.sleep, known_healthy=known_healthy)
 
-    def streams(self) -> Streams:
+    def streams(self) -> AttachmentFiles:
         return self._runtime.streams(self.id)
 
     async def update(self, wanted: ContainerSettings) -> tuple[str, ...]:

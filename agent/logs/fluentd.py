@@ -13,7 +13,7 @@ from swarm.specs.containers.log_drivers import FLUENTD_SCHEMES, server_address
 from swarm.specs.syntax.quantities import truth
 
 from agent.logs.connections import Stream
-from agent.logs.origin import Origin
+from agent.logs.origin import LogOrigin
 from agent.logs.reading import LogLine
 
 DEFAULT_ADDRESS, DEFAULT_PORT = "tcp://127.0.0.1:24224", 24224
@@ -24,7 +24,7 @@ def event_time(at_ns: int) -> msgpack.ExtType:
     return msgpack.ExtType(0, struct.pack(">II", *divmod(at_ns, 10**9)))
 
 
-def record(line: LogLine, origin: Origin) -> dict[str, str]:
+def record(line: LogLine, origin: LogOrigin) -> dict[str, str]:
     """The same keys as Docker's driver, so that existing dashboards work. Labels and variables cannot replace them."""
     return {
         **origin.attributes,
@@ -38,7 +38,7 @@ def record(line: LogLine, origin: Origin) -> dict[str, str]:
 class Fluentd:
     """A `Destination`."""
 
-    def __init__(self, options: Mapping[str, str], origin: Origin) -> None:
+    def __init__(self, options: Mapping[str, str], origin: LogOrigin) -> None:
         address = options.get("fluentd-address", DEFAULT_ADDRESS)
         scheme, host, port = server_address(address, FLUENTD_SCHEMES, "fluentd-address")
         self._stream = Stream(host, 0 if scheme == "unix" else port or DEFAULT_PORT)

@@ -12,13 +12,13 @@ from swarm.basics.clock import rfc3339
 from swarm.host.logs import JOURNAL_SOCKET, journal_entry
 
 from agent.logs.connections import Datagrams
-from agent.logs.origin import SHORT_ID, Origin
+from agent.logs.origin import SHORT_ID, LogOrigin
 from agent.logs.reading import LogLine
 
 ERROR, INFORMATION = "3", "6"  # priorities for stderr and stdout
 
 
-def entry(line: LogLine, origin: Origin) -> bytes:
+def entry(line: LogLine, origin: LogOrigin) -> bytes:
     """One entry with the fields of Docker's driver, for example for `journalctl CONTAINER_NAME=…`.
 
     Labels and variables add fields. They cannot replace those that say where a line comes from."""
@@ -42,7 +42,7 @@ def entry(line: LogLine, origin: Origin) -> bytes:
 class Journald:
     """A `Destination`."""
 
-    def __init__(self, options: Mapping[str, str], origin: Origin, path: str = JOURNAL_SOCKET) -> None:
+    def __init__(self, options: Mapping[str, str], origin: LogOrigin, path: str = JOURNAL_SOCKET) -> None:
         self._datagrams = Datagrams(path, 0)
         self._origin = origin
 

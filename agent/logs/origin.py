@@ -13,7 +13,7 @@ SHORT_ID = 12  # characters, as Docker shows ids
 
 
 @dataclass(frozen=True)
-class Origin:
+class LogOrigin:
     """One container. `attributes` are the labels and variables that the options `labels` and `env`
     select."""
 
@@ -24,7 +24,7 @@ class Origin:
     attributes: Mapping[str, str] = field(default_factory=dict)
 
 
-def origin_of(container: LocalContainer, placeholders: Values) -> Origin:
+def origin_of(container: LocalContainer, placeholders: Values) -> LogOrigin:
     """How log servers get to know the container: its tag and attributes.
 
     `placeholders` are those of its service, if it has one. Placeholders without a value are empty."""
@@ -33,4 +33,4 @@ def origin_of(container: LocalContainer, placeholders: Values) -> Origin:
     values |= tag_values(container.id, container.name, container.image)
     tag = expanded(options.get("tag") or "{{.ID}}", Values(values, placeholders.labels))
     chosen = attributes(options, spec.labels, container.environment or spec.env)
-    return Origin(container.id, container.name, container.image, tag, chosen)
+    return LogOrigin(container.id, container.name, container.image, tag, chosen)

@@ -21,7 +21,7 @@ from swarm.concurrency.retry import Backoff
 
 from agent.logs.fluentd import Fluentd
 from agent.logs.journald import Journald
-from agent.logs.origin import Origin
+from agent.logs.origin import LogOrigin
 from agent.logs.reading import LogFile, LogLine, Position
 from agent.logs.syslog import Syslog
 
@@ -43,7 +43,7 @@ class LogDestination(Protocol):
         ...
 
 
-DESTINATIONS: Mapping[str, Callable[[Mapping[str, str], Origin], LogDestination]] = {
+DESTINATIONS: Mapping[str, Callable[[Mapping[str, str], LogOrigin], LogDestination]] = {
     "syslog": Syslog,
     "journald": Journald,
     "fluentd": Fluentd,

@@ -15,7 +15,7 @@ from swarm.specs.containers.log_drivers import FACILITIES, SYSLOG_SCHEMES, serve
 from swarm.specs.syntax.quantities import truth
 
 from agent.logs.connections import Datagrams, Stream
-from agent.logs.origin import Origin
+from agent.logs.origin import LogOrigin
 from agent.logs.reading import LogLine
 
 DEFAULT_PORTS = {"udp": 514, "tcp": 514, "tcp+tls": 6514}
@@ -25,7 +25,7 @@ ERROR, INFORMATION = 3, 6  # severities for stderr and stdout
 DAEMON = 3  # the default facility
 
 
-def message(line: LogLine, origin: Origin, *, style: str, facility: int, host: str) -> bytes:
+def message(line: LogLine, origin: LogOrigin, *, style: str, facility: int, host: str) -> bytes:
     """One message without framing. `style` is a value of the option `syslog-format`, or "" for the host's own
     syslog."""
     tag = one_line(origin.tag)  # it may come from a label; a line break would begin another message
@@ -46,7 +46,7 @@ def message(line: LogLine, origin: Origin, *, style: str, facility: int, host: s
 class Syslog:
     """A `Destination`."""
 
-    def __init__(self, options: Mapping[str, str], origin: Origin) -> None:
+    def __init__(self, options: Mapping[str, str], origin: LogOrigin) -> None:
         scheme, host, port = server_address(
             options.get("syslog-address", f"unixgram://{LOCAL_SOCKET}"), SYSLOG_SCHEMES, "syslog-address"
         )

@@ -55,7 +55,7 @@ from agent.network.ipv6.listeners import PortListener
 from agent.network.kernel.namespaces import NamespaceThreads
 from agent.network.kernel.netlink import NetlinkSocket
 from agent.network.kernel.nft import NftContexts
-from agent.network.kernel.ruleset import Table, removal
+from agent.network.kernel.ruleset import NftTable, removal
 from agent.network.layout import DEFAULT_MTU, STANDALONE_ALIAS, TABLE, belongs_to_swarm, subject
 from agent.network.mesh.plane import MeshPlane
 from agent.network.overlay import traffic
@@ -182,7 +182,7 @@ class LinuxDataPlane:
             steps.callback(_remove_links)
             steps.callback(verification.remove_copies, self._tools.contexts)
             steps.callback(container_devices.program_host, self._tools, removal(traffic.usage_table(())))
-            steps.callback(container_devices.program_host, self._tools, removal(Table("ip", TABLE)))  # runs first
+            steps.callback(container_devices.program_host, self._tools, removal(NftTable("ip", TABLE)))  # runs first
 
     async def stop(self) -> None:
         """See `DataPlane`."""

@@ -7,7 +7,7 @@ from swarm.basics.errors import InternalError
 from agent.network.container import interfaces
 from agent.network.container.interfaces import Tools
 from agent.network.host import verification
-from agent.network.kernel.ruleset import Table, difference, removal
+from agent.network.kernel.ruleset import NftTable, difference, removal
 
 
 class HostTables:
@@ -16,10 +16,10 @@ class HostTables:
     def __init__(self, tools: Tools) -> None:
         self.known = False  # whether the kernel should have the tables; if not, `program` writes them in full
         self._tools = tools
-        self._tables: dict[str, Table] = {}  # by identity
+        self._tables: dict[str, NftTable] = {}  # by identity
         self._overwritten: list[str] = []  # changes of other programs that `program` undid
 
-    async def program(self, *tables: Table) -> None:
+    async def program(self, *tables: NftTable) -> None:
         """Writes the difference from the last call. If another program made that impossible, writes everything."""
         wanted, was_known = {table.identity: table for table in tables}, self.known
         try:
@@ -31,7 +31,7 @@ class HostTables:
             self._overwritten += found
             await self._write(wanted)
 
-    async def _write(self, wanted: dict[str, Table]) -> None:
+    async def _write(self, wanted: dict[str, NftTable]) -> None:
         current = self._tables if self.known else {}
         commands = "".join(difference(current.get(identity), table) for identity, table in wanted.items())
         commands += "".join(removal(table) for identity, table in self._tables.items() if identity not in wanted)

@@ -129,7 +129,7 @@ class ContainerState:
 
 
 @dataclass(frozen=True)
-class Streams:
+class AttachmentFiles:
     """The files through which `swarm.host.attaching` talks to a container's monitor."""
 
     socket: Path
@@ -267,7 +267,7 @@ class Runtime(Protocol):
         Returns the same notices as `create`."""
         ...
 
-    def streams(self, container_id: str) -> Streams:
+    def streams(self, container_id: str) -> AttachmentFiles:
         """Returns the paths of the container's standard streams. They exist from `create` until it exits. A client
         that connects before `start` misses nothing."""
         ...

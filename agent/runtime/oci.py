@@ -34,13 +34,13 @@ from agent.runtime import apparmor, cgroups, host, monitor, mount_points
 from agent.runtime.devices import all_devices
 from agent.runtime.execution import MAX_OUTPUT, execute, new_pid_file
 from agent.runtime.interface import (
+    AttachmentFiles,
     ContainerPhase,
     ContainerSettings,
     ContainerState,
     ExecResult,
     ExecSettings,
     Program,
-    Streams,
     TimedOut,
     own_program,
 )
@@ -330,12 +330,12 @@ class OciRuntime(Observation):
             raise monitor.explain(done.complaint, "the limits cannot be changed")
         return tuple(warnings)
 
-    def streams(self, container_id: str) -> Streams:
+    def streams(self, container_id: str) -> AttachmentFiles:
         """See `Runtime`. Raises NotFound."""
         files = self._files(container_id)
         if not files.socket.exists():
             raise NotFound(f"container {container_id} does not run on this node")
-        return Streams(files.socket, files.control)
+        return AttachmentFiles(files.socket, files.control)
 
     async def exec(self, container_id: str, arguments: tuple[str, ...], *, timeout: float) -> ExecResult:
         """Runs a command as the container's user in its environment. The output shows no secrets.

@@ -22,7 +22,7 @@ from agent.exec.debugger import debugger
 from agent.exec.files import ProcessView, copier
 from agent.exec.sessions import Sessions, no_session
 from agent.node.host_usage import host_usage
-from agent.runtime.interface import ContainerPhase, ExecSettings, Program, Streams, Terminal, own_program
+from agent.runtime.interface import AttachmentFiles, ContainerPhase, ExecSettings, Program, Terminal, own_program
 from agent.standalone.controller import StandaloneController
 from agent.tasks.worker import TaskWorker
 from agent.volumes.replication.freezing import Freezer
@@ -115,7 +115,13 @@ class InsideService(NodeInsideServicer):
             return await self._attend(opening, container.streams(), terminal, stdin=opening.stdin, owns=True)
 
     async def _attend(
-        self, opening: inside.Opening, streams: Streams, terminal: Terminal | None, *, stdin: bool, owns: bool = False
+        self,
+        opening: inside.Opening,
+        streams: AttachmentFiles,
+        terminal: Terminal | None,
+        *,
+        stdin: bool,
+        owns: bool = False,
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         state = await self._runtime.state(opening.reference)
         with await attaching.open_socket(streams.socket) as monitor:

@@ -20,7 +20,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.basics.errors import InvalidArgument, first_error
 from swarm.basics.names import MAX_LOG_TASKS
 from swarm.concurrency.cancellation import cancel_and_wait
-from swarm.rules.log_lines import Filter, Line, LineWriter, Source, grep_filter, in_order
+from swarm.rules.log_lines import Filter, Line, LineSource, LineWriter, grep_filter, in_order
 from swarm.rules.long_lines import LinePieces, joined
 from swarm.specs.containers.log_drivers import file_limit
 from swarm.v1 import control_pb2 as control
@@ -63,7 +63,7 @@ class TaskLog:
     async def lines(self, **limits: Any) -> AsyncGenerator[list[Line], None]:
         """See `agent.logs.reading.read`."""
         sources = {
-            (name, whole): Source(self.task_id, self.name, self.node_id, stream=stream, whole=whole)
+            (name, whole): LineSource(self.task_id, self.name, self.node_id, stream=stream, whole=whole)
             for name, stream in _STREAMS.items()
             for whole in (True, False)
         }

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from agent.containers.container import Container
-from agent.runtime.interface import Streams
+from agent.runtime.interface import AttachmentFiles
 
 log = logging.getLogger(__name__)
 
@@ -21,7 +21,7 @@ class AttachClient:
     `streams` has a result when the client can connect, or None if it waits in vain. The client then sets `connected`."""
 
     def __init__(self) -> None:
-        self.streams: asyncio.Future[Streams | None] = asyncio.get_running_loop().create_future()
+        self.streams: asyncio.Future[AttachmentFiles | None] = asyncio.get_running_loop().create_future()
         self.connected = asyncio.Event()
 
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any
 
 from swarm.basics.errors import InvalidArgument
-from swarm.identity.authorization import is_member
+from swarm.identity.authorization import is_team_member
 from swarm.rpc.servers import current_peer
 from swarm.v1 import teams_pb2 as teams
 
@@ -32,7 +32,7 @@ class AgeKeyCalls(Calls):
 
         await self._read()
         caller, reference = current_peer(), request.reference
-        if is_member(caller) and not reference:
+        if is_team_member(caller) and not reference:
             if len(caller.teams) > 1:
                 raise InvalidArgument(f"name one of your teams: {', '.join(sorted(caller.teams))}")
             (reference,) = caller.teams
@@ -58,7 +58,7 @@ class AgeKeyCalls(Calls):
         snapshot = await self._read()
         caller, team = current_peer(), snapshot.teams.owner_of(request.stack)
         check_stack_name(caller, request.stack)
-        if is_member(caller):  # the stack may have got another owner since the first check
+        if is_team_member(caller):  # the stack may have got another owner since the first check
             owning_team(snapshot, caller.deploys, "stack", request.stack)
         private_key = (team or require_cluster(snapshot)).age_key
         return teams.DecryptDataKeyResponse(

@@ -22,7 +22,7 @@ from swarm.basics.errors import Conflict, InvalidArgument, Unavailable
 from swarm.basics.ids import IdSource
 from swarm.basics.names import ENROLMENT_PORT
 from swarm.concurrency.retry import Backoff, retry
-from swarm.identity.authorization import is_member
+from swarm.identity.authorization import is_team_member
 from swarm.rpc.large import cpu_threads, off_loop_if_large
 from swarm.rpc.servers import current_peer
 from swarm.v1 import control_pb2
@@ -141,7 +141,7 @@ class Calls(ControlServicer):
         def checked() -> list[Change]:
             snapshot = self.store.snapshot()
             if changes := decide(snapshot):
-                check_transaction(snapshot, changes, caller.deploys if is_member(caller) else None)
+                check_transaction(snapshot, changes, caller.deploys if is_team_member(caller) else None)
             return changes
 
         async def attempt() -> Sequence[StoreObject]:

@@ -25,7 +25,7 @@ from orchestrator.api.age_keys import AgeKeyCalls
 from orchestrator.api.calls import WRITE_TIMEOUT, Context, require_written
 from orchestrator.api.cluster_calls import ClusterCalls
 from orchestrator.api.credentials import ask_registry
-from orchestrator.api.forwarding.forwarder import Route
+from orchestrator.api.forwarding.forwarder import ServedBy
 from orchestrator.api.images.calls import ImageCalls
 from orchestrator.api.members import with_member_checks
 from orchestrator.api.nodes import changes as nodes
@@ -49,11 +49,11 @@ from orchestrator.validation.networks import check_network_spec
 log = logging.getLogger(__name__)
 
 _ROUTES = {
-    "GetInfo": Route.ANYWHERE,
-    "ListServiceHealth": Route.ANYWHERE,
-    "WatchService": Route.LEADER_RESUMED,
-    "WatchRelease": Route.LEADER_RESUMED,
-    "ServiceLogs": Route.ANYWHERE_IF_FOUND,
+    "GetInfo": ServedBy.ANYWHERE,
+    "ListServiceHealth": ServedBy.ANYWHERE,
+    "WatchService": ServedBy.LEADER_RESUMED,
+    "WatchRelease": ServedBy.LEADER_RESUMED,
+    "ServiceLogs": ServedBy.ANYWHERE_IF_FOUND,
 }
 
 REPORT_TIMEOUT = 30.0  # seconds for a node to report that a volume is gone

@@ -10,7 +10,7 @@ from functools import partial
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.basics.names import MONITORING_STACK, STACK_LABEL
-from swarm.identity.authorization import is_member
+from swarm.identity.authorization import is_team_member
 from swarm.identity.peers import Peer
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import ForecastRequest, ForecastResponse
@@ -46,7 +46,7 @@ class Forecasts:
         services = [each for each in seen_by(snapshot, caller).services if _is_reported(snapshot, each, request)]
         services.sort(key=lambda each: each.spec.name)
         self._kept = {key: kept for key, kept in self._kept.items() if 0 <= now - kept[0] < KEPT_FOR}
-        key = (request.stack, caller.teams if is_member(caller) else None, *(each.id for each in services))
+        key = (request.stack, caller.teams if is_team_member(caller) else None, *(each.id for each in services))
         is_kept = request.brief and request.may_be_old
         if is_kept and key in self._kept:
             return ForecastResponse(summary=self._kept[key][1])
@@ -60,7 +60,7 @@ class Forecasts:
             await loop.run_in_executor(_THREAD, play, snapshot, scenario)
             for scenario in scenarios(snapshot, ForecastRequest() if request.brief else request, consensus, now)
         ]
-        for each in found if is_member(caller) else ():
+        for each in found if is_team_member(caller) else ():
             each.ClearField("refusal")  # it names the volumes of others
         text = summary(found, is_note=request.brief)
         if is_kept:

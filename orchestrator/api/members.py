@@ -15,7 +15,7 @@ from typing import Any
 
 from swarm.basics.errors import NotFound, ResourceExhausted
 from swarm.basics.names import DEFAULT_NETWORK, STACK_LABEL
-from swarm.identity.authorization import DEPLOYING_CALLS, is_member
+from swarm.identity.authorization import DEPLOYING_CALLS, is_team_member
 from swarm.identity.peers import Peer
 from swarm.images.rights import check_image
 from swarm.rpc.large import off_loop_if_large
@@ -52,7 +52,7 @@ def with_member_checks(servicer: object, store: Store) -> object:
 
     def checked(handler: Callable[..., Awaitable[Any]], check: Callable[[_Request, Any], None]) -> object:
         async def serve(request: Any, context: Any) -> Any:
-            if is_member(current_peer()):
+            if is_team_member(current_peer()):
                 await off_loop_if_large(request, partial(check, _Request(store, current_peer()), request))
             return await handler(request, context)
 

@@ -19,7 +19,7 @@ from swarm.basics.errors import NotLeader, PermissionDenied, from_rpc
 from swarm.basics.ids import IdSource
 from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.concurrency.retry import Backoff, retry
-from swarm.identity.authorization import is_member
+from swarm.identity.authorization import is_team_member
 from swarm.identity.peers import LOCAL_PEER, Peer
 from swarm.rpc.servers import RpcServer, current_peer
 from swarm.v1 import dashboards_pb2, monitoring_pb2, overview_pb2, teams_pb2, traffic_pb2, types_pb2
@@ -31,7 +31,7 @@ from orchestrator.api.audit import list_audit
 from orchestrator.api.dashboards.prometheus import Prometheus
 from orchestrator.api.events import list_events
 from orchestrator.api.forecasts import Forecasts
-from orchestrator.api.forwarding.forwarder import Forwarder, Route
+from orchestrator.api.forwarding.forwarder import Forwarder, ServedBy
 from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.nodes.losses import only_here, removal_warnings
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
@@ -89,7 +89,7 @@ class OverviewService(OverviewServicer):
 
     def register(self, server: RpcServer, forwarder: Forwarder) -> None:
         """Serves all methods on `server`."""
-        routes = {"ReportAudit": Route.ANYWHERE, "GetDashboard": Route.ANYWHERE}
+        routes = {"ReportAudit": ServedBy.ANYWHERE, "GetDashboard": ServedBy.ANYWHERE}
         forwarder.register(server, add_OverviewServicer_to_server, self, routes, admit=self._flush_audit)
 
     async def _flush_audit(self, request: object) -> None:
@@ -142,7 +142,7 @@ class OverviewService(OverviewServicer):
     ) -> monitoring_pb2.UsageHistory:
         snapshot = self.store.snapshot()
         if request.node:
-            if is_member(current_peer()):
+            if is_team_member(current_peer()):
                 raise PermissionDenied("members of teams cannot see what a whole node uses; ask an administrator")
             node = find_node(snapshot, request.node)
             return await read_node_usage(node, self._agents, request.seconds, self.clock.wall())
@@ -195,7 +195,7 @@ class OverviewService(OverviewServicer):
 
         def is_seen(event: types_pb2.Event) -> bool:
             name = event.attributes.get("name", "")
-            return not is_member(caller) or Sight(self.store.snapshot(), caller).sees(event.type, name)
+            return not is_team_member(caller) or Sight(self.store.snapshot(), caller).sees(event.type, name)
 
         async with aclosing(list_events(self.store.history, request, self.clock.wall, is_seen)) as responses:
             async for response in responses:
@@ -291,7 +291,7 @@ def status_of(
         managers=len(voters(observed.consensus)),
         nodes=len(snapshot.nodes),
         services=len(services),
-        only_teams=is_member(caller),
+        only_teams=is_team_member(caller),
     )
     guard = observed.own_faults.guard
     with guard("the summary of the swarm"):

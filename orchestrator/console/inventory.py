@@ -29,7 +29,7 @@ DISK_TIMEOUT = 330.0
 
 
 @dataclass(frozen=True)
-class File:
+class ListedFile:
     """The newest version of a secret or config, without its content."""
 
     newest: types.Secret | types.Config
@@ -45,15 +45,17 @@ def read_stacks(managers: Caller[ControlStub]) -> dict[str, list[control.Service
     return {name: stacks[name] for name in sorted(stacks) if name}
 
 
-def read_files(managers: Caller[ControlStub], kind: str) -> list[File]:
+def read_files(managers: Caller[ControlStub], kind: str) -> list[ListedFile]:
     used_by: dict[str, list[types.Service]] = defaultdict(list)
     for service in sorted(list_services(managers), key=lambda each: each.spec.name):
         for name in {used.name for used in named_by(service.spec, kind)}:
             used_by[name].append(service)
 
-    def described(file: types.Secret | types.Config) -> File:
+    def described(file: types.Secret | types.Config) -> ListedFile:
         services = used_by[file.spec.name]
-        return File(file, [each.spec.name for each in services], [each.spec.name for each in behind(services, file)])
+        return ListedFile(
+            file, [each.spec.name for each in services], [each.spec.name for each in behind(services, file)]
+        )
 
     return [described(file) for file in sorted(list_objects(managers, kind), key=lambda file: file.spec.name)]
 

@@ -27,7 +27,7 @@ MAX_LINES = 500  # log lines in one event
 _KEEPALIVE = b": \n\n"
 
 
-class Line(NamedTuple):
+class LiveItem(NamedTuple):
     """A list item. A browser that lost its connection asks again from `position`."""
 
     html: Markup
@@ -89,11 +89,13 @@ def notice(error: SwarmError) -> bytes:
     return _event({"notice": re.sub("`([^`]+)`", r"“\1”", str(error))})
 
 
-async def line_events(source: Iterator[Line], in_thread: Callable[..., Awaitable[Any]]) -> AsyncGenerator[bytes, None]:
+async def line_events(
+    source: Iterator[LiveItem], in_thread: Callable[..., Awaitable[Any]]
+) -> AsyncGenerator[bytes, None]:
     """Sends lines as they come, and together if there are many. `in_thread` runs a blocking function.
 
     Raises the error if the connection to the managers is lost."""
-    lines: asyncio.Queue[Line | SwarmError | None] = asyncio.Queue(MAX_LINES)  # the last item marks the end
+    lines: asyncio.Queue[LiveItem | SwarmError | None] = asyncio.Queue(MAX_LINES)  # the last item marks the end
 
     async def read() -> None:
         end: SwarmError | None = None
@@ -103,7 +105,7 @@ async def line_events(source: Iterator[Line], in_thread: Callable[..., Awaitable
         except (Unavailable, OutcomeUnknown, CertificateOutdated) as error:
             end = error
         except SwarmError as error:
-            await lines.put(Line(tag("li", prose(str(error)), class_="problem")))
+            await lines.put(LiveItem(tag("li", prose(str(error)), class_="problem")))
         await lines.put(end)
 
     reading = asyncio.create_task(read())
@@ -119,7 +121,7 @@ async def line_events(source: Iterator[Line], in_thread: Callable[..., Awaitable
             await asyncio.sleep(BATCH_DELAY)
             while not lines.empty():
                 found.append(lines.get_nowait())
-            new = [line for line in found if isinstance(line, Line)]
+            new = [line for line in found if isinstance(line, LiveItem)]
             position = max((line.position for line in new), default=0)
             yield _event({"lines": [line.html for line in new], "ended": found[-1] is None}, position)
             if isinstance(found[-1], SwarmError):

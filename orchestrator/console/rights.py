@@ -6,7 +6,7 @@ import hashlib
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from swarm.identity.authorization import Action, allowed, is_member
+from swarm.identity.authorization import Action, allowed, is_team_member
 from swarm.specs.teams.ownership import owns_name
 from swarm.v1.teams_pb2 import TeamSpec
 
@@ -49,7 +49,7 @@ VIEWER = Rights(sees_all=True)
 
 def read_rights(session: Session) -> Rights:
     peer = session.peer()
-    if not is_member(peer):
+    if not is_team_member(peer):
         return ADMIN if allowed(peer, Action.CHANGE) else VIEWER
     specs = (team.spec for team in list_objects(session.control(stale=True), "team"))
     return Rights(teams=peer.teams, deploys=tuple(spec for spec in specs if spec.name in peer.deploys))

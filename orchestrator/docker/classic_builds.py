@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator, Sequence
 
 from swarm.basics.errors import FailedPrecondition
-from swarm.http.messages import Pairs
+from swarm.http.messages import MultiMap
 from swarm.v1.builds_pb2 import StepProgress
 
 from orchestrator.docker.images import failure, line_of
@@ -21,7 +21,7 @@ _TITLE = re.compile(r"\[(?:[^]]* )?(?P<place>[0-9]+/[0-9]+)\] (?P<instruction>.*
 _FAILED_COMMAND = re.compile(r'the command "(.*)" failed with exit code ([0-9]+)', re.DOTALL)
 
 
-def attributes_of(query: Pairs, *, no_cache: bool, pull: bool, squash: bool) -> dict[str, str]:
+def attributes_of(query: MultiMap, *, no_cache: bool, pull: bool, squash: bool) -> dict[str, str]:
     """The query as BuildKit's clients write it, without the context. Raises SwarmError, and the errors of bad JSON."""
     if squash:
         raise FailedPrecondition("this host does not support --squash for builds; use a multi-stage build")

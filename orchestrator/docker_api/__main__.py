@@ -37,10 +37,10 @@ async def serve() -> None:
 
     from orchestrator.client.target import THIS_HOST, Endpoint
     from orchestrator.docker_api.apis import LIMITS, api_of_node
-    from orchestrator.docker_api.remote import ManagersHere, Node
+    from orchestrator.docker_api.remote import LocalDaemon, ManagersHere
 
     run_directory, ready = Path(OPTIONS["--run-dir"]), int(OPTIONS["--ready-fd"])
-    node = Node(Endpoint(THIS_HOST, str(run_directory / NODE_SOCKET)))
+    node = LocalDaemon(Endpoint(THIS_HOST, str(run_directory / NODE_SOCKET)))
     managers = ManagersHere(run_directory / CONTROL_SOCKET, node)
     server = HttpServer(api_of_node(managers, node).answer, LIMITS)
     await server.start_socket(_socket("--socket-fd"))

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.basics.errors import InvalidArgument, SwarmError
-from swarm.http.messages import HttpError, Pairs, Request
+from swarm.http.messages import HttpError, MultiMap, Request
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
 from swarm.rules.filters import Filters
 from swarm.v1.containers_pb2 import LocalEvent
@@ -24,7 +24,7 @@ from orchestrator.docker.parts import parsing
 from orchestrator.docker.times import moment
 
 if TYPE_CHECKING:
-    from orchestrator.docker_api.remote import Managers, Node
+    from orchestrator.docker_api.remote import LocalDaemon, Managers
 
 MAX_BODY_BYTES = MAX_MESSAGE_BYTES  # of a request that is not an upload; no daemon would take more
 BODY_TIMEOUT = 60.0  # seconds for such a body to arrive
@@ -41,18 +41,18 @@ class Call:
 
     request: Request
     managers: Managers
-    host: Node | None = None  # None: this API is about the whole swarm
+    host: LocalDaemon | None = None  # None: this API is about the whole swarm
     name: str = ""  # the variable part of the route's path
     api: tuple[int, int] = NEWEST  # the version that the client asked for
 
     @property
-    def node(self) -> Node:
+    def node(self) -> LocalDaemon:
         """`swarmd` of this host."""
         assert self.host is not None, "only a node's API has this route"
         return self.host
 
     @property
-    def query(self) -> Pairs:
+    def query(self) -> MultiMap:
         return self.request.query
 
     def flag(self, key: str, default: bool = False) -> bool:

@@ -100,7 +100,7 @@ def _lazy(module: str, stub: str) -> Any:
     return cached_property(lambda self: self._service(getattr(import_module(f"swarm.v1.{module}"), stub)))
 
 
-class Node:
+class LocalDaemon:
     """`swarmd` of this host."""
 
     # Containers and local networks, and the creation of volumes.
@@ -120,7 +120,7 @@ class Node:
         return Service(self.caller, make_stub)
 
 
-async def state_of(node: Node) -> LocalState:
+async def state_of(node: LocalDaemon) -> LocalState:
     """Whether this host is a member of a swarm, and in which role."""
     return await node.membership.GetState(GetStateRequest())
 
@@ -159,7 +159,7 @@ class Managers:
 class ManagersHere(Managers):
     """The manager on this host, which forwards what only the leader can do. There may be none."""
 
-    def __init__(self, socket: Path, node: Node) -> None:
+    def __init__(self, socket: Path, node: LocalDaemon) -> None:
         endpoint = Endpoint(THIS_HOST, str(socket))
         super().__init__(lambda: [endpoint])
         self._socket, self._node = socket, node

@@ -53,7 +53,7 @@ from swarm.version import VERSION
 
 from orchestrator.api.control import ControlService
 from orchestrator.api.forwarding.channels import PeerChannels, agent_address
-from orchestrator.api.forwarding.forwarder import Forwarder, Route
+from orchestrator.api.forwarding.forwarder import Forwarder, ServedBy
 from orchestrator.api.health_history import HealthHistory
 from orchestrator.api.images.tracker import TrackerService, agent_has_image, permitted
 from orchestrator.api.nodes.inside import InsideService
@@ -407,7 +407,7 @@ class Manager:
             WebhooksService(self._sources.trigger).register(server, forwarder)
             logins.register(server, forwarder)
             forwarder.register(
-                server, add_EnrolmentServicer_to_server, joining, {"GetSource": Route.ANYWHERE}, admit=joining.admit
+                server, add_EnrolmentServicer_to_server, joining, {"GetSource": ServedBy.ANYWHERE}, admit=joining.admit
             )
         forwarder.register(cluster, add_CertificatesServicer_to_server, renewing, admit=renewing.admit)
         forwarder.register(cluster, add_ImageTrackerServicer_to_server, self._tracker)

@@ -44,7 +44,7 @@ def type_word(type_: Credential.Type.ValueType) -> str:
     return Credential.Type.Name(type_).lower()
 
 
-class Standing(NamedTuple):
+class LoginStatus(NamedTuple):
     """How a user can get in now. Both texts are empty if that is unknown."""
 
     ways: str = ""
@@ -52,21 +52,21 @@ class Standing(NamedTuple):
     is_locked_out: bool = False
 
 
-def standing_of(user: User, by_id: Mapping[str, Access] | None, now: float) -> Standing:
+def login_status_of(user: User, by_id: Mapping[str, Access] | None, now: float) -> LoginStatus:
     if by_id is None:
-        return Standing()
+        return LoginStatus()
     access = by_id.get(user.id, Access())
     last_login = words.ago(now - seconds_of(access.last_login_at)) if access.HasField("last_login_at") else "-"
     if user.spec.disabled:
-        return Standing("disabled", last_login, is_locked_out=True)
+        return LoginStatus("disabled", last_login, is_locked_out=True)
     ways = [type_word(each) for each in access.valid if each != Credential.JOB]
     if user.HasField("account"):
         ways.append("provider")
     if user.spec.jobs.issuer:
         ways.append("CI jobs")
     if ways:
-        return Standing(", ".join(ways), last_login)
-    return Standing(
+        return LoginStatus(", ".join(ways), last_login)
+    return LoginStatus(
         f"{type_word(access.expired)} expired" if access.expired else "none", last_login, is_locked_out=True
     )
 

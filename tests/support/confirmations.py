@@ -6,7 +6,7 @@ import re
 from html import unescape
 from urllib.parse import parse_qsl, urlencode
 
-from swarm.http.messages import Document, Pairs, Request, sent
+from swarm.http.messages import Document, MultiMap, Request, sent
 
 from orchestrator.console.site import Site
 
@@ -26,7 +26,7 @@ def fields_of(page: str) -> dict[str, str]:
 async def get(site: Site, link: str) -> Document:
     """Follows redirects."""
     path, _, query = link.removeprefix("./").partition("?")
-    response = await site.handle(Request("GET", path, Pairs(parse_qsl(query))), path)
+    response = await site.handle(Request("GET", path, MultiMap(parse_qsl(query))), path)
     return await get(site, response.headers["Location"]) if "Location" in response.headers else response
 
 

@@ -14,14 +14,14 @@ from swarm.basics import names
 
 from agent.network.host.rules import PublishedPort, bridge_sets, openings, replaced_sources
 from agent.network.ipv6.listeners import ipv4_side
-from agent.network.kernel.ruleset import Chain, ElementSet, Table
+from agent.network.kernel.ruleset import Chain, ElementSet, NftTable
 from agent.network.layout import STANDALONE_TABLE
 from agent.network.wiring import BridgeNetwork, Wiring
 
 _POSTROUTING = "type nat hook postrouting priority 100; policy accept;"
 
 
-def bridge_table(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -> Table:
+def bridge_table(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -> NftTable:
     """The whole table. `wirings`: the standalone containers."""
     bridges = sorted(networks, key=lambda network: network.bridge)
     targets = {
@@ -33,7 +33,7 @@ def bridge_table(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -
         if wiring.host_port_address
     }
     opened = openings(targets)
-    return Table(
+    return NftTable(
         "ip",
         STANDALONE_TABLE,
         sets={
@@ -57,7 +57,7 @@ def bridge_table(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -
     )
 
 
-def bridge_table6(networks: Iterable[BridgeNetwork]) -> Table | None:
+def bridge_table6(networks: Iterable[BridgeNetwork]) -> NftTable | None:
     """The same for IPv6, but without published ports. None if no network has IPv6."""
     bridges = sorted((one for one in networks if one.subnet6), key=lambda network: network.bridge)
     outside = tuple(_masquerade(one, f"ip6 saddr {one.subnet6}") for one in bridges if one.masquerades)
@@ -66,10 +66,10 @@ def bridge_table6(networks: Iterable[BridgeNetwork]) -> Table | None:
         "source_nat": Chain(outside, _POSTROUTING),
         **_host_isolation(bridges, 6),
     }
-    return Table("ip6", STANDALONE_TABLE, sets=_sets(bridges), chains=chains) if bridges else None
+    return NftTable("ip6", STANDALONE_TABLE, sets=_sets(bridges), chains=chains) if bridges else None
 
 
-def icc_table(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -> Table | None:
+def icc_table(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -> NftTable | None:
     """Drops all frames between the containers of networks with `enable_icc=false`. None if these have no containers.
 
     The IP tables do not see such frames. The rules name ports, because many kernels cannot match a port's bridge."""
@@ -78,7 +78,7 @@ def icc_table(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -> T
     if not ports:
         return None
     chain = Chain(("iifname @ports drop", "oifname @ports drop"), "type filter hook forward priority 0; policy accept;")
-    return Table("bridge", STANDALONE_TABLE, {"ports": ElementSet("set", "ifname", ports)}, {"forwarding": chain})
+    return NftTable("bridge", STANDALONE_TABLE, {"ports": ElementSet("set", "ifname", ports)}, {"forwarding": chain})
 
 
 def _sets(networks: Sequence[BridgeNetwork]) -> dict[str, ElementSet]:

@@ -1,6 +1,6 @@
 """The nftables tables inside a container's namespace: virtual IPs, DNS redirection, and replies from published ports.
 
-Pure: turns a view and a wiring into `Table`s.
+Pure: turns a view and a wiring into `NftTable`s.
 
 Virtual IPs: the output hook sends each new connection to one of the service's serving tasks, round-robin, and conntrack
 keeps it there. A packet that is still addressed to a virtual IP after that has no backend and is rejected at once. The
@@ -39,7 +39,7 @@ from agent.network.container import calls
 from agent.network.dns.protocol import RESOLVER_ADDRESS, RESOLVER_PORT
 from agent.network.incremental import Incremental, changed_keys
 from agent.network.kernel import nft_messages
-from agent.network.kernel.ruleset import MISSED, Chain, Dnat, ElementSet, Table, balanced
+from agent.network.kernel.ruleset import MISSED, Chain, Dnat, ElementSet, NftTable, balanced
 from agent.network.layout import TABLE, node_mark, node_zone, rotation
 from agent.network.view import NetworkView
 from agent.network.wiring import Interface, Wiring
@@ -61,7 +61,7 @@ class Rules:
     macs: Mapping[int, str]
     mappings: Mappings
 
-    def tables(self) -> tuple[Table, ...]:
+    def tables(self) -> tuple[NftTable, ...]:
         return task_tables(self.wiring, self.virtual_ips, self.macs, self.mappings)
 
     def backends(self) -> Backends:
@@ -107,7 +107,7 @@ def _dnat(backends: tuple[str, ...], start: int) -> Dnat | None:
     return balanced(backends, start) if backends else None
 
 
-def _balancers(virtual_ips: Mapping[str, Dnat | None], mappings: Mappings | None = None) -> Table:
+def _balancers(virtual_ips: Mapping[str, Dnat | None], mappings: Mappings | None = None) -> NftTable:
     """The part of a container's table that implements these virtual IPs. None stands for one without backends."""
     served = {address: dnat for address, dnat in virtual_ips.items() if dnat is not None}
     chains, verdicts, sole_backends = {}, {}, {}
@@ -128,7 +128,7 @@ def _balancers(virtual_ips: Mapping[str, Dnat | None], mappings: Mappings | None
         "served": ElementSet("set", "ipv4_addr", dict.fromkeys(served, "")),
         "addresses": ElementSet("set", "ipv4_addr", dict.fromkeys(virtual_ips, "")),
     }
-    return Table("ip", TABLE, sets, chains)
+    return NftTable("ip", TABLE, sets, chains)
 
 
 def rebalancing(old: Backends, new: Backends, start: int) -> bytes:
@@ -222,7 +222,7 @@ def _macs(blocks: frozenset[int], size: int) -> Mapping[int, str]:
 
 def task_tables(
     wiring: Wiring, virtual_ips: Mapping[str, Backends], macs: Mapping[int, str], mappings: Mappings | None = None
-) -> tuple[Table, ...]:
+) -> tuple[NftTable, ...]:
     """All tables of one container's namespace."""
     start = rotation(wiring.task_id)
     balancers = _balancers(
@@ -281,8 +281,8 @@ def _ingress_chains(ingress: Interface, primary: Interface | None, macs: Mapping
     return chains
 
 
-def _egress_table(ingress: Interface, macs: Mapping[int, str]) -> Table:
+def _egress_table(ingress: Interface, macs: Mapping[int, str]) -> NftTable:
     choices = ", ".join(f"{node_mark(number):#x} : {mac}" for number, mac in macs.items())
     rule = f"ether daddr set meta mark map {{ {choices} }}"
     hook = f'type filter hook egress device "{ingress.name}" priority 0; policy accept;'
-    return Table("netdev", TABLE, chains={"egress": Chain((rule,), hook)})
+    return NftTable("netdev", TABLE, chains={"egress": Chain((rule,), hook)})

@@ -23,7 +23,7 @@ from agent.network.container.interfaces import Tools
 from agent.network.container.rules import BackendChanges, Rules, rebalancing
 from agent.network.host import devices, verification
 from agent.network.kernel import namespaces
-from agent.network.kernel.ruleset import Table, difference, replacement
+from agent.network.kernel.ruleset import NftTable, difference, replacement
 from agent.network.kernel.tcp_sockets import TcpSocket, list_tcp, list_with_activity
 from agent.network.layout import is_port, rotation, subject
 from agent.network.wiring import Interface, Wiring
@@ -44,7 +44,7 @@ class Sandbox:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     calls_known_at: float = 0.0  # the event loop's time from which its record of `calls` is complete
 
-    def tables(self) -> tuple[Table, ...]:
+    def tables(self) -> tuple[NftTable, ...]:
         return self.rules.tables() if self.rules is not None else ()
 
 
@@ -355,7 +355,7 @@ def _read(record: Path, owner: Owner) -> Wiring | None:
         return None
 
 
-def _changed_parts(tools: Tools, namespace: Path, table: Table) -> list[str]:
+def _changed_parts(tools: Tools, namespace: Path, table: NftTable) -> list[str]:
     with tools.threads.inside(namespace), tools.contexts.open() as nft:
         return verification.differing_parts(nft, table)
 

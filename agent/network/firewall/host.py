@@ -14,7 +14,7 @@ from agent.network.firewall import firewalld, openings
 from agent.network.firewall.table import EMPTY, Access
 from agent.network.host import verification
 from agent.network.kernel.nft import Nft
-from agent.network.kernel.ruleset import Table, removal
+from agent.network.kernel.ruleset import NftTable, removal
 from agent.network.layout import LEGACY_TABLES
 
 
@@ -66,7 +66,7 @@ async def has_table() -> bool:
     return f"table {EMPTY.identity}" in (await run_nft("list tables")).splitlines()
 
 
-def differs(table: Table) -> bool:
+def differs(table: NftTable) -> bool:
     """Whether the kernel's table is not this one. Blocks."""
     with closing(Nft()) as nft:
         return bool(verification.differing_parts(nft, table))

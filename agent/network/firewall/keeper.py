@@ -32,7 +32,7 @@ from agent.network.firewall.untracked import UntrackedTunnels
 from agent.network.firewall.vrrp import VrrpFilter
 from agent.network.host import devices
 from agent.network.ipv6.listeners import LOOPBACK, PortListener
-from agent.network.kernel.ruleset import Table, difference
+from agent.network.kernel.ruleset import NftTable, difference
 
 log = logging.getLogger(__name__)
 
@@ -76,7 +76,7 @@ class Firewall:
         self._changed = asyncio.Event()
         self._updating = asyncio.Lock()
         self._applied: tuple[FirewallSettings, Members] | None = None
-        self._table: Table | None = None  # None: unknown
+        self._table: NftTable | None = None  # None: unknown
         self._chains: list[BaseChain] | None = None  # None: they must be read and opened
         self.problems: list[HostProblem] = []
 

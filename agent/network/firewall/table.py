@@ -22,12 +22,12 @@ from swarm.host.firewalls import FORWARD, INPUT, IS_MARKED
 
 from agent.network.firewall.addresses import Addresses
 from agent.network.ipv6.listeners import ANY, PortListener
-from agent.network.kernel.ruleset import Chain, ElementSet, Table
+from agent.network.kernel.ruleset import Chain, ElementSet, NftTable
 from agent.network.layout import BRIDGE_PREFIX, FIREWALL_TABLE, MESH_LINK, VRRP
 
 MANAGER_PORTS = (names.ENROLMENT_PORT, names.CLUSTER_PORT)
 CLUSTER_PORTS = (*MANAGER_PORTS, names.AGENT_PORT)
-EMPTY = Table("inet", FIREWALL_TABLE)
+EMPTY = NftTable("inet", FIREWALL_TABLE)
 
 _UNMARK = f"meta mark set meta mark & {~MARK_MASK & 0xFFFFFFFF:#010x}"
 _PASS = f"{_UNMARK} | {MARK_PREFIX:#x} accept"
@@ -81,14 +81,14 @@ class Access:
         return [*(("tcp", port) for port in CLUSTER_PORTS), ("udp", self.tunnel_port)]
 
 
-def firewall_table(access: Access) -> Table:
+def firewall_table(access: Access) -> NftTable:
     """The whole table."""
     members = access.members.changed(added=[access.address])
     family = "ip6" if ":" in access.address else "ip"
     calls = f'oifname != "lo" {family} daddr @members_{family} tcp dport {_listed(CLUSTER_PORTS)}'
     source = access.local_address or access.address
     sources = (f"{calls} {own} snat {family} to {source}" for own in ("fib saddr type local", _bridge("iif")))
-    return Table(
+    return NftTable(
         EMPTY.family,
         EMPTY.name,
         sets={

@@ -13,19 +13,19 @@ from swarm.basics.errors import SwarmError
 
 from agent.network.firewall import host
 from agent.network.firewall.table import Access
-from agent.network.kernel.ruleset import Chain, ElementSet, Table, difference, removal
+from agent.network.kernel.ruleset import Chain, ElementSet, NftTable, difference, removal
 from agent.network.layout import UNTRACKED_TABLE
 
-_EMPTY = Table("ip", UNTRACKED_TABLE)
+_EMPTY = NftTable("ip", UNTRACKED_TABLE)
 
 
-def untracked_table(access: Access) -> Table:
+def untracked_table(access: Access) -> NftTable:
     """Other packets to the tunnels' port stay tracked: they may be replies to a container."""
     rules = {
         "prerouting": ("ip saddr @members fib daddr type local", "ip saddr @data_paths fib daddr type local"),
         "output": ("ip daddr @members", "ip daddr @data_paths"),
     }
-    return Table(
+    return NftTable(
         _EMPTY.family,
         _EMPTY.name,
         sets={
@@ -47,7 +47,7 @@ class UntrackedTunnels:
 
     def __init__(self) -> None:
         self._is_allowed = False
-        self._table: Table | None = None  # None: absent or unknown
+        self._table: NftTable | None = None  # None: absent or unknown
         self._may_exist = True  # an earlier process may have left it
 
     async def update(self, access: Access, *, ruleset_changed: bool) -> None:

@@ -15,12 +15,12 @@ from swarm.host import durable
 
 from agent.network.firewall import host
 from agent.network.kernel import conntrack
-from agent.network.kernel.ruleset import Chain, Table, removal, replacement
+from agent.network.kernel.ruleset import Chain, NftTable, removal, replacement
 from agent.network.layout import BRIDGE_PREFIX, VRRP, VRRP_TABLE
 
 _DROP = f'meta l4proto {VRRP} iifname "{BRIDGE_PREFIX}*" meta iifkind "bridge" drop'
 _TO_CONTAINERS = f'oifname "{BRIDGE_PREFIX}*" meta oifkind "bridge" accept'
-_TABLE = Table(
+_TABLE = NftTable(
     "inet",
     VRRP_TABLE,
     chains={

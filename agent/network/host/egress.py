@@ -19,7 +19,7 @@ from swarm.specs.teams.egress import PRIVATE, EgressDestination, opens_denied, p
 from swarm.v1.types_pb2 import Egress
 
 from agent.network.kernel.nft import NftContexts
-from agent.network.kernel.ruleset import Chain, ElementSet, Table
+from agent.network.kernel.ruleset import Chain, ElementSet, NftTable
 from agent.network.layout import TABLE
 from agent.network.overlay_plan import Overlay
 from agent.network.view import Confined
@@ -47,8 +47,8 @@ def _condition(destination: EgressDestination) -> str:
 
 
 def confined_table(
-    table: Table, tasks: Collection[Confined], overlays: Mapping[str, Overlay], published: Iterable[tuple[str, int]]
-) -> Table:
+    table: NftTable, tasks: Collection[Confined], overlays: Mapping[str, Overlay], published: Iterable[tuple[str, int]]
+) -> NftTable:
     """Adds the rules for these tasks to the host's table. `published`: protocols and ports that all nodes have."""
     if not tasks:
         return table

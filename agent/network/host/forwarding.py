@@ -24,7 +24,7 @@ from agent.network.host import verification
 from agent.network.kernel import rtnetlink
 from agent.network.kernel.netlink import NetlinkSocket
 from agent.network.kernel.nft import Nft, NftContexts
-from agent.network.kernel.ruleset import Chain, Table, removal, replacement
+from agent.network.kernel.ruleset import Chain, NftTable, removal, replacement
 from agent.network.layout import BRIDGE_PREFIX, FORWARDING_TABLE
 
 IPV4, IPV6 = "ip", "ip6"  # families of nftables
@@ -34,10 +34,10 @@ _switching = threading.Lock()  # a comparison must not see half of a change; bui
 _FOREIGN = f"{MARK_PREFIX:#x}"  # a packet mark that lasts from the forward hook to the postrouting hook
 
 
-def guard(family: str) -> Table:
+def guard(family: str) -> NftTable:
     """The table. It decides after source NAT, and a mark identifies the forwarded packets there."""
     ours = f'"{BRIDGE_PREFIX}*"'
-    return Table(
+    return NftTable(
         family,
         FORWARDING_TABLE,
         chains={
@@ -113,7 +113,7 @@ class Forwarding:
                 for table in self._missing_tables()
             ]
 
-    def _missing_tables(self) -> Iterator[Table]:
+    def _missing_tables(self) -> Iterator[NftTable]:
         for table in map(guard, self._guarded()):
             with self._contexts.open() as nft:
                 changed = verification.differing_parts(nft, table)

@@ -1,6 +1,6 @@
 """The host's nftables table: published ports, access to the outside, and isolation of the overlays.
 
-Pure: turns a view into a `Table`.
+Pure: turns a view into an `NftTable`.
 
 Published ports: the host forwards a packet to a healthy task and keeps the client's source address. The reply returns
 through this host, because the task remembers which bridge the packet came from (`container.rules`). The host replaces the
@@ -28,7 +28,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.network.host import replies
 from agent.network.ipv6.listeners import CLIENT_ADDRESS, OUTSIDE_SOURCE, ipv4_side
-from agent.network.kernel.ruleset import MISSED, Chain, ElementSet, Table, balanced
+from agent.network.kernel.ruleset import MISSED, Chain, ElementSet, NftTable, balanced
 from agent.network.layout import BRIDGE_PREFIX, BUILD_BRIDGE_PREFIX, STANDALONE_BRIDGE_PREFIX, TABLE, rotation
 from agent.network.overlay_plan import Overlay
 from agent.network.view import NetworkView
@@ -144,7 +144,7 @@ def openings(targets: Mapping[PublishedPort, tuple[str, ...]]) -> Openings:
 
 def host_table(
     ports: Iterable[PublishedPort], overlays: Iterable[Overlay], tunnel_ends: Mapping[str, str], node_id: str
-) -> Table:
+) -> NftTable:
     """The whole table of a host. `tunnel_ends`: see `Tunnels.addresses`."""
     ordered = sorted(overlays, key=lambda overlay: overlay.vni)
     targets: dict[PublishedPort, tuple[str, ...]] = {}
@@ -165,7 +165,7 @@ def host_table(
         rule = f'ip daddr {subnet} oifname != "{BRIDGE_PREFIX}*" oifname != "lo" drop'
         answer = f"{replies.IS_OUTSIDER} ct direction reply accept"
         chains["astray"] = Chain((answer, rule), "type filter hook postrouting priority 0; policy accept;")
-    return Table(
+    return NftTable(
         "ip",
         TABLE,
         sets={

@@ -18,7 +18,7 @@ from swarm.basics.errors import InternalError
 
 from agent.network.host.devices import BRIDGE_FILTER, filters_all_bridges, our_links
 from agent.network.kernel.nft import Nft, NftContexts, remove_tables
-from agent.network.kernel.ruleset import Table, removal, replacement
+from agent.network.kernel.ruleset import NftTable, removal, replacement
 from agent.network.layout import COPY_SUFFIX, TABLE
 from agent.network.overlay_plan import HostChanges, Overlay
 from agent.network.wiring import Interface
@@ -29,7 +29,7 @@ _ADDED = re.compile(r"\t# count \d+|(?<=flags dynamic).*", re.DOTALL)
 _comparing = threading.Lock()  # two comparisons of one table would share the copy
 
 
-def differing_parts(nft: Nft, table: Table) -> list[str]:
+def differing_parts(nft: Nft, table: NftTable) -> list[str]:
     """The names of the table's chains and sets that are missing, wrong or unknown."""
     copy = replace(table, name=table.name + COPY_SUFFIX)
     create = f"add table {copy.identity}\n"
@@ -49,7 +49,7 @@ def remove_copies(contexts: NftContexts) -> None:
         remove_tables(nft, rf"{TABLE}\w*{COPY_SUFFIX}")
 
 
-def table_differences(contexts: NftContexts, table: Table) -> list[str]:
+def table_differences(contexts: NftContexts, table: NftTable) -> list[str]:
     """One sentence if a table of the host is gone or was changed."""
     subject = f"the host's nftables table {table.identity}"
     with contexts.open() as nft:
@@ -59,7 +59,7 @@ def table_differences(contexts: NftContexts, table: Table) -> list[str]:
     return [f"{subject} was changed ({', '.join(parts)})"] if parts else []
 
 
-def _listing(nft: Nft, table: Table) -> str:
+def _listing(nft: Nft, table: NftTable) -> str:
     try:
         return nft.run(f"list table {table.identity}")
     except InternalError:  # the table does not exist

@@ -29,7 +29,7 @@ from concurrent.futures import ThreadPoolExecutor
 from swarm.basics.errors import FailedPrecondition, InternalError
 
 from agent.network.kernel import namespaces
-from agent.network.kernel.ruleset import Table, removal
+from agent.network.kernel.ruleset import NftTable, removal
 
 LIBRARY = "libnftables.so.1"
 MAX_ERROR_LENGTH = 400
@@ -176,5 +176,5 @@ def remove_tables(nft: Nft, *patterns: str) -> bool:
     """Removes the tables of all families whose whole name matches one of the patterns. Returns whether there were any."""
     found = re.findall(rf"^table (\w+) ({'|'.join(patterns)})$", nft.run("list tables"), re.MULTILINE)
     for family, name in found:
-        nft.run(removal(Table(family, name)))
+        nft.run(removal(NftTable(family, name)))
     return bool(found)

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 
 from agent.network.kernel.netlink import NLM_F_APPEND, NLM_F_CREATE, attribute, frame, nested, text
-from agent.network.kernel.ruleset import ELEMENTS_PER_COMMAND, Command, Dnat, Elements, Table, commands
+from agent.network.kernel.ruleset import ELEMENTS_PER_COMMAND, Dnat, Elements, NftCommand, NftTable, commands
 
 _SUBSYSTEM = 10
 _BEGIN, _END = 16, 17
@@ -41,7 +41,7 @@ def transaction(changes: Iterable[bytes]) -> bytes:
     return messages and frame(_BEGIN, 0, 0, head) + messages + frame(_END, 0, 0, head)
 
 
-def difference(old: Table, new: Table, map_id: int) -> bytes:
+def difference(old: NftTable, new: NftTable, map_id: int) -> bytes:
     """The messages that turn one table of the family `ip` into another.
 
     They may add one `Dnat`. `map_id` identifies its map of backends, and must be unique within the transaction."""
@@ -53,7 +53,7 @@ def difference(old: Table, new: Table, map_id: int) -> bytes:
     )
 
 
-def _messages(command: Command, map_id: int) -> Iterator[Message]:
+def _messages(command: NftCommand, map_id: int) -> Iterator[Message]:
     match command:
         case ("add chain", chain, ""):
             yield _NEW_CHAIN, text(3, chain)

@@ -62,7 +62,7 @@ class Elements:
 
 
 @dataclass(frozen=True)
-class Table:
+class NftTable:
     family: str
     name: str
     sets: Mapping[str, ElementSet] = field(default_factory=dict)
@@ -73,7 +73,7 @@ class Table:
         return f"{self.family} {self.name}"
 
 
-class Command(NamedTuple):
+class NftCommand(NamedTuple):
     """One step of a change, such as ("add rule", CHAIN, RULE). `str` writes its argument as nftables reads it."""
 
     action: str
@@ -81,17 +81,17 @@ class Command(NamedTuple):
     argument: str | Dnat | Elements = ""
 
 
-def replacement(table: Table) -> str:
+def replacement(table: NftTable) -> str:
     """Commands that install the table, whatever exists now."""
-    return removal(table) + _text(Table(table.family, table.name), table)
+    return removal(table) + _text(NftTable(table.family, table.name), table)
 
 
-def removal(table: Table) -> str:
+def removal(table: NftTable) -> str:
     """Commands that remove the table. They also succeed if it does not exist."""
     return f"add table {table.identity}\ndelete table {table.identity}\n"
 
 
-def difference(old: Table | None, new: Table) -> str:
+def difference(old: NftTable | None, new: NftTable) -> str:
     """Commands that turn `old` into `new`; empty if they are equal."""
     if old is None or _structure_changed(old, new):
         return replacement(new)
@@ -100,7 +100,7 @@ def difference(old: Table | None, new: Table) -> str:
     return _text(old, new)
 
 
-def _structure_changed(old: Table, new: Table) -> bool:
+def _structure_changed(old: NftTable, new: NftTable) -> bool:
     """Whether a chain's hook or a set's type differs. These cannot be changed in place."""
     shared_chains = old.chains.keys() & new.chains.keys()
     if any(old.chains[name].hook != new.chains[name].hook for name in shared_chains):
@@ -111,28 +111,28 @@ def _structure_changed(old: Table, new: Table) -> bool:
     )
 
 
-def _text(old: Table, new: Table) -> str:
+def _text(old: NftTable, new: NftTable) -> str:
     table = new.identity
     lines = (f"{action} {table} {name} {argument}".rstrip() for action, name, argument in commands(old, new))
     return "\n".join((f"add table {table}", *lines, ""))
 
 
-def commands(old: Table, new: Table) -> Iterator[Command]:
+def commands(old: NftTable, new: NftTable) -> Iterator[NftCommand]:
     """The steps from `old` to `new`. They add an object before the rules that refer to it, and delete it after them."""
     for name, chain in new.chains.items():
         if name not in old.chains:
-            yield Command("add chain", name, f"{{ {chain.hook} }}" if chain.hook else "")
+            yield NftCommand("add chain", name, f"{{ {chain.hook} }}" if chain.hook else "")
     for name, wanted in new.sets.items():
         if name not in old.sets:
-            yield Command(f"add {wanted.kind}", name, f"{{ type {wanted.type}; }}")
+            yield NftCommand(f"add {wanted.kind}", name, f"{{ type {wanted.type}; }}")
     for name, chain in new.chains.items():
         before = old.chains.get(name)
         if before is not None and before.rules == chain.rules:
             continue
         if before is not None:
-            yield Command("flush chain", name)
+            yield NftCommand("flush chain", name)
         for rule in chain.rules:
-            yield Command("add rule", name, rule)
+            yield NftCommand("add rule", name, rule)
     for name, wanted in new.sets.items():
         current = old.sets[name].elements if name in old.sets else {}
         changed = list(changed_keys(current, wanted.elements))
@@ -140,11 +140,11 @@ def commands(old: Table, new: Table) -> Iterator[Command]:
         added = [(key, wanted.elements[key]) for key in changed if key in wanted.elements]
         for action, pairs in (("delete element", removed), ("add element", added)):
             for start in range(0, len(pairs), ELEMENTS_PER_COMMAND):
-                yield Command(action, name, Elements(pairs[start : start + ELEMENTS_PER_COMMAND]))
+                yield NftCommand(action, name, Elements(pairs[start : start + ELEMENTS_PER_COMMAND]))
     removed_chains = [name for name in old.chains if name not in new.chains]
-    yield from (Command("flush chain", name) for name in removed_chains)
-    yield from (Command(f"delete {gone.kind}", name) for name, gone in old.sets.items() if name not in new.sets)
-    yield from (Command("delete chain", name) for name in removed_chains)
+    yield from (NftCommand("flush chain", name) for name in removed_chains)
+    yield from (NftCommand(f"delete {gone.kind}", name) for name, gone in old.sets.items() if name not in new.sets)
+    yield from (NftCommand("delete chain", name) for name in removed_chains)
 
 
 def balanced(backends: Iterable[str], rotation: int) -> Dnat:

@@ -22,7 +22,7 @@ from agent.network.host.devices import bridge_works, remove_links, set_where_pre
 from agent.network.kernel import iproute, namespaces, rtnetlink
 from agent.network.kernel.netlink import NetlinkSocket
 from agent.network.kernel.rtnetlink import Link
-from agent.network.kernel.ruleset import Chain, Table, replacement
+from agent.network.kernel.ruleset import Chain, NftTable, replacement
 from agent.network.layout import MESH_ALIAS, MESH_LINK, TABLE
 from agent.network.mesh.plan import PROBES
 
@@ -42,7 +42,7 @@ _SYSCTLS = {
     },
 }
 # Other nodes reach only the agent's ports on the host, and the host and its containers nothing but the other hosts.
-_FILTER = Table(
+_FILTER = NftTable(
     "ip",
     TABLE,
     chains={

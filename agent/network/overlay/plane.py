@@ -21,7 +21,7 @@ from agent.network.host.egress import confined_table, read_refused
 from agent.network.host.port_claims import PortClaims
 from agent.network.host.rules import PublishedPort, host_table, published_ports
 from agent.network.ipv6.client import SERVICES
-from agent.network.kernel.ruleset import Table
+from agent.network.kernel.ruleset import NftTable
 from agent.network.mesh.plane import MeshPlane
 from agent.network.overlay import traffic
 from agent.network.overlay_plan import HostState, Overlay, Tunnels, changes, desired, overlay_of
@@ -58,7 +58,7 @@ class OverlayPlane:
         self._open_udp: set[str] = set()  # published UDP ports that have a backend and no untranslated flows
         self._host: HostState | None = None  # None: unknown, read the kernel
         self._host_table = HostTables(tools)
-        self._usage_table: Table | None = None
+        self._usage_table: NftTable | None = None
         self._confined: dict[str, Confined] = {}  # by task
 
     async def program_overlays(self, view: NetworkView) -> None:

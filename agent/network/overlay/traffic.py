@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable
 from swarm.basics import names
 
 from agent.network.kernel.nft import NftContexts
-from agent.network.kernel.ruleset import Chain, ElementSet, Table, removal, replacement
+from agent.network.kernel.ruleset import Chain, ElementSet, NftTable, removal, replacement
 from agent.network.layout import TABLE, tunnel_name
 from agent.network.overlay_plan import Overlay
 from agent.network.view import NetworkView
@@ -22,13 +22,13 @@ _SET = f"netdev {TABLE} called"
 _ADDRESS = re.compile(r"\d+\.\d+\.\d+\.\d+")
 
 
-def usage_table(overlays: Iterable[Overlay]) -> Table:
+def usage_table(overlays: Iterable[Overlay]) -> NftTable:
     """The host's table for these networks."""
     chains = {tunnel_name(overlay.vni): _chain(overlay) for overlay in overlays}
-    return Table("netdev", TABLE, {"called": ElementSet("set", "ipv4_addr; flags dynamic")}, chains)
+    return NftTable("netdev", TABLE, {"called": ElementSet("set", "ipv4_addr; flags dynamic")}, chains)
 
 
-def installation(table: Table) -> str:
+def installation(table: NftTable) -> str:
     """Commands that install the table. A host without large services has none."""
     return replacement(table) if table.chains else removal(table)
 

@@ -16,7 +16,7 @@ from swarm.basics.errors import SwarmError
 from swarm.concurrency.cancellation import run_shielded
 
 from agent.network.kernel.nft import Nft
-from agent.network.kernel.ruleset import Table, removal
+from agent.network.kernel.ruleset import NftTable, removal
 from agent.network.layout import HANDOVER_TABLE
 
 log = logging.getLogger(__name__)
@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 DRAIN_PERIOD = 2.0  # seconds for open requests; the move must be over before the third attempt of a waiting client
 TAKEOVER_PERIOD = 1.0  # seconds in which clients still send to this host, whose firewall might reject them
 _EXPIRY = 10  # seconds after which the kernel admits connections again, in case swarmd was killed
-_TABLE = Table("inet", HANDOVER_TABLE)
+_TABLE = NftTable("inet", HANDOVER_TABLE)
 
 
 @contextlib.asynccontextmanager

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm.concurrency.timers import sleep_about
-from swarm.rules.log_lines import Line, Source
+from swarm.rules.log_lines import Line, LineSource
 from swarm.specs.https.proxies import HEALTH_CHECKER, HEALTH_PATH
 from swarm.v1.node_pb2 import AccessFilter
 
@@ -157,4 +157,4 @@ class AccessLines:
             host = b"".join(text.split(b" ", 3)[2:3]).partition(b":")[0]
             if domain not in (host, b"*." + host.partition(b".")[2]):
                 return None
-        return Line(line.at_ns, Source(service_id, service_id or "-", ""), text)
+        return Line(line.at_ns, LineSource(service_id, service_id or "-", ""), text)

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import InvalidArgument, NotFound, PermissionDenied
 from swarm.basics.names import STACK_LABEL
-from swarm.identity.authorization import is_member
+from swarm.identity.authorization import is_team_member
 from swarm.identity.peers import Peer
 from swarm.specs.teams.ownership import SEPARATORS, prefixes_of
 from swarm.v1 import types_pb2 as types
@@ -63,14 +63,14 @@ def scope_of(snapshot: Snapshot, caller: Peer, request: DashboardRequest, since:
     if type_ not in definitions.BY_TYPE:
         raise InvalidArgument(f"there is no dashboard {type_!r}; choose one of {', '.join(definitions.BY_TYPE)}")
     panels, seen, sight = definitions.BY_TYPE[type_], seen_by(snapshot, caller), Sight(snapshot, caller)
-    if is_member(caller):
+    if is_team_member(caller):
         panels = panels.for_members()
     if type_ == "swarm":
         failures = _failures(seen, list(seen.tasks), since)
         pattern, stacks = _own_services(snapshot, caller), _stacks(seen.services)
         return Scope("swarm", panels, sight, seen, service_pattern=pattern, failures=failures, stacks=stacks)
     if type_ == "node":
-        if is_member(caller):
+        if is_team_member(caller):
             raise PermissionDenied("members of teams have no dashboards of nodes; ask an administrator")
         node = find_node(seen, request.name)
         failures = _failures(seen, [task for task in seen.tasks if task.node_id == node.id], since)
@@ -104,7 +104,7 @@ def _stacks(services: Iterable[types.Service]) -> list[str]:
 
 def _own_services(snapshot: Snapshot, caller: Peer) -> str:
     """Names decide who owns a service, so this includes the removed ones."""
-    if not is_member(caller):
+    if not is_team_member(caller):
         return model.ANY
     prefixes = (prefix for team in snapshot.teams.specs(caller.teams) for prefix in prefixes_of(team))
     return f"(?:{model.one_of(prefixes)})(?:[{SEPARATORS}].*)?"

@@ -55,7 +55,7 @@ _Context = grpc.aio.ServicerContext[Any, Any]
 Admit = Callable[[Any], Awaitable[None]]  # raises an error for invalid requests, before they reach the leader
 
 
-class Route(enum.Enum):
+class ServedBy(enum.Enum):
     """Which manager serves a method."""
 
     LEADER = "leader"
@@ -68,7 +68,7 @@ class Route(enum.Enum):
 class _Method:
     path: str  # /swarm.v1.Control/CreateService
     handler: Any
-    route: Route
+    route: ServedBy
     admit: Admit | None
 
 
@@ -112,7 +112,7 @@ class Forwarder:
         server: RpcServer,
         add_to_server: Callable[[Any, Any], None],
         servicer: object,
-        routes: Mapping[str, Route] | None = None,
+        routes: Mapping[str, ServedBy] | None = None,
         *,
         admit: Admit | None = None,
     ) -> None:
@@ -125,7 +125,9 @@ class Forwarder:
         add_to_server(servicer, recorder)
         for service, handlers in recorder.services.items():
             wrapped = {
-                name: self._wrap(_Method(f"/{service}/{name}", handler, (routes or {}).get(name, Route.LEADER), admit))
+                name: self._wrap(
+                    _Method(f"/{service}/{name}", handler, (routes or {}).get(name, ServedBy.LEADER), admit)
+                )
                 for name, handler in handlers.items()
             }
             server.server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(service, wrapped),))
@@ -151,7 +153,7 @@ class Forwarder:
     # -------------------------------------------------------------------------------------------------- unary calls
 
     async def _serve_unary(self, method: _Method, data: bytes, context: _Context) -> bytes:
-        if method.route in (Route.ANYWHERE, Route.ANYWHERE_IF_FOUND):
+        if method.route in (ServedBy.ANYWHERE, ServedBy.ANYWHERE_IF_FOUND):
             return await self._call_locally(method, data, context)
         request = method.handler.request_deserializer(data)
         await off_loop_if_large(request, partial(check_managers, request, self.level()))
@@ -249,7 +251,7 @@ class Forwarder:
 
     async def _serve_stream(self, method: _Method, data: bytes, context: _Context) -> AsyncIterator[bytes]:
         begun = False
-        if method.route in (Route.ANYWHERE, Route.ANYWHERE_IF_FOUND):
+        if method.route in (ServedBy.ANYWHERE, ServedBy.ANYWHERE_IF_FOUND):
             try:
                 async with aclosing(self._stream_locally(method, data, context)) as responses:
                     async for response in responses:
@@ -257,7 +259,7 @@ class Forwarder:
                         yield response
                 return
             except NotFound:
-                if begun or method.route is Route.ANYWHERE or self._leader_cannot_help():
+                if begun or method.route is ServedBy.ANYWHERE or self._leader_cannot_help():
                     raise
         search = self._search()
         while True:
@@ -275,7 +277,7 @@ class Forwarder:
                             yield response
                 return
             except LeaderLost as lost:
-                if begun and method.route is not Route.LEADER_RESUMED:
+                if begun and method.route is not ServedBy.LEADER_RESUMED:
                     raise Unavailable(f"the leader was lost: {lost.error}; repeat to continue") from lost
                 await search.again(lost)
 

@@ -20,7 +20,7 @@ import grpc
 from swarm.audit.calls import note_name
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError, Unavailable, from_rpc
 from swarm.concurrency.cancellation import raise_if_cancelled
-from swarm.identity.authorization import is_member
+from swarm.identity.authorization import is_team_member
 from swarm.identity.redaction import action_without_arguments
 from swarm.rpc import reads
 from swarm.rpc.servers import current_peer, first_request
@@ -31,7 +31,7 @@ from swarm.v1 import types_pb2
 from swarm.v1.inside_pb2_grpc import InsideServicer, NodeInsideStub
 
 from orchestrator.api.nodes.agents import AgentChannel, Answer, map_limited
-from orchestrator.api.nodes.parts import Part, Question
+from orchestrator.api.nodes.parts import AnswerBatch, NodeQuestion
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
 from orchestrator.core.consensus import Consensus
 from orchestrator.core.queries.lookup import find_service_or_task, name_of_task
@@ -88,7 +88,7 @@ class InsideService(InsideServicer):
         first = await first_request(requests)
         opening = first.opening
         task = await self._task(opening.reference, any_state=opening.resume or opening.attach.start)
-        if is_member(current_peer()):
+        if is_team_member(current_peer()):
             check_opening(self.store.snapshot(), current_peer().deploys, task, opening)
             # A node finds a session by its id alone, whichever task the opening names.
             opening.session_id = sha256(f"{task.id} {opening.session_id}".encode()).hexdigest()[:32]
@@ -114,9 +114,9 @@ class InsideService(InsideServicer):
             async for part in parts:
                 yield _joined(part)
 
-    async def _question(self, request: inside.LookRequest) -> Question[inside.LookResponse]:
+    async def _question(self, request: inside.LookRequest) -> NodeQuestion[inside.LookResponse]:
         """For the nodes of the tasks. A node that does not answer gets a response with a notice."""
-        request.hosts &= not is_member(current_peer())
+        request.hosts &= not is_team_member(current_peer())
         tasks = await self._running_tasks(request.references)
         if len(tasks) > MAX_INSPECTED and request.hosts:
             tasks = ()
@@ -136,7 +136,7 @@ class InsideService(InsideServicer):
             (node, inside.LookRequest(references=by_node[node.id], processes=request.processes, hosts=request.hosts))
             for node in filter(None, map(self.store.snapshot().nodes.get, by_node))
         ]
-        return Question([node for node, _ in asked], partial(self._look_at_all, asked, names))
+        return NodeQuestion([node for node, _ in asked], partial(self._look_at_all, asked, names))
 
     async def _running_tasks(self, references: Iterable[str]) -> Collection[types_pb2.Task]:
         """The running tasks that the references mean, or all running tasks if there are no references."""
@@ -207,7 +207,7 @@ class InsideService(InsideServicer):
             return running_task(self._seen(), reference, any_state=any_state)
 
 
-def _joined(part: Part[inside.LookResponse]) -> inside.LookResponse:
+def _joined(part: AnswerBatch[inside.LookResponse]) -> inside.LookResponse:
     joined = inside.LookResponse(waiting_for=part.waiting_for)
     for _, response in part.responses:
         joined.MergeFrom(response)

@@ -22,7 +22,7 @@ MAX_NAMED = 3  # nodes in `waiting_for`
 
 
 @dataclass
-class Part(Generic[ResponseT]):
+class AnswerBatch(Generic[ResponseT]):
     """Some answers, sorted by the nodes' names."""
 
     responses: list[tuple[Node, ResponseT]]
@@ -30,7 +30,7 @@ class Part(Generic[ResponseT]):
     waiting_for: str = ""  # empty in the last part
 
     @classmethod
-    def of(cls, answers: Iterable[Answer[ResponseT]], waiting_for: str = "") -> Part[ResponseT]:
+    def of(cls, answers: Iterable[Answer[ResponseT]], waiting_for: str = "") -> AnswerBatch[ResponseT]:
         found, missing = by_name(answers)
         part = cls([], missing, waiting_for)
         for node, response in found:
@@ -42,23 +42,25 @@ class Part(Generic[ResponseT]):
 
 
 @dataclass(frozen=True)
-class Question(Generic[ResponseT]):
+class NodeQuestion(Generic[ResponseT]):
     """`ask` calls its argument with the answer of each of the `nodes`. `then` names what else it waits for."""
 
     nodes: Sequence[Node]
     ask: Callable[[Callable[[Answer[ResponseT]], None]], Awaitable[object]]
     then: str = "the nodes"
 
-    async def whole(self) -> Part[ResponseT]:
+    async def whole(self) -> AnswerBatch[ResponseT]:
         answers: list[Answer[ResponseT]] = []
         await self.ask(answers.append)
-        return Part.of(answers)
+        return AnswerBatch.of(answers)
 
-    async def parts(self) -> AsyncGenerator[Part[ResponseT], None]:
+    async def parts(self) -> AsyncGenerator[AnswerBatch[ResponseT], None]:
         """There is only one part if all nodes answer quickly."""
         waiting = {node.id: node_name(node) for node in sorted(self.nodes, key=node_name)}
         async with aclosing(in_parts(self.ask, PART_INTERVAL)) as parts:
             async for answers, is_last in parts:
                 for node, _ in answers:
                     del waiting[node.id]
-                yield Part.of(answers, "" if is_last else some_of(list(waiting.values()), MAX_NAMED) or self.then)
+                yield AnswerBatch.of(
+                    answers, "" if is_last else some_of(list(waiting.values()), MAX_NAMED) or self.then
+                )

@@ -16,7 +16,7 @@ from typing import Any
 import grpc
 from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import NODE_METADATA_KEY, some_of
-from swarm.identity.authorization import RELAYED, is_member
+from swarm.identity.authorization import RELAYED, is_team_member
 from swarm.identity.peers import Peer
 from swarm.rpc.servers import current_peer, first_request, is_patient
 from swarm.rpc.streams import relayed
@@ -77,7 +77,7 @@ class NodeCalls(grpc.GenericRpcHandler):
             caller = current_peer()
             if caller.followed_stack and called == _IMAGES + "Solve":
                 first = limited_build(self._snapshot(), caller, first)
-            if is_member(caller):
+            if is_team_member(caller):
                 first = admitted_request(self._snapshot(), caller.deploys, node, called.removeprefix(_IMAGES), first)
             log.info("%s: %s on node %s", current_peer().name, target, node_name(node))
             channel = self._patient_channel if is_patient(context) else self._agent_channel

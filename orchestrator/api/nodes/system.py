@@ -19,7 +19,7 @@ from swarm.network.addresses import join_address
 from swarm.network.mesh import SMALLEST_PATH_MTU, TUNNELS, WIREGUARD_OVERHEAD, address_in, port_of, sending_generation
 from swarm.rpc import reads
 from swarm.rpc.reads import RequestT, ResponseT
-from swarm.rpc.silence import Examine, Silence
+from swarm.rpc.silence import Examine, SilenceCause
 from swarm.rules.task_causes import has_left, has_only_lost_tunnels, takes_calls
 from swarm.text.advice import swarmctl, without_arrow
 from swarm.v1 import system_pb2 as system
@@ -37,7 +37,7 @@ from orchestrator.api.nodes.diagnosis import (
     spare_port_findings,
     tunnel_findings,
 )
-from orchestrator.api.nodes.parts import Part, Question
+from orchestrator.api.nodes.parts import AnswerBatch, NodeQuestion
 from orchestrator.api.nodes.paths import closed_paths
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
 from orchestrator.core.queries.addresses import lost_address
@@ -74,7 +74,7 @@ class SystemService(SystemServicer):
         clock: Clock,
         ids: IdSource,
         sessions: AskSessions = no_sessions,
-        examine: Examine = lambda _: asyncio.sleep(0, Silence()),
+        examine: Examine = lambda _: asyncio.sleep(0, SilenceCause()),
     ) -> None:
         self._examine_silence = examine
         self._store = store
@@ -133,18 +133,18 @@ class SystemService(SystemServicer):
 
     def _read(
         self, read: reads.Read[RequestT, ResponseT], request: RequestT, references: Iterable[str], timeout: float
-    ) -> Question[ResponseT]:
+    ) -> NodeQuestion[ResponseT]:
         nodes = _chosen(self._store.snapshot(), references)
-        return Question(nodes, partial(self._agents.read_each, read, [(node, request) for node in nodes], timeout))
+        return NodeQuestion(nodes, partial(self._agents.read_each, read, [(node, request) for node in nodes], timeout))
 
-    def _prune(self, request: system.PruneRequest) -> Question[system.PruneResponse]:
+    def _prune(self, request: system.PruneRequest) -> NodeQuestion[system.PruneResponse]:
         def prune(node: types_pb2.Node) -> Awaitable[system.PruneResponse]:
             return self._agents.while_up(node, self._agent(node).Prune(request, timeout=DISK_TIMEOUT))
 
         nodes = _chosen(self._store.snapshot(), request.nodes)
-        return Question(nodes, partial(call_each, nodes, prune))
+        return NodeQuestion(nodes, partial(call_each, nodes, prune))
 
-    def _examine(self, request: system.DiagnoseRequest) -> tuple[Question[list[Finding]], list[Finding]]:
+    def _examine(self, request: system.DiagnoseRequest) -> tuple[NodeQuestion[list[Finding]], list[Finding]]:
         """Makes the nodes run their checks, and exchange packets with other nodes meanwhile. The findings about these
         packets are in the list when the question has ended."""
         snapshot = self._store.snapshot()
@@ -169,7 +169,7 @@ class SystemService(SystemServicer):
             )
             of_network.extend((*of_tunnels, *of_mesh, *of_spare, *of_ports))
 
-        return Question(nodes, ask, then="the tests of the network"), of_network
+        return NodeQuestion(nodes, ask, then="the tests of the network"), of_network
 
     async def _diagnose(self, node: types_pb2.Node, wanted: system.DiagnoseRequest) -> list[Finding]:
         asked = self._clock.wall()
@@ -180,7 +180,7 @@ class SystemService(SystemServicer):
         def diagnose(node: types_pb2.Node) -> Awaitable[system.NodeDiagnosis]:
             return self._agents.while_up(node, self._agent(node).Diagnose(request, timeout=DIAGNOSIS_TIMEOUT))
 
-        answered = await Question([node], partial(call_each, [node], diagnose)).whole()
+        answered = await NodeQuestion([node], partial(call_each, [node], diagnose)).whole()
         address = join_address(node.description.address, node.description.agent_port or AGENT_PORT)
         advice = f"start swarmd there, or let all nodes reach {address} (TCP)"
         if not takes_calls(node):
@@ -206,9 +206,9 @@ class SystemService(SystemServicer):
             finding.name = without_arrow(node_name(node))
         return findings
 
-    async def _why_silent(self, node: types_pb2.Node) -> Silence:
+    async def _why_silent(self, node: types_pb2.Node) -> SilenceCause:
         address = "" if may_serve_original(self._store.snapshot(), node) else address_to_examine(node)
-        return await self._examine_silence(address) if address else Silence()
+        return await self._examine_silence(address) if address else SilenceCause()
 
     async def _connect(
         self, snapshot: Snapshot, chosen: Collection[str], peers: Mapping[str, Sequence[str]]
@@ -298,7 +298,7 @@ def _chosen(snapshot: Snapshot, references: Iterable[str]) -> list[types_pb2.Nod
     return sorted(nodes.values() or snapshot.nodes, key=node_name)
 
 
-def _disk_usage(part: Part[system.DiskUsageResponse]) -> system.DiskUsageResponse:
+def _disk_usage(part: AnswerBatch[system.DiskUsageResponse]) -> system.DiskUsageResponse:
     joined = system.DiskUsageResponse(missing=part.missing, waiting_for=part.waiting_for)
     for node, response in part.responses:
         for usage in response.usage:
@@ -307,7 +307,7 @@ def _disk_usage(part: Part[system.DiskUsageResponse]) -> system.DiskUsageRespons
     return joined
 
 
-def _pruned(part: Part[system.PruneResponse]) -> system.PruneResponse:
+def _pruned(part: AnswerBatch[system.PruneResponse]) -> system.PruneResponse:
     joined = system.PruneResponse(missing=part.missing, waiting_for=part.waiting_for)
     for node, response in part.responses:
         for pruned in response.pruned:
@@ -316,7 +316,7 @@ def _pruned(part: Part[system.PruneResponse]) -> system.PruneResponse:
     return joined
 
 
-def _diagnosis(part: Part[list[Finding]], of_network: Iterable[Finding]) -> system.DiagnoseResponse:
+def _diagnosis(part: AnswerBatch[list[Finding]], of_network: Iterable[Finding]) -> system.DiagnoseResponse:
     findings = [*of_network, *(finding for _, found in part.responses for finding in found)]
     return system.DiagnoseResponse(
         findings=sorted(findings, key=lambda finding: (finding.name, finding.type, finding.problem)),

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from swarm.audit.calls import current_call
-from swarm.identity.authorization import is_member
+from swarm.identity.authorization import is_team_member
 from swarm.rpc.servers import current_peer
 from swarm.v1.control_pb2 import RestoreStackRequest
 from swarm.v1.stacks_pb2 import Stack, StackRestore
@@ -37,7 +37,7 @@ class RestoreCalls(StackCalls):
         snapshot, name = await self._read(), request.name
         restore = await in_thread(snapshot, partial(plan_restore, request=request))
         restore.MergeFrom(StackRestore(team=self._acting_team(name), actor=current_call().actor))
-        if is_member(current_peer()):  # the plan may have more volumes than the request
+        if is_team_member(current_peer()):  # the plan may have more volumes than the request
             for each in restore.volumes:
                 owning_team(snapshot, {restore.team}, "volume", each.name)
                 for user in services_using(snapshot).get(each.name, ()):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
-from swarm.identity.authorization import is_member
+from swarm.identity.authorization import is_team_member
 from swarm.rules.log_lines import Line
 from swarm.v1.node_pb2 import AccessFilter
 
@@ -25,7 +25,7 @@ class AccessLogStream(LogStream):
         self._names: dict[str, str] = {}  # of the services, by id; the readers share it
 
     def _visible(self, lines: list[Line]) -> list[Line]:
-        sees_all = not is_member(self.caller)
+        sees_all = not is_team_member(self.caller)
         return [line for line in lines if sees_all or line.source.notice or line.source.task_id in self._names]
 
     def _new_readers(self, snapshot: Snapshot) -> list[NodeLogs]:

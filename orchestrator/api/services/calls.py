@@ -9,7 +9,7 @@ from functools import partial
 
 from swarm.audit.calls import acting_for, current_call
 from swarm.basics.errors import InvalidArgument, RegistrySilent, SwarmError
-from swarm.identity.authorization import is_member
+from swarm.identity.authorization import is_team_member
 from swarm.rpc.large import off_loop_if_large
 from swarm.rpc.servers import current_peer
 from swarm.rules.feature_levels import check_managers
@@ -84,7 +84,7 @@ class ServiceCalls(TrustCalls):
         self, request: control_pb2.CheckImagesRequest, context: Context
     ) -> control_pb2.CheckImagesResponse:
         default = require_cluster(self.store.snapshot()).spec.default_registry
-        own = self._own_resolver([], for_team=is_member(current_peer()))
+        own = self._own_resolver([], for_team=is_team_member(current_peer()))
         lookup = ImageLookup(lambda image: self.resolve(image, ""), default, own, self._similar)
         response = await lookup.check(request.images)
         if request.HasField("routed"):

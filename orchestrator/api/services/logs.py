@@ -37,7 +37,7 @@ from swarm.identity.peers import LOCAL_PEER, Peer
 from swarm.rpc import reads
 from swarm.rpc.cancellable_stream import CancellableStream
 from swarm.rpc.streams import in_parts
-from swarm.rules.log_lines import Line, LineReader, LineWriter, Source, grep_filter, in_order
+from swarm.rules.log_lines import Line, LineReader, LineSource, LineWriter, grep_filter, in_order
 from swarm.rules.task_causes import cause_of
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 from swarm.v1.node_pb2_grpc import NodeAgentStub
@@ -232,7 +232,7 @@ class LogStream:
         if is_split:
             yield control_pb2.LogRecord(out_of_order=False)
         if with_lines > 1:
-            yield [Line(0, Source("", "", "", notice=OUT_OF_ORDER), b"")]
+            yield [Line(0, LineSource("", "", "", notice=OUT_OF_ORDER), b"")]
 
     async def _open_all(
         self, snapshot: Snapshot, readers: Sequence[NodeLogs], group: asyncio.TaskGroup, found: Callable[[Log], None]
@@ -243,7 +243,7 @@ class LogStream:
             archived, notices = await self._archive_readers(snapshot)
             self._has_archived = bool(archived)
             if notices:
-                found(Line(0, Source("", "", "", notice=notice), b"") for notice in notices)
+                found(Line(0, LineSource("", "", "", notice=notice), b"") for notice in notices)
             await self._open(archived, group, found)
 
         await asyncio.gather(self._open(readers, group, found), open_archived())
@@ -417,7 +417,7 @@ class NodeLogs:
         return batch
 
     async def _notice(self, queue: Batches, label: str, text: str, *, missing: bool = False) -> None:
-        await queue.put([Line(0, Source("", "", self.node_id, label, notice=text, missing=missing), b"")])
+        await queue.put([Line(0, LineSource("", "", self.node_id, label, notice=text, missing=missing), b"")])
 
     async def _read_call(self, node: types_pb2.Node, queue: Batches) -> SwarmError | None:
         """Makes one call to the agent and returns its error, if any. Raises _Replaced."""

@@ -24,7 +24,7 @@ from swarm.basics.errors import (
 )
 from swarm.basics.names import STACK_LABEL
 from swarm.concurrency.retry import retry
-from swarm.identity.authorization import is_member
+from swarm.identity.authorization import is_team_member
 from swarm.identity.peers import Peer
 from swarm.rpc.servers import current_peer
 from swarm.specs.https.proxies import PROXY_PORTS
@@ -237,7 +237,7 @@ class StackCalls(ServiceCalls):
     def _acting_team(self, stack: str) -> str:
         """For `Release.team`."""
         caller = current_peer()
-        return owning_team(self.store.snapshot(), caller.deploys, "stack", stack).name if is_member(caller) else ""
+        return owning_team(self.store.snapshot(), caller.deploys, "stack", stack).name if is_team_member(caller) else ""
 
     async def _pin_all(self, request: control.DeployStackRequest, stack: Stack) -> list[str]:
         """Completes the specs of the services. Returns warnings."""

@@ -26,7 +26,7 @@ from swarm.v1.audit_pb2 import Actor
 from swarm.v1.users_pb2_grpc import UserLoginServicer, add_UserLoginServicer_to_server
 
 from orchestrator.api.calls import READ_TIMEOUT
-from orchestrator.api.forwarding.forwarder import Forwarder, Route
+from orchestrator.api.forwarding.forwarder import Forwarder, ServedBy
 from orchestrator.core.identity.authority import Subject, public_key_of_request
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.identity.signing import sign
@@ -59,7 +59,7 @@ class LoginService(UserLoginServicer):
         self._writing = asyncio.Lock()  # the second use of a proof must see the first
 
     def register(self, server: RpcServer, forwarder: Forwarder) -> None:
-        routes = {"GetLoginOptions": Route.ANYWHERE}
+        routes = {"GetLoginOptions": ServedBy.ANYWHERE}
         forwarder.register(server, add_UserLoginServicer_to_server, self, routes, admit=self.admit)
 
     async def admit(self, request: users.LogInRequest | users.StartLoginRequest) -> None:

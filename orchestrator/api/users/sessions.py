@@ -19,7 +19,7 @@ from swarm.v1.users_pb2 import Credential
 from swarm.v1.users_pb2_grpc import UsersServicer, add_UsersServicer_to_server
 
 from orchestrator.api.calls import READ_TIMEOUT
-from orchestrator.api.forwarding.forwarder import Forwarder, Route
+from orchestrator.api.forwarding.forwarder import Forwarder, ServedBy
 from orchestrator.core.identity.users import credentials
 from orchestrator.core.identity.users.credentials import (
     INVITATION_VALIDITY,
@@ -49,7 +49,7 @@ class UsersService(UsersServicer):
         self._links = RateLimit(*LINKS)
 
     def register(self, server: RpcServer, forwarder: Forwarder) -> None:
-        forwarder.register(server, add_UsersServicer_to_server, self, {"WhoAmI": Route.ANYWHERE})
+        forwarder.register(server, add_UsersServicer_to_server, self, {"WhoAmI": ServedBy.ANYWHERE})
 
     async def _read(self) -> Snapshot:
         await self.transactions.barrier(timeout=READ_TIMEOUT)

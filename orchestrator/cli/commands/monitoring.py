@@ -21,7 +21,7 @@ from swarm.basics.errors import (
     SwarmError,
 )
 from swarm.basics.names import MONITORING_PORT, MONITORING_STACK, is_domain
-from swarm.identity.authorization import is_member
+from swarm.identity.authorization import is_team_member
 from swarm.network.addresses import join_address, split_address, with_default_port
 from swarm.specs.https.routes import parse_route, show_route
 from swarm.v1 import control_pb2 as control
@@ -219,7 +219,7 @@ def open_(
     try:
         get_service(session(context).control(), program.service)
     except NotFound:
-        if is_member(session(context).peer()):
+        if is_team_member(session(context).peer()):
             raise PermissionDenied(
                 f"members of teams reach {title} only at a domain; an administrator can give it one: "
                 f"swarmctl monitoring enable {'--grafana-domain' if grafana else '--domain'} NAME,login=TEAM"

@@ -15,7 +15,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting.messages import UserKeys, as_json
-from orchestrator.cli.formatting.records import Record, paired
+from orchestrator.cli.formatting.records import TemplateRecord, paired
 from orchestrator.docker import swarm_objects
 from orchestrator.docker.service_spec import with_defaults
 from orchestrator.docker.table import FIELDS
@@ -30,7 +30,7 @@ TIMES = ("CreatedAt", "UpdatedAt", "StartedAt", "CompletedAt", "Timestamp", "Las
 _SETTINGS = [(field.json.split("."), field.path.split(".")) for field in FIELDS if field.path]
 
 
-def node(each: types.Node, members: Iterable[control.RaftMemberInfo], cluster: types.Cluster | None) -> Record:
+def node(each: types.Node, members: Iterable[control.RaftMemberInfo], cluster: types.Cluster | None) -> TemplateRecord:
     """Only `TLSInfo` needs the `cluster`."""
     return paired(swarm_objects.node(each, members, cluster), {**as_json(each), "manager_status": None}, TIMES)
 
@@ -39,7 +39,7 @@ def service(
     summary: control.ServiceSummary,
     networks: swarm_objects.Networks,
     revisions: control.ListRevisionsResponse | None = None,
-) -> Record:
+) -> TemplateRecord:
     """With `revisions` it is the answer to `docker service inspect`, else an entry of the list."""
     shown, ours = swarm_objects.service(summary, networks), as_json(summary)
     if revisions is not None:
@@ -83,47 +83,47 @@ def _at(document: Any, path: Iterable[str]) -> Any:
 
 def task(
     each: types.Task, names: control.TaskNames, spec: types.ServiceSpec, networks: swarm_objects.Networks
-) -> Record:
+) -> TemplateRecord:
     ours = {**as_json(each), "names": as_json(names), "job_iteration": None}
     ours["status"] = {**(ours["status"] or {}), "err": ""}  # Docker's client prints nothing for a missing one
     return paired(swarm_objects.task(each, spec, networks), ours, TIMES)
 
 
-def network(found: control.GetNetworkResponse, of_host: Iterable[LocalContainer] = ()) -> Record:
+def network(found: control.GetNetworkResponse, of_host: Iterable[LocalContainer] = ()) -> TemplateRecord:
     """A network of the swarm. It lists those of the host's containers that have joined it."""
     return _with_members(swarm_objects.network(found.network), found, of_host)
 
 
-def local_network(each: LocalNetwork, ours: types.Network, of_host: Iterable[LocalContainer] = ()) -> Record:
+def local_network(each: LocalNetwork, ours: types.Network, of_host: Iterable[LocalContainer] = ()) -> TemplateRecord:
     from orchestrator.docker.networks import shown_network
 
     return _with_members(shown_network(each), control.GetNetworkResponse(network=ours), of_host)
 
 
-def _with_members(shown: Json, ours: control.GetNetworkResponse, of_host: Iterable[LocalContainer]) -> Record:
+def _with_members(shown: Json, ours: control.GetNetworkResponse, of_host: Iterable[LocalContainer]) -> TemplateRecord:
     from orchestrator.docker.networks import members
 
     return paired({**shown, "Containers": members(shown["Id"], of_host)}, as_json(ours), TIMES)
 
 
-def file(each: types.Secret | types.Config) -> Record:
+def file(each: types.Secret | types.Config) -> TemplateRecord:
     record = paired(swarm_objects.file(each), as_json(each), TIMES)
     if each.spec.data:  # in templates it is bytes, which `printf "%s"` shows as text
         record["Spec"]["Data"] = each.spec.data
     return record
 
 
-def plugin(summary: PluginSummary) -> Record:
+def plugin(summary: PluginSummary) -> TemplateRecord:
     from orchestrator.docker.plugins import shown_plugin
 
     return paired(shown_plugin(summary.plugin), {**as_json(summary.plugin), **as_json(summary)})
 
 
-def event(each: types.Event) -> Record:
+def event(each: types.Event) -> TemplateRecord:
     return paired(swarm_objects.event(each), {"Actor": {"Attributes": UserKeys()}})
 
 
-def volume(summary: control.VolumeSummary) -> Record:
+def volume(summary: control.VolumeSummary) -> TemplateRecord:
     """Docker shows the volume of one host. Here that is its primary node, or else the first node that has it."""
     from orchestrator.docker.volumes import shown_volume
 

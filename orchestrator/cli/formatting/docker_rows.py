@@ -12,7 +12,7 @@ from typing import Any
 
 from swarm.v1.types_pb2 import Cluster
 
-from orchestrator.cli.formatting.records import Record, paired
+from orchestrator.cli.formatting.records import TemplateRecord, paired
 from orchestrator.docker.authority import tls_info
 from orchestrator.docker.times import human_duration
 from orchestrator.wording import words
@@ -27,7 +27,7 @@ _MODES = {
 }
 
 
-def node(shown: Json, here: str, cluster: Cluster | None) -> Record:
+def node(shown: Json, here: str, cluster: Cluster | None) -> TemplateRecord:
     manager = shown.get("ManagerStatus")
     fields = {
         "Self": shown["ID"] == here,
@@ -38,7 +38,7 @@ def node(shown: Json, here: str, cluster: Cluster | None) -> Record:
         "EngineVersion": shown["Description"]["Engine"]["EngineVersion"],
         "TLSStatus": _tls_status(shown["Description"]["TLSInfo"], cluster),
     }
-    return Record(fields, shown)
+    return TemplateRecord(fields, shown)
 
 
 def _tls_status(of_node: Json, cluster: Cluster | None) -> str:
@@ -47,7 +47,7 @@ def _tls_status(of_node: Json, cluster: Cluster | None) -> str:
     return "Ready" if of_node == paired(tls_info(cluster)) else "Needs Rotation"
 
 
-def service(shown: Json) -> Record:
+def service(shown: Json) -> TemplateRecord:
     spec = shown["Spec"]
     fields = {
         "Mode": next(_MODES[mode] for mode in spec["Mode"]),
@@ -55,7 +55,7 @@ def service(shown: Json) -> Record:
         "Image": _without_digest(spec["TaskTemplate"]["ContainerSpec"]["Image"]),
         "Ports": ", ".join(_ingress_ports(shown["Endpoint"].get("Ports") or ())),
     }
-    return Record(fields, shown)
+    return TemplateRecord(fields, shown)
 
 
 def _replicas(spec: Json, status: Json) -> str:
@@ -99,7 +99,7 @@ def _range(first: int, last: int) -> str:
     return f"{first}-{last}" if last > first else str(first)
 
 
-def task(shown: Json, name: str, *, whole: bool) -> Record:
+def task(shown: Json, name: str, *, whole: bool) -> TemplateRecord:
     status, image = shown["Status"], shown["Spec"]["ContainerSpec"]["Image"]
     ports = (status.get("PortStatus") or {}).get("Ports") or ()
     fields = {
@@ -109,10 +109,10 @@ def task(shown: Json, name: str, *, whole: bool) -> Record:
         "CurrentState": f"{status['State'].capitalize()} {_ago(status['Timestamp']).lower()}",
         "Ports": ",".join(f"*:{each['PublishedPort']}->{each['TargetPort']}/{each['Protocol']}" for each in ports),
     }
-    return Record(fields, shown)
+    return TemplateRecord(fields, shown)
 
 
-def network(shown: Json) -> Record:
+def network(shown: Json) -> TemplateRecord:
     fields = {
         "Driver": shown["Driver"],
         "Scope": shown["Scope"],
@@ -120,29 +120,29 @@ def network(shown: Json) -> Record:
         **{name: str(shown.get(f"Enable{name}", False)).lower() for name in ("IPv4", "IPv6")},
         "Internal": str(shown["Internal"]).lower(),
     }
-    return Record(fields, shown)
+    return TemplateRecord(fields, shown)
 
 
-def file(shown: Json) -> Record:
+def file(shown: Json) -> TemplateRecord:
     fields = {
         "ID": shown["ID"],
         "Driver": "",
         "CreatedAt": _ago(shown["CreatedAt"]),
         "UpdatedAt": _ago(shown["UpdatedAt"]),
     }
-    return Record(fields, shown)
+    return TemplateRecord(fields, shown)
 
 
-def volume(shown: Json, *, has_size: bool) -> Record:
+def volume(shown: Json, *, has_size: bool) -> TemplateRecord:
     fields = {
         **{name: shown[name] for name in ("Driver", "Scope", "Mountpoint")},
         **dict.fromkeys(("Availability", "Group", "Links", "Status"), NOT_KNOWN),
         **({} if has_size else {"Size": NOT_KNOWN}),
     }
-    return Record(fields, shown)
+    return TemplateRecord(fields, shown)
 
 
-def image(shown: Json, repository: str, ours: Json) -> Record:
+def image(shown: Json, repository: str, ours: Json) -> TemplateRecord:
     """An image has a row for each of its names."""
     digests = (each.partition("@") for each in shown["RepoDigests"])
     fields = {
@@ -154,10 +154,10 @@ def image(shown: Json, repository: str, ours: Json) -> Record:
         "VirtualSize": _size(shown["Size"]),
         **dict.fromkeys(("SharedSize", "UniqueSize"), NOT_KNOWN),
     }
-    return Record(fields, paired(shown, ours))
+    return TemplateRecord(fields, paired(shown, ours))
 
 
-def container(shown: Json, *, whole: bool) -> Record:
+def container(shown: Json, *, whole: bool) -> TemplateRecord:
     mounts = shown["Mounts"]
     size, virtual = shown.get("SizeRw", 0), shown.get("SizeRootFs", 0)
     fields = {
@@ -170,12 +170,12 @@ def container(shown: Json, *, whole: bool) -> Record:
         "Size": words.size(size) + (f" (virtual {words.size(virtual)})" if virtual else ""),
         "Platform": None,
     }
-    return Record(fields, shown)
+    return TemplateRecord(fields, shown)
 
 
-def plugin(shown: Json) -> Record:
+def plugin(shown: Json) -> TemplateRecord:
     fields = {name: shown[name] for name in ("Enabled", "PluginReference")}
-    return Record(fields, shown)
+    return TemplateRecord(fields, shown)
 
 
 def memory_usage(used: int, limit: int) -> str:

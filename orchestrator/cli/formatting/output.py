@@ -28,7 +28,7 @@ from orchestrator.wording.words import wrapped
 if TYPE_CHECKING:
     from google.protobuf.timestamp_pb2 import Timestamp
 
-    from orchestrator.cli.formatting.records import Record
+    from orchestrator.cli.formatting.records import TemplateRecord
 
 
 _ERASE_LINE = "\r\x1b[K"
@@ -285,18 +285,20 @@ def field_name(column: str) -> str:
 
 def _record(
     names: Sequence[str], row: Sequence[str | Cell], fields: Mapping[str, Any], document: Callable[[], Any]
-) -> Record:
-    from orchestrator.cli.formatting.records import Record, labels_of
+) -> TemplateRecord:
+    from orchestrator.cli.formatting.records import TemplateRecord, labels_of
 
     texts = [(cell.text if cell.value is None else cell.value) if isinstance(cell, Cell) else cell for cell in row]
-    record = Record(dict(zip(names, texts, strict=True)), fields.whole if isinstance(fields, Record) else document())
+    record = TemplateRecord(
+        dict(zip(names, texts, strict=True)), fields.whole if isinstance(fields, TemplateRecord) else document()
+    )
     if (labels := labels_of(record.whole)) is not None:
         record["Labels"] = ",".join(f"{key}={value}" for key, value in labels.items())
     record.update(fields)
     return record
 
 
-def print_records(form: str, records: Iterable[Record], headings: Mapping[str, str] | None = None) -> None:
+def print_records(form: str, records: Iterable[TemplateRecord], headings: Mapping[str, str] | None = None) -> None:
     """Prints one JSON object or one rendered template per record. In a list, which has `headings`, `table TEMPLATE`
     prints a table."""
     from orchestrator.cli.formatting.templates import Template, headings_of

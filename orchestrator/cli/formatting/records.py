@@ -31,11 +31,11 @@ class RecordPart(dict[str, Any]):
         return len(self) > 0 or isinstance(self.whole, Fields)  # `Global: {}` says that a service is global
 
 
-class Record(RecordPart):
+class TemplateRecord(RecordPart):
     """The object that a template starts from. A field that it does not have is an error."""
 
 
-def paired(shown: Mapping[str, Any], ours: Any = None, times: Container[str] = ()) -> Record:
+def paired(shown: Mapping[str, Any], ours: Any = None, times: Container[str] = ()) -> TemplateRecord:
     """Joins an object in Docker's JSON with ours. Docker's client prints the fields in `times` in Go's format."""
 
     def fields(value: Mapping[str, Any], own: Any) -> dict[str, Any]:
@@ -53,15 +53,15 @@ def paired(shown: Mapping[str, Any], ours: Any = None, times: Container[str] = (
         is_of_user = isinstance(own, UserKeys) or name == "Labels"
         return UserKeys(sorted(value.items())) if is_of_user else RecordPart(fields(value, own), own)
 
-    return Record(fields(shown, ours), ours)
+    return TemplateRecord(fields(shown, ours), ours)
 
 
-def of_ours(document: Mapping[str, Any]) -> Record:
+def of_ours(document: Mapping[str, Any]) -> TemplateRecord:
     """The record of an object that Docker does not have. Its version and times are where Docker's objects have them."""
     fields = {_spelled(name): value for name, value in document.items() if name != "meta"}
     if meta := document.get("meta"):
         fields |= {**in_go_spelling(meta), "Version": {"Index": meta["version"]}}
-    return Record(fields, document)
+    return TemplateRecord(fields, document)
 
 
 def field_of(value: Any, name: str) -> Any:
@@ -71,7 +71,7 @@ def field_of(value: Any, name: str) -> Any:
     found = _found(value, name)
     if found is _MISSING and name == "Label":  # `{{.Label "KEY"}}` in lists
         return lambda key: (labels_of(value) or {}).get(key, "")
-    if found is _MISSING and isinstance(value, Record):
+    if found is _MISSING and isinstance(value, TemplateRecord):
         known = ", ".join(f".{each}" for each in value)
         raise InvalidArgument(f"the format names .{name}, which is not there; there are {known}")
     return None if found is _MISSING else found

@@ -17,7 +17,7 @@ from swarm.v1.plugins_pb2 import GetPluginRequest
 from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
 from orchestrator.cli.formatting import docker_objects, output
 from orchestrator.cli.formatting.messages import as_json
-from orchestrator.cli.formatting.records import Record, paired
+from orchestrator.cli.formatting.records import TemplateRecord, paired
 from orchestrator.cli.images.publishing import cluster_of, default_registry
 from orchestrator.cli.invocation import Managers, for_each, one_of, reading, session
 from orchestrator.client.objects import get_node, get_object, networks_by_id, resolve_self
@@ -36,7 +36,7 @@ class Inspector:
         self._context, self._form, self._stale, self._sizes = context, form, stale, sizes
         self._session = session(context)
         self._host = ContainerHost(self._session, node)
-        self._kinds: dict[str, Callable[[str], Record]] = {  # in the order in which Docker's client tries them
+        self._kinds: dict[str, Callable[[str], TemplateRecord]] = {  # in the order in which Docker's client tries them
             "container": self._container,
             "image": self._image,
             "network": self._network,
@@ -52,7 +52,7 @@ class Inspector:
     def show(self, kind: str, references: Iterable[str]) -> None:
         """Prints the objects that exist, and an error for each other one. An empty `kind` means any."""
         get = one_of(self._kinds, kind, "--type") if kind else self._of_any_kind
-        found: list[Record] = []
+        found: list[TemplateRecord] = []
         try:
             for_each(references, lambda reference: found.append(get(reference)))
         finally:
@@ -63,7 +63,7 @@ class Inspector:
             else:
                 output.print_records(self._form, found)
 
-    def _of_any_kind(self, reference: str) -> Record:
+    def _of_any_kind(self, reference: str) -> TemplateRecord:
         """If no kind has the object, raises the error of the first one that could not be searched, or else NotFound."""
         in_swarm = self._session.has_managers and not self._host.node
         failures: list[SwarmError] = []
@@ -87,7 +87,7 @@ class Inspector:
     def _networks(self) -> swarm_objects.Networks:
         return {each.id: each for each in swarm_objects.predefined_networks()} | networks_by_id(self._managers)
 
-    def _container(self, reference: str) -> Record:
+    def _container(self, reference: str) -> TemplateRecord:
         from orchestrator.docker.containers import inspected
         from orchestrator.docker_api.node.host_info import inspected_here
 
@@ -96,23 +96,23 @@ class Inspector:
         translate = inspected_here if self._session.is_local and not self._host.node else inspected
         return paired(translate(found, sizes=self._sizes), times=("Start", "End"))
 
-    def _image(self, reference: str) -> Record:
+    def _image(self, reference: str) -> TemplateRecord:
         from orchestrator.docker.images import inspected
 
         caller = self._host.images if self._host.node else self._session.images()
         found = caller.call(lambda stub: stub.Inspect, InspectImageRequest(reference=reference), timeout=CALL_TIMEOUT)
         return paired(inspected(found, default_registry(self._session), NEWEST), as_json(found), ("LastTagTime",))
 
-    def _network(self, reference: str) -> Record:
+    def _network(self, reference: str) -> TemplateRecord:
         from orchestrator.cli.objects import bridges
 
-        def in_swarm() -> Record:
+        def in_swarm() -> TemplateRecord:
             found = self._managers.call(lambda stub: stub.GetNetwork, control.GetRequest(reference=reference))
             with suppress(SwarmError):  # a manager may run without its node daemon
                 return docker_objects.network(found, self._containers if self._session.has_daemon else ())
             return docker_objects.network(found)
 
-        def on_host() -> Record:
+        def on_host() -> TemplateRecord:
             found = bridges.find(self._host, reference)
             return docker_objects.local_network(found, bridges.as_network(found), self._containers)
 
@@ -123,7 +123,7 @@ class Inspector:
         request = containers.ListContainersRequest(tasks=True)
         return self._host.containers.call(lambda stub: stub.List, request, timeout=CALL_TIMEOUT).containers
 
-    def _volume(self, name: str) -> Record:
+    def _volume(self, name: str) -> TemplateRecord:
         from orchestrator.cli.objects.volumes import named
 
         return docker_objects.volume(named(self._volumes, name))
@@ -134,19 +134,19 @@ class Inspector:
 
         return all_volumes(self._managers, [], sizes=False, patterns=True)
 
-    def _service(self, reference: str) -> Record:
+    def _service(self, reference: str) -> TemplateRecord:
         summary = self._managers.call(lambda stub: stub.GetService, control.GetRequest(reference=reference)).summary
         request = control.GetRequest(reference=summary.service.id)
         revisions = self._managers.call(lambda stub: stub.ListRevisions, request)
         return docker_objects.service(summary, self._networks if summary.service.virtual_ips else {}, revisions)
 
-    def _task(self, reference: str) -> Record:
+    def _task(self, reference: str) -> TemplateRecord:
         found = self._managers.call(lambda stub: stub.GetTask, control.GetRequest(reference=reference))
         if found.task.status.container.container_id:  # as in its host's list of containers
             found.task.status.container.container_id = container_id(found.task.id)
         return docker_objects.task(found.task, found.names, found.revision.spec, self._networks)
 
-    def _node(self, reference: str) -> Record:
+    def _node(self, reference: str) -> TemplateRecord:
         found = get_node(self._managers, resolve_self(self._managers, reference))
         has_tls = self._form == "full" or output.shows(self._form, "Description.TLSInfo")
         return docker_objects.node(found, self._list_of_nodes.members, cluster_of(self._managers) if has_tls else None)
@@ -156,9 +156,9 @@ class Inspector:
         """Each page has the status of all managers."""
         return self._managers.call(lambda stub: stub.ListNodes, control.ListRequest(page_size=1))
 
-    def _plugin(self, reference: str) -> Record:
+    def _plugin(self, reference: str) -> TemplateRecord:
         request = GetPluginRequest(reference=reference)
         return docker_objects.plugin(self._managers.call(lambda stub: stub.GetPlugin, request))
 
-    def _file(self, kind: str, reference: str) -> Record:
+    def _file(self, kind: str, reference: str) -> TemplateRecord:
         return docker_objects.file(get_object(self._managers, kind, reference))

@@ -21,7 +21,7 @@ from swarm.http.server import HttpServer
 from swarm.specs.https.console import ConsoleSettings
 
 from orchestrator.console.access.gate import Gate
-from orchestrator.console.access.managers import Managers
+from orchestrator.console.access.managers import ManagerEndpoints
 from orchestrator.console.access.sessions import RESPONSE_TIMEOUT
 
 LIMITS = Limits(connections=1000, head_bytes=40 << 10, client_timeout=30.0, response=RESPONSE_TIMEOUT)
@@ -40,7 +40,7 @@ async def _settings() -> AsyncIterator[ConsoleSettings]:
 
 async def serve(listener: socket.socket) -> None:
     settings = _settings()
-    managers = Managers(await anext(settings))
+    managers = ManagerEndpoints(await anext(settings))
     gate = Gate(managers, SystemClock())
     await HttpServer(gate.handle, LIMITS).start_socket(listener)
     async with asyncio.TaskGroup() as group:

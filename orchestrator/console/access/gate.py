@@ -14,8 +14,8 @@ from orchestrator.console import layout
 from orchestrator.console.access import browsers, site_login, webhooks
 from orchestrator.console.access.login import CALLBACK, Login
 from orchestrator.console.access.login_pages import refusal_page
-from orchestrator.console.access.managers import Managers
-from orchestrator.console.access.sessions import Sessions
+from orchestrator.console.access.managers import ManagerEndpoints
+from orchestrator.console.access.sessions import BrowserSessions
 
 log = logging.getLogger(__name__)
 
@@ -31,9 +31,9 @@ _STATUSES = {
 
 
 class Gate:
-    def __init__(self, managers: Managers, clock: Clock) -> None:
+    def __init__(self, managers: ManagerEndpoints, clock: Clock) -> None:
         self._managers, self._attempts = managers, browsers.Attempts(clock)
-        self.sessions = Sessions(managers, self._attempts, clock)
+        self.sessions = BrowserSessions(managers, self._attempts, clock)
         login = Login(managers, self.sessions, self._attempts)
         self._public = {
             ("GET", "/login"): login.begin,

@@ -23,8 +23,8 @@ from orchestrator.console import layout
 from orchestrator.console.access import browsers
 from orchestrator.console.access.browsers import SESSION_COOKIE, Attempts, local_path, redirect, with_cookie
 from orchestrator.console.access.login_pages import choice_page, link_page
-from orchestrator.console.access.managers import CALL_TIMEOUT, Managers
-from orchestrator.console.access.sessions import BrowserSession, Sessions
+from orchestrator.console.access.managers import CALL_TIMEOUT, ManagerEndpoints
+from orchestrator.console.access.sessions import BrowserSession, BrowserSessions
 
 CALLBACK = "/callback"
 ATTEMPT_COOKIE = "__Host-swarm-attempt"  # and a random suffix
@@ -35,7 +35,7 @@ MAX_ATTEMPTS, MAX_ATTEMPT_BYTES = 16, 12 << 10  # of one browser; the proxy refu
 
 
 class Login:
-    def __init__(self, managers: Managers, sessions: Sessions, attempts: Attempts) -> None:
+    def __init__(self, managers: ManagerEndpoints, sessions: BrowserSessions, attempts: Attempts) -> None:
         self._managers, self._sessions, self._attempts = managers, sessions, attempts
 
     async def begin(self, request: Request) -> Document:

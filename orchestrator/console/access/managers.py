@@ -12,7 +12,7 @@ from orchestrator.client.target import Endpoint
 CALL_TIMEOUT = 30.0  # seconds; a manager may ask an identity provider
 
 
-class Managers:
+class ManagerEndpoints:
     def __init__(self, settings: ConsoleSettings) -> None:
         self.settings = settings
         self.anonymous = AsyncCaller(self._enrolment_ports)

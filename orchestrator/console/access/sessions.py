@@ -24,7 +24,7 @@ from orchestrator.client.aio import AsyncCaller
 from orchestrator.client.session import Session
 from orchestrator.client.target import Endpoints
 from orchestrator.console.access.browsers import SESSION_COOKIE, Attempts, address_of, cookie_of
-from orchestrator.console.access.managers import CALL_TIMEOUT, Managers
+from orchestrator.console.access.managers import CALL_TIMEOUT, ManagerEndpoints
 from orchestrator.console.site import Site
 
 CHECK_PERIOD = 2.0  # seconds
@@ -37,7 +37,9 @@ T = TypeVar("T")
 
 
 class BrowserSession:
-    def __init__(self, token: str, identity: Identity, tls: TlsMaterial, managers: Managers, clock: Clock) -> None:
+    def __init__(
+        self, token: str, identity: Identity, tls: TlsMaterial, managers: ManagerEndpoints, clock: Clock
+    ) -> None:
         self.token, self.identity = token, identity
         self.caller = AsyncCaller(lambda: managers.endpoints(tls))
         self._site = Site(self._connect, user=identity.name)
@@ -100,8 +102,8 @@ class BrowserSession:
         return None
 
 
-class Sessions:
-    def __init__(self, managers: Managers, attempts: Attempts, clock: Clock) -> None:
+class BrowserSessions:
+    def __init__(self, managers: ManagerEndpoints, attempts: Attempts, clock: Clock) -> None:
         self._managers, self._attempts, self._clock = managers, attempts, clock
         self._by_token: dict[str, BrowserSession] = {}
         self._dropped: list[tuple[float, BrowserSession]] = []  # with the time until which requests may use each

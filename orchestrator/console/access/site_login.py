@@ -22,13 +22,13 @@ from swarm.v1.console_pb2_grpc import SiteLoginStub
 
 from orchestrator.console.access import browsers
 from orchestrator.console.access.browsers import Attempts, origin_at, redirect, with_cookie
-from orchestrator.console.access.managers import CALL_TIMEOUT, Managers
+from orchestrator.console.access.managers import CALL_TIMEOUT, ManagerEndpoints
 from orchestrator.console.access.sessions import BrowserSession
 
 AUTHORIZE = "/authorize"
 
 
-async def at_site(managers: Managers, attempts: Attempts, request: Request) -> Document:
+async def at_site(managers: ManagerEndpoints, attempts: Attempts, request: Request) -> Document:
     """The first and the third step."""
     host, back = browsers.host_of(request), browsers.local_path(request.query.get("back", ""))
     if USER_HEADER in request.headers:  # another tab was faster

@@ -8,14 +8,14 @@ from swarm.v1.sources_pb2 import TriggerPollRequest
 from swarm.v1.sources_pb2_grpc import WebhooksStub
 
 from orchestrator.console.access.browsers import Attempts
-from orchestrator.console.access.managers import CALL_TIMEOUT, Managers
+from orchestrator.console.access.managers import CALL_TIMEOUT, ManagerEndpoints
 
 
 def is_webhook(request: Request) -> bool:
     return request.method == "POST" and request.path.startswith(WEBHOOKS_PATH)
 
 
-async def trigger_poll(managers: Managers, attempts: Attempts, request: Request) -> Document:
+async def trigger_poll(managers: ManagerEndpoints, attempts: Attempts, request: Request) -> Document:
     attempts.count(request)
     stack, _, token = request.path.removeprefix(WEBHOOKS_PATH).partition("/")
     asked = TriggerPollRequest(stack=stack, token=token)

@@ -9,7 +9,7 @@ from swarm.basics.clock import timestamp
 from swarm.basics.errors import NotFound
 from swarm.v1 import overview_pb2 as overview
 
-from orchestrator.console.live import Line
+from orchestrator.console.live import LiveItem
 from orchestrator.console.markup import Page, moment, tag
 from orchestrator.console.pages.logs import FILES, line_list
 from orchestrator.console.pages.parts import above, heading
@@ -49,7 +49,7 @@ def _request(service: str, now: float) -> overview.ListEventsRequest:
     return request
 
 
-def event_lines(session: Session, service: str, after: int, now: float) -> Iterator[Line]:
+def event_lines(session: Session, service: str, after: int, now: float) -> Iterator[LiveItem]:
     """The events of a service, or of the whole swarm if `service` is empty. `after` is the position of the last known one."""
     request = _request(service, now)
     request.follow, request.after = True, after
@@ -57,4 +57,6 @@ def event_lines(session: Session, service: str, after: int, now: float) -> Itera
     for response in responses:
         request.after = response.index  # after a lost connection, continue from here
         for left, event in zip(reversed(range(len(response.events))), response.events, strict=True):
-            yield Line(tag("li", moment(event.at.seconds, "date"), event_text(event)), 0 if left else response.index)
+            yield LiveItem(
+                tag("li", moment(event.at.seconds, "date"), event_text(event)), 0 if left else response.index
+            )

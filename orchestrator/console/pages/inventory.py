@@ -15,7 +15,7 @@ from orchestrator.client.image_users import ImageUsers
 from orchestrator.client.teams import owner_of
 from orchestrator.console.cache import Aged
 from orchestrator.console.health import Health, urgency
-from orchestrator.console.inventory import File
+from orchestrator.console.inventory import ListedFile
 from orchestrator.console.markup import Page, Region, breakable, tag, titled
 from orchestrator.console.pages.parts import Row, age, ago, block, form, health_pill, service_links, table, team_link
 from orchestrator.console.paths import stack_path
@@ -50,10 +50,10 @@ def stacks_page(
     return titled("Stacks", table("stacks", columns, rows, nothing))
 
 
-def files_page(kind: str, files: Sequence[File], rights: Rights, now: float) -> Page:
+def files_page(kind: str, files: Sequence[ListedFile], rights: Rights, now: float) -> Page:
     """`kind` is `secret` or `config`."""
 
-    def row(file: File) -> Row:
+    def row(file: ListedFile) -> Row:
         newest, name = file.newest, file.newest.spec.name
         rotate = form("rotate", name, "Rotate…") if kind == "secret" and rights.may_change(name) else None
         changed = age(newest.meta.updated_at, now)  # a rollback makes an old object the newest version again

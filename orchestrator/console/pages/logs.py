@@ -17,7 +17,7 @@ from swarm.rules.long_lines import whole_lines
 from swarm.text.escaping import plain_line
 from swarm.v1 import control_pb2 as control
 
-from orchestrator.console.live import Line
+from orchestrator.console.live import LiveItem
 from orchestrator.console.log_search import FIELDS, RANGES, log_request, range_of, tail_of, time_in
 from orchestrator.console.markup import Markup, Page, moment, tag
 from orchestrator.console.pages.parts import above, heading
@@ -73,7 +73,7 @@ def _time_field(name: str, at: float) -> Markup:
     return tag("label", name.capitalize(), tag("span", "UTC", class_="zone"), field)
 
 
-def log_lines(session: Session, query: Mapping[str, str], after: int, now: float) -> Iterator[Line]:
+def log_lines(session: Session, query: Mapping[str, str], after: int, now: float) -> Iterator[LiveItem]:
     """`after` is the position of the browser's last line, or 0. Raises the errors of a lost connection, too."""
     request, reader = _live_request(query, after, now), LineReader()
     records: Iterator[control.LogRecord] = session.control().stream(
@@ -93,7 +93,7 @@ def _live_request(query: Mapping[str, str], after: int, now: float) -> control.S
     return request
 
 
-def with_positions(lines: Iterable[LogLine], after: int, now: float) -> Iterator[Line]:
+def with_positions(lines: Iterable[LogLine], after: int, now: float) -> Iterator[LiveItem]:
     """A position is a time before which the browser lacks no line. It stops advancing when a node is missing."""
     position, limit = after or int(now * 1e9) - OVERLAP, sys.maxsize
     for line in lines:
@@ -101,7 +101,7 @@ def with_positions(lines: Iterable[LogLine], after: int, now: float) -> Iterator
             limit = position
         elif line.at:
             position = min(max(after, line.at - OVERLAP, 1), limit)
-        yield Line(log_line(line), position if line.at else 0)
+        yield LiveItem(log_line(line), position if line.at else 0)
 
 
 def log_line(line: LogLine) -> Markup:

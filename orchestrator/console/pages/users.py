@@ -14,7 +14,7 @@ from orchestrator.console.pages.parts import Row, above, age, block, facts, form
 from orchestrator.console.paths import user_path
 from orchestrator.console.people import Users
 from orchestrator.wording import words
-from orchestrator.wording.users import rights_of, standing_of, type_word, when
+from orchestrator.wording.users import login_status_of, rights_of, type_word, when
 
 
 def users_page(found: Users) -> Page:
@@ -30,13 +30,15 @@ def users_page(found: Users) -> Page:
 def user_table(users: Sequence[User], found: Users, nothing: str) -> Region:
     def row(user: User) -> Row:
         name = tag("a", tag("strong", breakable(user.spec.name)), href=user_path(user.spec.name))
-        return Row((name, rights_of(user), _access(user, found), standing_of(user, found.access, found.now).last_login))
+        return Row(
+            (name, rights_of(user), _access(user, found), login_status_of(user, found.access, found.now).last_login)
+        )
 
     return table("users", ("User", "Rights", "Access", "Last login"), {user.id: row(user) for user in users}, nothing)
 
 
 def _access(user: User, found: Users) -> Markup | None:
-    standing = standing_of(user, found.access, found.now)
+    standing = login_status_of(user, found.access, found.now)
     return pill(BAD if standing.is_locked_out else GOOD, standing.ways) if standing.ways else None
 
 
@@ -68,7 +70,7 @@ def user_page(user: User, credentials: Sequence[Credential], found: Users) -> Pa
     name = user.spec.name
     known = (
         ("Access", _access(user, found)),
-        ("Last login", standing_of(user, found.access, found.now).last_login),
+        ("Last login", login_status_of(user, found.access, found.now).last_login),
         ("Groups", ", ".join(user.account.groups)),
         ("CI issuer", user.spec.jobs.issuer),
         *(("CI claims", f"{key}={value}") for key, value in sorted(user.spec.jobs.claims.items())),

@@ -7,7 +7,7 @@ from typing import Any
 
 from swarm.basics.errors import FailedPrecondition, PermissionDenied
 from swarm.basics.names import PREDEFINED_NETWORKS
-from swarm.identity.authorization import is_member
+from swarm.identity.authorization import is_team_member
 from swarm.identity.peers import Peer
 from swarm.images.rights import check_digest, check_image
 from swarm.specs.images.references import is_bare_id
@@ -50,7 +50,7 @@ def _rights_of_teams(snapshot: Snapshot, teams: Collection[str]) -> ImageRights:
 
 def rights_of(snapshot: Snapshot, caller: Peer) -> ImageRights | None:
     """The rights of the caller's teams. None unless the caller is a member."""
-    return _rights_of_teams(snapshot, caller.deploys) if is_member(caller) else None
+    return _rights_of_teams(snapshot, caller.deploys) if is_team_member(caller) else None
 
 
 def _check_builder(snapshot: Snapshot, teams: Collection[str], node: Node, options: BuildOptions) -> None:
@@ -65,7 +65,7 @@ def _check_builder(snapshot: Snapshot, teams: Collection[str], node: Node, optio
 
 def may_build_on(snapshot: Snapshot, caller: Peer) -> list[Node]:
     """The nodes that meet the constraints of the caller's teams, or all if there is no such node."""
-    teams = snapshot.teams.specs(caller.deploys) if is_member(caller) else []
+    teams = snapshot.teams.specs(caller.deploys) if is_team_member(caller) else []
     constraints = [parse_constraint(text) for team in teams for text in team.constraints]
     allowed = [node for node in snapshot.nodes if all(each.allows(node) for each in constraints)]
     return allowed or list(snapshot.nodes)

@@ -13,7 +13,7 @@ from typing import Any
 
 from google.protobuf.field_mask_pb2 import FieldMask
 from swarm.basics.errors import InvalidArgument
-from swarm.identity.authorization import is_member
+from swarm.identity.authorization import is_team_member
 from swarm.identity.peers import Peer
 from swarm.specs.teams.ownership import name_matcher, owns_domain, prefixes_of
 from swarm.v1.types_pb2 import Cluster, Image, Node, Service
@@ -52,12 +52,12 @@ def seen_by(snapshot: Snapshot, caller: Peer) -> Snapshot:
     """The part of the state that the caller may see.
 
     It is only for reading. Responses must pass its cluster and its nodes through `hide_private`."""
-    return Sight(snapshot, caller).view() if is_member(caller) else snapshot
+    return Sight(snapshot, caller).view() if is_team_member(caller) else snapshot
 
 
 def hides(snapshot: Snapshot, caller: Peer, reference: str) -> bool:
     """Whether a name, a domain or the beginning of an id means something that the caller does not see. The audit log asks."""
-    if not is_member(caller) or not reference:
+    if not is_team_member(caller) or not reference:
         return False
     if (owner := snapshot.teams.owner_of(reference)) is not None:  # also for removed services, which still have logs
         return owner.spec.name not in caller.teams
@@ -73,12 +73,12 @@ def hides(snapshot: Snapshot, caller: Peer, reference: str) -> bool:
 
 def seen_routed(snapshot: Snapshot, caller: Peer) -> Sequence[Service]:
     """The services with routes. Members do not see the route of the console."""
-    return seen_by(snapshot, caller).services.routed() if is_member(caller) else all_routed(snapshot)
+    return seen_by(snapshot, caller).services.routed() if is_team_member(caller) else all_routed(snapshot)
 
 
 def seen_service_ids(snapshot: Snapshot, caller: Peer, ids: Sequence[str]) -> Sequence[str] | None:
     """The ids of those requested services that the caller sees, or None if there are none. No `ids` mean all services."""
-    if not is_member(caller):
+    if not is_team_member(caller):
         return ids
     services = seen_by(snapshot, caller).services
     return [id_ for id_ in ids or services.ids() if id_ in services] or None
@@ -86,7 +86,7 @@ def seen_service_ids(snapshot: Snapshot, caller: Peer, ids: Sequence[str]) -> Se
 
 def hide_private(objects: Iterable[Cluster | Node], caller: Peer) -> None:
     """Changes the parts of a response. Most fields name the volumes, containers or certificates of others."""
-    if not is_member(caller):
+    if not is_team_member(caller):
         return
     for obj in objects:
         whole = deepcopy(obj)
@@ -104,7 +104,7 @@ class Sight:
 
     def sees(self, type_: str, name: str) -> bool:
         """Whether the caller sees the subject of an event or a finding, which need not be in the store's tables."""
-        if not is_member(self._caller):
+        if not is_team_member(self._caller):
             return True
         if type_ == kinds.IMAGE.name:
             return self._owns_image(name)

@@ -9,19 +9,19 @@ from swarm.buildkit.control_pb2 import DiskUsageRequest, PruneRequest, UsageReco
 from swarm.v1.build_cache_pb2 import BuildCacheRecord, ListBuildCacheRequest, PruneBuildCacheRequest
 
 from orchestrator.docker.build_cache import chosen, filters_of
-from orchestrator.docker_api.remote import Node
+from orchestrator.docker_api.remote import LocalDaemon
 
 PRUNE_TIMEOUT = 300.0  # seconds
 
 
-async def usage(node: Node, request: DiskUsageRequest) -> list[UsageRecord]:
+async def usage(node: LocalDaemon, request: DiskUsageRequest) -> list[UsageRecord]:
     """Raises SwarmError."""
     filters = filters_of(request.filter)
     found = await node.images.ListBuildCache(ListBuildCacheRequest())
     return [_record(each) for each in chosen(found.records, filters)]
 
 
-async def prune(node: Node, request: PruneRequest) -> list[UsageRecord]:
+async def prune(node: LocalDaemon, request: PruneRequest) -> list[UsageRecord]:
     """Returns what was removed. Raises SwarmError."""
     filters = filters_of(request.filter)
     wanted = PruneBuildCacheRequest(

@@ -12,7 +12,7 @@ from swarm.basics.errors import SwarmError, Unavailable
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1.builds_pb2 import BuildInput, BuildOptions, BuildOutput
 
-from orchestrator.docker_api.remote import Node
+from orchestrator.docker_api.remote import LocalDaemon
 
 log = logging.getLogger(__name__)
 
@@ -37,7 +37,7 @@ class Channel:
 Serve = Callable[[Channel], Awaitable[None]]  # sends the response with its `end`. Raises SwarmError
 
 
-async def converse(node: Node, options: BuildOptions, serve: Serve) -> AsyncGenerator[BuildOutput, None]:
+async def converse(node: LocalDaemon, options: BuildOptions, serve: Serve) -> AsyncGenerator[BuildOutput, None]:
     """Yields steps, warnings, files and at last the result. Closing it cancels the build. Raises SwarmError."""
     unsent: asyncio.Queue[BuildInput | None] = asyncio.Queue(MAX_UNSENT)
     channels: dict[int, tuple[Channel, asyncio.Task[None]]] = {}

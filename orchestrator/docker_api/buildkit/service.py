@@ -18,7 +18,7 @@ from orchestrator.docker.buildkit.frontend import definition_of, source_identifi
 from orchestrator.docker_api.buildkit import ID_HEADER, KEY_HEADER, cache, solving
 from orchestrator.docker_api.buildkit.sessions import BuildSessions
 from orchestrator.docker_api.buildkit.updates import Updates
-from orchestrator.docker_api.remote import Node
+from orchestrator.docker_api.remote import LocalDaemon
 
 BUILD_KEY = "buildkit-controlapi-buildid"  # in the metadata of calls that belong to a build
 SOLVE_START_TIMEOUT = 10.0  # seconds until `Control.Solve` has begun a build to which other calls belong
@@ -63,7 +63,7 @@ class Build:
 class BuildKitConnection:
     """The services for one client. Its builds end with its connection."""
 
-    def __init__(self, node: Node, sessions: BuildSessions) -> None:
+    def __init__(self, node: LocalDaemon, sessions: BuildSessions) -> None:
         self.node, self.sessions = node, sessions
         self._builds: dict[str, Build] = {}
 

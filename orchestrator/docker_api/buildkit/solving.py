@@ -18,7 +18,7 @@ from orchestrator.docker.buildkit.frontend import OfferedDirectory
 from orchestrator.docker.buildkit.progress import BuildProgress
 from orchestrator.docker_api.buildkit.conversation import Channel, converse
 from orchestrator.docker_api.buildkit.sessions import BuildSessions
-from orchestrator.docker_api.remote import Node
+from orchestrator.docker_api.remote import LocalDaemon
 
 MAX_FILE_BYTES = 1 << 20  # of a Dockerfile or an ignore file
 IGNORE_FILE = ".dockerignore"
@@ -28,7 +28,7 @@ Emit = Callable[[StatusResponse], Awaitable[None]]
 
 
 async def build(
-    node: Node, sessions: BuildSessions, request: SolveRequest, attributes: Mapping[str, str], emit: Emit
+    node: LocalDaemon, sessions: BuildSessions, request: SolveRequest, attributes: Mapping[str, str], emit: Emit
 ) -> str:
     """Returns the image's id, if the result is an image. `attributes` are the options of the frontend. Raises SwarmError."""
     export = frontend.export_of(request)

@@ -17,7 +17,7 @@ from typing import Any
 
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
 from swarm.concurrency.cancellation import cancel_and_wait
-from swarm.http.messages import Document, Pairs, Stream
+from swarm.http.messages import Document, MultiMap, Stream
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.client import detach_keys
@@ -47,7 +47,7 @@ async def attach_browser(call: Call) -> Document:
     headers = websocket.acceptance(call.request, "POST /containers/NAME/attach")
     if call.api < (1, 42):  # these versions always attach all streams
         every = dict.fromkeys(("stdin", "stdout", "stderr"), "1")
-        call = replace(call, request=replace(call.request, query=Pairs({**call.query, **every}.items())))
+        call = replace(call, request=replace(call.request, query=MultiMap({**call.query, **every}.items())))
     carry, _ = await _prepare(call, framed=False)
     return websocket.carried(headers, carry)
 

@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from swarm.basics.clock import rfc3339_fixed
 from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.http.messages import Document
-from swarm.rules.log_lines import Line, Source, lines_of
+from swarm.rules.log_lines import Line, LineSource, lines_of
 from swarm.specs.containers import log_drivers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -58,7 +58,7 @@ async def _frames(
 
 def _shown_as(service: types.Service, *, timestamps: bool, details: bool) -> Callable[[Line], bytes]:
     @functools.lru_cache(maxsize=1024)
-    def details_of(source: Source) -> bytes:
+    def details_of(source: LineSource) -> bytes:
         task = service.spec.task
         of = {"node.id": source.node_id, "service.id": service.id, "task.id": source.task_id}
         values = log_drivers.tag_values(source.task_id, f"{source.task_name}.{source.task_id}", task.container.image)

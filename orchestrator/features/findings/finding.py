@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, NewType
 
 from swarm.basics.clock import timestamp
-from swarm.rpc.silence import Silence
+from swarm.rpc.silence import SilenceCause
 from swarm.text.advice import without_arrow
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.site_certificates_pb2 import SiteProblem
@@ -117,7 +117,7 @@ class Observed:
     failing: Mapping[str, Failing] = field(default_factory=dict)  # by service id
     unscraped: Mapping[str, Unscraped] = field(default_factory=dict, kw_only=True)  # by service id
     reached_at: Mapping[str, float] = field(default_factory=dict)  # node id → when that manager was last reachable
-    silences: Mapping[str, Silence] = field(default_factory=dict, kw_only=True)  # by the id of a silent node
+    silences: Mapping[str, SilenceCause] = field(default_factory=dict, kw_only=True)  # by the id of a silent node
     answers: Answers = field(default_factory=dict)  # only without a leader
     # Of this manager, by its node id. Its agent reports them too, but a failed loop may keep that report from the store.
     problems: Mapping[str, Sequence[HostProblem]] = field(default_factory=dict)

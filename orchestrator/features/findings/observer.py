@@ -12,7 +12,7 @@ from pathlib import Path
 from swarm.basics.clock import Clock
 from swarm.concurrency.cancellation import run_shielded
 from swarm.concurrency.timers import sleep_about
-from swarm.rpc.silence import Examine, Silence
+from swarm.rpc.silence import Examine, SilenceCause
 from swarm.rules.traffic import WINDOW
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.site_certificates_pb2 import SiteProblem
@@ -80,7 +80,7 @@ class Observer:
         self._failing: dict[str, Failing] = {}
         self._has_just_started = False
         self._reached_at: dict[str, float] = {}
-        self._silences: dict[str, Silence] = {}  # by node id; the node that was examined last comes last
+        self._silences: dict[str, SilenceCause] = {}  # by node id; the node that was examined last comes last
 
     def observed(self) -> Observed:
         lost = losses(self._store.history, self._clock.wall())

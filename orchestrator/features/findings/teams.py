@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from swarm.basics.names import DISK_FULL
-from swarm.identity.authorization import is_member
+from swarm.identity.authorization import is_team_member
 from swarm.identity.peers import Peer, Role
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
@@ -49,7 +49,7 @@ def seen_findings(snapshot: Snapshot, findings: Sequence[Finding], caller: Peer,
     """A member gets those of the own teams, and those of the nodes that hold their tasks.
 
     A member also learns what the managers do not know, because that may hide problems of the team."""
-    if not is_member(caller):
+    if not is_team_member(caller):
         return list(findings)
     sight = Sight(snapshot, caller)
     own = (each for each in findings if sight.sees(each.type, each.name) or (each.type, each.kind) in _UNKNOWN)

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Notice
 
-from orchestrator.features.notifications.settling import Changes
+from orchestrator.features.notifications.settling import SettledChanges
 
 MAX_LINES = 20  # problems in the text; the lists hold all
 MAX_TEXT = 500  # characters of one problem
@@ -22,7 +22,7 @@ _GOOGLE_CHAT = "chat.googleapis.com"
 _DISCORD_LENGTH, _GOOGLE_CHAT_LENGTH = 2000, 4096  # of a message
 
 
-def about(swarm: str, changes: Changes) -> bytes:
+def about(swarm: str, changes: SettledChanges) -> bytes:
     """Reports which problems appeared and which are resolved."""
     lines = [f"{'🔴' if each.severity == 'critical' else '🟠'} {_sentence(each)}" for each in changes.appeared]
     lines += [f"🟢 over: {_sentence(each).partition(': ')[0]}" for each in changes.over]

@@ -32,7 +32,7 @@ from orchestrator.features.findings.finding import Key, key_of
 from orchestrator.features.findings.observer import Observer
 from orchestrator.features.findings.teams import member_of, seen_findings
 from orchestrator.features.notifications import messages, webhook
-from orchestrator.features.notifications.settling import Changes, Debouncer, notable
+from orchestrator.features.notifications.settling import Debouncer, SettledChanges, notable
 
 log = logging.getLogger(__name__)
 
@@ -148,7 +148,7 @@ class Notifier:
         receiver.failure = ""
         await self._record(receiver)
 
-    def _after(self, known: dict[Key, types.Notice], changes: Changes) -> dict[Key, types.Notice]:
+    def _after(self, known: dict[Key, types.Notice], changes: SettledChanges) -> dict[Key, types.Notice]:
         over = set(map(key_of, changes.over))
         left = {key: notice for key, notice in known.items() if key not in over}
         for found in changes.appeared:

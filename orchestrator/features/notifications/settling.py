@@ -24,7 +24,7 @@ def notable(findings: Iterable[Finding]) -> dict[Key, Finding]:
     return found
 
 
-class Changes(NamedTuple):
+class SettledChanges(NamedTuple):
     appeared: list[Finding]
     over: list[Notice]
 
@@ -35,7 +35,7 @@ class Debouncer:
 
     _since: dict[Key, float] = field(default_factory=dict)
 
-    def changes(self, found: Mapping[Key, Finding], known: Mapping[Key, Notice], now: float) -> Changes:
+    def changes(self, found: Mapping[Key, Finding], known: Mapping[Key, Notice], now: float) -> SettledChanges:
         """`now` is a monotonic time. Newer differences are batched with the first one that has lasted long enough."""
         loops = {key for key, finding in found.items() if finding.kind == "crashing"}  # these have lasted already
         self._since = {
@@ -43,9 +43,9 @@ class Debouncer:
             for key in found.keys() ^ known.keys()
         }
         if not any(now - since >= DEBOUNCE_DELAY for since in self._since.values()):
-            return Changes([], [])
+            return SettledChanges([], [])
         reported = {key for key, since in self._since.items() if now - since >= DEBOUNCE_DELAY / 2}
-        return Changes(
+        return SettledChanges(
             [finding for key, finding in found.items() if key in reported],
             [notice for key, notice in known.items() if key in reported],
         )

@@ -22,7 +22,7 @@ from urllib.parse import parse_qsl, unquote
 import h11
 
 from swarm.concurrency.cancellation import cancel_and_wait
-from swarm.http.messages import PIECE, Document, HttpError, Limits, Pairs, RawStream, Request, plain, sent
+from swarm.http.messages import PIECE, Document, HttpError, Limits, MultiMap, RawStream, Request, plain, sent
 
 log = logging.getLogger(__name__)
 
@@ -104,13 +104,13 @@ class Connection:
 
     async def _request(self, head: h11.Request) -> Request:
         path, _, query = head.target.decode("ascii").partition("?")
-        headers = Pairs((name.decode("ascii"), value.decode("latin-1")) for name, value in head.headers)
+        headers = MultiMap((name.decode("ascii"), value.decode("latin-1")) for name, value in head.headers)
         body = self._body()
         if "transfer-encoding" not in headers and int(headers.get("content-length", "0")) <= MAX_BUFFERED_BODY:
             async with asyncio.timeout(self._limits.client_timeout):
                 body = sent(b"".join([part async for part in body]))
         return Request(
-            head.method.decode("ascii"), unquote(path), Pairs(parse_qsl(query)), headers, body, uid=self._uid()
+            head.method.decode("ascii"), unquote(path), MultiMap(parse_qsl(query)), headers, body, uid=self._uid()
         )
 
     def _uid(self) -> int | None:

@@ -22,7 +22,7 @@ class HttpError(Exception):
         self.status = status
 
 
-class Pairs(dict[str, str]):
+class MultiMap(dict[str, str]):
     """Headers, or the parameters of a query. If a name is repeated, the first value counts, and `every` returns all."""
 
     def __init__(self, pairs: Mapping[str, str] | Iterable[tuple[str, str]] = ()) -> None:
@@ -44,8 +44,8 @@ class Request:
 
     method: str
     path: str  # decoded
-    query: Pairs = field(default_factory=Pairs)
-    headers: Pairs = field(default_factory=Pairs)  # the names are in lower case
+    query: MultiMap = field(default_factory=MultiMap)
+    headers: MultiMap = field(default_factory=MultiMap)  # the names are in lower case
     body: AsyncIterator[bytes] = field(default_factory=sent)  # as it arrives; it can be read once
     uid: int | None = None  # of the client's process, on a Unix socket of Linux
 

@@ -285,7 +285,7 @@ _SOURCES_MAY = frozenset((
 ))  # fmt: skip
 
 
-def is_member(caller: Peer) -> bool:
+def is_team_member(caller: Peer) -> bool:
     """Whether the caller's rights end at the objects of their teams."""
     return caller.role is Role.USER
 
@@ -296,7 +296,7 @@ def allowed(caller: Peer, action: str, target: ActionTarget | None = None) -> bo
     A server asks twice: without the target before it reads the request, and with it if the right depends on the object."""
     if caller.followed_stack and not _source_may(action, target):
         return False
-    if is_member(caller) and _member_may(caller, action, target):
+    if is_team_member(caller) and _member_may(caller, action, target):
         return True
     roles = _roles(action, target, relayed=caller.relayed)
     return caller.role in roles or caller.certified_role in roles  # a viewer who logged in may also log out
@@ -322,7 +322,7 @@ def authorize(caller: Peer, action: str, target: ActionTarget | None = None) -> 
     doing = f"call {action}" if is_method else action
     if caller.followed_stack:
         raise PermissionDenied(f"a deployment from Git may only build images and submit a release, not {doing}")
-    if is_member(caller):
+    if is_team_member(caller):
         raise PermissionDenied(_refusal_of_member(caller, action, target))
     if caller.role is Role.VIEWER and Role.ADMIN in _roles(action, target, relayed=caller.relayed):
         refused = "change it or enter its containers" if is_method else action

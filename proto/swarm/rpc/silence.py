@@ -30,7 +30,7 @@ _TIME = slice(11, 15)  # of the server's first bytes: after the headers of the r
 
 
 @dataclass(frozen=True)
-class Silence:
+class SilenceCause:
     """What was found about another host. It is false if that is nothing."""
 
     loses_large_packets: bool = False
@@ -54,18 +54,18 @@ class Silence:
         )
 
 
-Examine = Callable[[str], Awaitable[Silence]]  # `examine` with its clock
+Examine = Callable[[str], Awaitable[SilenceCause]]  # `examine` with its clock
 
 
-async def examine(address: str, clock: Clock) -> Silence:
+async def examine(address: str, clock: Clock) -> SilenceCause:
     """`address` is IP:PORT of a daemon's TLS port. Takes at most twice TIMEOUT."""
     if (first := await _clock_ahead(address, clock)) is None:
-        return Silence()
+        return SilenceCause()
     second, *large = await asyncio.gather(_clock_ahead(address, clock), _is_lost(address), _is_lost(address))
     if second is None:
-        return Silence()
+        return SilenceCause()
     is_wrong = abs(first - second) <= 2 * TIMEOUT and abs(second) > BACKDATED_SECONDS
-    return Silence(all(large), second if is_wrong else 0.0)
+    return SilenceCause(all(large), second if is_wrong else 0.0)
 
 
 async def _clock_ahead(address: str, clock: Clock) -> float | None:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 MAX_BATCH_BYTES = 512 << 10  # of the lines in one message; a single line may be longer
 
 
-class Source(NamedTuple):
+class LineSource(NamedTuple):
     """The origin of a line. `notice`: a message that replaces the line; `missing`: expected lines are missing; `whole`: the
     line ended with a line feed."""
 
@@ -44,7 +44,7 @@ class Line(NamedTuple):
     """A line without its line feed. `at`: nanoseconds since the epoch; 0 for most notices."""
 
     at: int
-    source: Source
+    source: LineSource
     text: bytes
 
 
@@ -66,7 +66,7 @@ class LineWriter:
     """Makes the messages of one call, in the fastest form that its caller reads."""
 
     request: control.ServiceLogsRequest | TaskLogsRequest
-    _positions: dict[Source, int] = field(default_factory=dict, init=False)  # of the sources that the caller has
+    _positions: dict[LineSource, int] = field(default_factory=dict, init=False)  # of the sources that the caller has
 
     def records(self, lines: Sequence[Line]) -> Iterator[control.LogRecord]:
         """A notice is a message of its own."""
@@ -94,14 +94,14 @@ class LineWriter:
 class LineReader:
     """Reads the messages of one call, in any form."""
 
-    _sources: list[Source] = field(default_factory=list, init=False)
+    _sources: list[LineSource] = field(default_factory=list, init=False)
 
     def lines(self, record: control.LogRecord) -> list[Line]:
         if not record.HasField("columns"):
             return lines_of(record)
         columns = record.columns
         self._sources += [
-            Source(each.task_id, each.task_name, each.node_id, each.node_name, each.stream, whole=not each.partial)
+            LineSource(each.task_id, each.task_name, each.node_id, each.node_name, each.stream, whole=not each.partial)
             for each in columns.sources
         ]
         return list(map(Line, columns.at, [self._sources[origin] for origin in columns.origins], columns.lines))
@@ -142,14 +142,14 @@ def _single(line: Line) -> control.LogRecord:
 def lines_of(record: control.LogRecord) -> list[Line]:
     """The lines of a message, for a caller that has not asked for columns."""
     if not record.runs:
-        source = Source(
+        source = LineSource(
             record.task_id, record.task_name, record.node_id, record.node_name, record.stream, record.notice, record.missing
         )  # fmt: skip
         return [Line(record.at.ToNanoseconds(), source, record.line)]
     found: list[Line] = []
     for run in record.runs:
         whole = run.lines.endswith(b"\n")
-        source = Source(run.task_id, run.task_name, run.node_id, run.node_name, run.stream, whole=whole)
+        source = LineSource(run.task_id, run.task_name, run.node_id, run.node_name, run.stream, whole=whole)
         found += [Line(at, source, text) for at, text in zip(run.at, run.lines.split(b"\n"), strict=False)]
     return found
 

@@ -12,7 +12,7 @@ import grpc
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import NotFound, to_status
 from swarm.rpc import reads
-from swarm.rules.log_lines import Line, LineWriter, Source
+from swarm.rules.log_lines import Line, LineSource, LineWriter
 from swarm.v1 import (
     containers_pb2,
     containers_pb2_grpc,
@@ -87,7 +87,7 @@ class Agents(node_pb2_grpc.NodeAgentServicer):
         """A task has written a line each minute, so the lines of all tasks alternate."""
         count = LINES if request.tail < 0 else min(LINES, request.tail)
         if count and not request.HasField("since"):
-            now, sources = time.time_ns(), [Source(id_, "", "") for id_ in request.task_ids]
+            now, sources = time.time_ns(), [LineSource(id_, "", "") for id_ in request.task_ids]
             lines = [
                 Line(now - minutes * 60 * 10**9, each, LINE) for minutes in range(count, 0, -1) for each in sources
             ]

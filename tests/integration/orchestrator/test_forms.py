@@ -23,7 +23,7 @@ from orchestrator.client.login.addresses import parse_address
 from orchestrator.client.login.connection import find_port
 from orchestrator.console.access.__main__ import LIMITS
 from orchestrator.console.access.gate import Gate
-from orchestrator.console.access.managers import Managers
+from orchestrator.console.access.managers import ManagerEndpoints
 from orchestrator.console.guard import Guard
 from orchestrator.console.site import Site
 from tests.integration.orchestrator.users.conftest import Swarm as RealSwarm
@@ -143,7 +143,7 @@ def test_a_double_click_logs_in_and_a_page_ends_with_its_rights(
     found, options = find_port(invitation)
     addresses = [f"127.0.0.1:{options.cluster_port}"]
     gate = Gate(
-        Managers(ConsoleSettings("console.test", addresses, real.second.enrolment, found.ca_pem.decode())),
+        ManagerEndpoints(ConsoleSettings("console.test", addresses, real.second.enrolment, found.ca_pem.decode())),
         SystemClock(),
     )
 

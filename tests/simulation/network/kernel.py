@@ -23,7 +23,7 @@ from agent.network.bridge import plane as bridge_plane
 from agent.network.container import calls, interfaces, rules, sandboxes
 from agent.network.host import devices, port_claims, verification
 from agent.network.kernel import conntrack, iproute, namespaces
-from agent.network.kernel.ruleset import Table, difference, replacement
+from agent.network.kernel.ruleset import NftTable, difference, replacement
 from agent.network.layout import belongs_to_swarm, port_alias
 from agent.network.mesh import devices as mesh_devices
 from agent.network.mesh import direct, keys, namespace, path_mtu
@@ -72,7 +72,7 @@ def after_commands(before: dict, commands: str) -> dict:
     return tables
 
 
-def installed(*tables: Table) -> dict:
+def installed(*tables: NftTable) -> dict:
     return after_commands({}, "".join(map(replacement, tables)))
 
 
@@ -270,7 +270,7 @@ class Kernel:
                 failed.remove(path)
         return failed
 
-    def compare(self, path: Path, table: Table) -> list[str]:
+    def compare(self, path: Path, table: NftTable) -> list[str]:
         return [] if installed(table).items() <= self.tables[path].items() else [f"{table.identity} was changed"]
 
 

@@ -33,7 +33,7 @@ from agent.network.host.egress import egress_rules
 from agent.network.host.forwarding import IPV4, Forwarding
 from agent.network.kernel import namespaces
 from agent.network.kernel.nft import NftContexts
-from agent.network.kernel.ruleset import Chain, Table, removal, replacement
+from agent.network.kernel.ruleset import Chain, NftTable, removal, replacement
 from agent.network.layout import ALIAS, BUILD_BRIDGE_PREFIX, BUILD_TABLE_PREFIX, DEFAULT_MTU
 from agent.network.wiring import Interface, Wiring
 
@@ -69,12 +69,12 @@ def wiring(number: int, mtu: int = DEFAULT_MTU) -> Wiring:
     return Wiring(f"build-{number}", "", (interface,))
 
 
-def host_table(number: int, egress: Egress | None = None) -> Table:
+def host_table(number: int, egress: Egress | None = None) -> NftTable:
     """Returns the host's firewall rules for a build."""
     bridge = f'"{bridge_name(number)}"'
     address = wiring(number).interfaces[0].address
     ports = ", ".join(str(port) for port in _CLUSTER_PORTS)
-    return Table(
+    return NftTable(
         "ip",
         f"{BUILD_TABLE_PREFIX}{number}",
         chains={
@@ -194,14 +194,16 @@ def _claim_number(claim: socket.socket, interfaces: set[str]) -> int:
     raise ResourceExhausted(f"{MAX_NUMBER} builds run on this host; wait until one has finished")
 
 
-def _make(tools: Tools, forwarding: Forwarding, path: Path, number: int, table: Table) -> Wiring:
+def _make(tools: Tools, forwarding: Forwarding, path: Path, number: int, table: NftTable) -> Wiring:
     wired = wiring(number, devices.underlay("").mtu or DEFAULT_MTU)
     _prepare_host(tools, forwarding, number, table, wired.interfaces[0])
     interfaces.build(tools, path, wired, {}, "".join(replacement(each) for each in task_tables(wired, {}, {})))
     return wired
 
 
-def _repair(tools: Tools, forwarding: Forwarding, path: Path, number: int, table: Table, *, wired: Wiring) -> list[str]:
+def _repair(
+    tools: Tools, forwarding: Forwarding, path: Path, number: int, table: NftTable, *, wired: Wiring
+) -> list[str]:
     (interface,) = wired.interfaces
     found = [*forwarding.differences(), *verification.wrong_sysctls()]
     found += verification.table_differences(tools.contexts, table)
@@ -215,7 +217,7 @@ def _repair(tools: Tools, forwarding: Forwarding, path: Path, number: int, table
     return found
 
 
-def _prepare_host(tools: Tools, forwarding: Forwarding, number: int, table: Table, interface: Interface) -> None:
+def _prepare_host(tools: Tools, forwarding: Forwarding, number: int, table: NftTable, interface: Interface) -> None:
     forwarding.enable(IPV4)
     devices.unfilter_our_bridges()
     devices.provide_bridge(

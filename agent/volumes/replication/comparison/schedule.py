@@ -40,7 +40,7 @@ CHECK_INTERVAL = 60.0  # seconds until an idle node looks for a comparison that 
 NEVER = float("inf")
 
 
-class Job(Protocol):
+class ComparisonJob(Protocol):
     """A comparison of a copy, or of a leftover."""
 
     volume: str
@@ -70,8 +70,8 @@ class Comparisons:
     def __post_init__(self) -> None:
         self._copies: dict[str, dict[str, Comparison]] = {}  # by the ids of the volume and of the copy's node
         self._volumes: Mapping[str, Volume] = {}  # by id
-        self._leftovers: dict[str, tuple[object, Job]] = {}  # by name, each with the state that it is about
-        self._failures: WeakKeyDictionary[Job, _Failure] = WeakKeyDictionary()
+        self._leftovers: dict[str, tuple[object, ComparisonJob]] = {}  # by name, each with the state that it is about
+        self._failures: WeakKeyDictionary[ComparisonJob, _Failure] = WeakKeyDictionary()
         self._wake = Pulse()
 
     # ---------------------------------------------------------------------------------------------------------- copies
@@ -201,7 +201,7 @@ class Comparisons:
                 await self._work_on(job)
             self.changed()
 
-    async def _work_on(self, job: Job) -> None:
+    async def _work_on(self, job: ComparisonJob) -> None:
         async with aclosing(job.steps()) as steps:
             began = self.clock.monotonic()
             async for _ in steps:
@@ -213,19 +213,19 @@ class Comparisons:
                     return
                 began = self.clock.monotonic()
 
-    def _next(self) -> Job | None:
+    def _next(self) -> ComparisonJob | None:
         staying = (id_ for id_, each in self._volumes.items() if not each.home.HasField("leaving_since"))
-        jobs: list[Job] = [job for _, job in self._leftovers.values()]
+        jobs: list[ComparisonJob] = [job for _, job in self._leftovers.values()]
         jobs += (each for id_ in staying for each in self._copies.get(id_, {}).values())
         now = self.clock.monotonic()
         ready = (each for each in jobs if self._retry_at(each) <= now and each.has_work())
         return max(ready, key=lambda each: each.is_urgent, default=None)
 
-    def _retry_at(self, job: Job) -> float:
+    def _retry_at(self, job: ComparisonJob) -> float:
         return self._failures[job].retry_at if job in self._failures else -NEVER
 
     @asynccontextmanager
-    async def _noting_failure(self, job: Job) -> AsyncIterator[None]:
+    async def _noting_failure(self, job: ComparisonJob) -> AsyncIterator[None]:
         try:
             yield
         except (SwarmError, OSError, RuntimeError) as error:  # the last if the host has no thread left

@@ -52,7 +52,7 @@ def forward_ports(
     node: str = "",
 ) -> None:
     """Forwards each pair of a local and a remote port. `announcement` gets the local HOST:PORT and the remote port."""
-    from swarm.identity.authorization import authorize, is_member
+    from swarm.identity.authorization import authorize, is_team_member
     from swarm.v1 import inside_pb2 as inside
 
     # Fails now for a viewer, or if no such task runs, not only at the first connection.
@@ -61,7 +61,7 @@ def forward_ports(
     opening = inside.Opening(reference=target)
     managers = session_caller(session(context), opening, node)
     found = managers.call(lambda stub: stub.Look, inside.LookRequest(references=[opening.reference]))
-    if is_member(peer):
+    if is_team_member(peer):
         _check_deploys(session(context), peer, [task.task_name for task in found.tasks])
     slots = threading.Semaphore(MAX_CONNECTIONS)
     with selectors.DefaultSelector() as waiting:

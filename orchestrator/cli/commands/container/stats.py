@@ -17,7 +17,7 @@ from orchestrator.cli import completion
 from orchestrator.cli.container_host import ContainerHost, check_running, container_named
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
-from orchestrator.cli.formatting.records import Record
+from orchestrator.cli.formatting.records import TemplateRecord
 from orchestrator.cli.invocation import ContainerOrTask, OnNode, session
 from orchestrator.cli.objects.like_docker import docker_rows
 from orchestrator.cli.progress.all_nodes import answers
@@ -218,7 +218,7 @@ def rows(before: Iterable[inside.TaskUsage], now: Iterable[inside.TaskUsage]) ->
 
 def records(
     before: Iterable[inside.TaskUsage], now: Iterable[inside.TaskUsage], as_typed: Mapping[str, str]
-) -> list[Record]:
+) -> list[TemplateRecord]:
     """The rows with Docker's field names, for templates and JSON."""
     tasks = sorted(now, key=lambda task: task.task_name)
     found = []
@@ -229,7 +229,9 @@ def records(
             "Container": as_typed.get(task.task_id, identity),
             **dict(zip(FIELDS, row, strict=True)),
         }
-        found.append(Record({**fields, "MemUsage": docker_rows.memory_usage(task.memory_bytes, task.memory_limit)}))
+        found.append(
+            TemplateRecord({**fields, "MemUsage": docker_rows.memory_usage(task.memory_bytes, task.memory_limit)})
+        )
     return found
 
 

@@ -11,7 +11,7 @@ from typing import Annotated
 import typer
 from swarm.basics.clock import rfc3339_fixed
 from swarm.basics.errors import Unavailable
-from swarm.rules.log_lines import Line, Source, grep_filter
+from swarm.rules.log_lines import Line, LineSource, grep_filter
 from swarm.rules.long_lines import whole_lines
 from swarm.specs.syntax.quantities import count
 from swarm.text.escaping import visible, visible_output
@@ -166,7 +166,7 @@ class Printer:
         self._colour = colour
         self._colours: dict[str, int] = {}
         self._width = 0
-        self._prefixes: dict[Source, str] = {}
+        self._prefixes: dict[LineSource, str] = {}
 
     def show(self, line: Line) -> None:
         stdout, stderr = sys.stdout, sys.stderr
@@ -184,7 +184,7 @@ class Printer:
         if self._options.follow or self._options.sort is False or stream is stderr:
             stream.flush()
 
-    def _prefix(self, source: Source) -> str:
+    def _prefix(self, source: LineSource) -> str:
         if self._options.raw:
             return ""
         if source not in self._prefixes:
@@ -199,7 +199,7 @@ class Printer:
             self._prefixes[source] = f"{padded} | "
         return self._prefixes[source]
 
-    def _label(self, source: Source) -> str:
+    def _label(self, source: LineSource) -> str:
         options = self._options
         identity = source.task_id if options.no_trunc else source.task_id[:12]
         if options.no_resolve:

@@ -19,7 +19,7 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import BackupPlan
 
-from orchestrator.cli.commands.system.acceptance.results import Outcome, explanations, rows, totals
+from orchestrator.cli.commands.system.acceptance.results import CheckOutcome, explanations, rows, totals
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.findings import EXIT_PROBLEMS, finding_lines, text_width
 from orchestrator.cli.formatting.messages import as_json
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 TIMEOUT = 90.0  # seconds
 STEP_TIMEOUTS = (5, 3600)  # seconds; the least and the most
 COLUMNS = ("NODE", "CHECK", "PROBLEM", "ADVICE")
-_STYLES = {Outcome.PASSED: "green", Outcome.FAILED: "red", Outcome.NOT_CHECKED: "yellow"}
+_STYLES = {CheckOutcome.PASSED: "green", CheckOutcome.FAILED: "red", CheckOutcome.NOT_CHECKED: "yellow"}
 
 
 def _option(flag: str, metavar: str, text: str, **limits: Any) -> Any:
@@ -172,7 +172,7 @@ def _run_full(context: typer.Context, request: system.DiagnoseRequest, options: 
         )  # fmt: skip
     for line in textwrap.wrap(" ".join(notes), text_width(), break_on_hyphens=False):
         output.note(line)
-    if any(each.outcome != Outcome.PASSED for each in results):
+    if any(each.outcome != CheckOutcome.PASSED for each in results):
         raise typer.Exit(EXIT_PROBLEMS)
 
 

@@ -24,7 +24,7 @@ from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.lockout import lockout_warnings
 from orchestrator.client.objects import list_objects
 from orchestrator.client.users import list_access
-from orchestrator.wording.users import TEAM, change_teams, rights_of, standing_of
+from orchestrator.wording.users import TEAM, change_teams, login_status_of, rights_of
 
 _TEAMS = completion.names_of("team")
 
@@ -132,10 +132,14 @@ def ls(context: typer.Context, filter_: FilterFlag = None, *, options: output.Sw
     now = time.time()
 
     def access(user: User) -> Cell:
-        standing = standing_of(user, by_id, now)
+        standing = login_status_of(user, by_id, now)
         return Cell(standing.ways, "red" if standing.is_locked_out else "")
 
-    columns = {"RIGHTS": _rights, "ACCESS": access, "LAST LOGIN": lambda user: standing_of(user, by_id, now).last_login}
+    columns = {
+        "RIGHTS": _rights,
+        "ACCESS": access,
+        "LAST LOGIN": lambda user: login_status_of(user, by_id, now).last_login,
+    }
     LoginCommands("user", columns).print_list(users, options)
 
 

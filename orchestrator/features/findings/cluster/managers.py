@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import some_of
-from swarm.rpc.silence import Silence
+from swarm.rpc.silence import SilenceCause
 from swarm.rules.task_causes import why_unfit
 from swarm.text.advice import quotation, swarmctl
 from swarm.v1 import types_pb2 as types
@@ -68,7 +68,7 @@ def has_expired(node: types.Node, now: float) -> bool:
     return 0 < seconds_of(node.description.certificate_expires_at) <= now
 
 
-def way_back(node: types.Node | None, now: float, silence: Silence | None = None) -> str:
+def way_back(node: types.Node | None, now: float, silence: SilenceCause | None = None) -> str:
     """The advice for a node that does not answer."""
     if silence:
         return advice_for(silence)

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from swarm.basics.clock import is_ahead, seconds_of
 from swarm.basics.names import DISK_FULL, MEMORY_RAN_OUT, NO_MEMORY_RESERVE
-from swarm.rpc.silence import Silence
+from swarm.rpc.silence import SilenceCause
 from swarm.rules.task_causes import has_left, has_only_lost_tunnels, is_out_of_service
 from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
@@ -72,7 +72,7 @@ def _of_node(snapshot: Snapshot, observed: Observed, node: types.Node) -> Iterat
         )
 
 
-def node_state(snapshot: Snapshot, node: types.Node, now: float, silence: Silence | None = None) -> Finding | None:
+def node_state(snapshot: Snapshot, node: types.Node, now: float, silence: SilenceCause | None = None) -> Finding | None:
     """Whether the node is down, has left, has not connected yet, or is cloned."""
     name, message = node_name(node), node.status.message
     severity, since = WARNING, seconds_of(node.status.since)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarm.basics.names import AGENT_PORT
 from swarm.network.addresses import join_address
-from swarm.rpc.silence import Silence
+from swarm.rpc.silence import SilenceCause
 from swarm.rules.task_causes import has_left, is_out_of_service
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 
@@ -21,5 +21,5 @@ def is_unheard(node: Node) -> bool:
     return node.status.state == NODE_STATE_DOWN and not is_out_of_service(node)
 
 
-def advice_for(silence: Silence) -> str:
+def advice_for(silence: SilenceCause) -> str:
     return ": ".join(silence.explained("that host", "this manager"))

@@ -8,13 +8,13 @@ from urllib.parse import parse_qsl, urlencode
 
 import pytest
 from swarm.basics.clock import SystemClock
-from swarm.http.messages import Document, Pairs, Request, sent
+from swarm.http.messages import Document, MultiMap, Request, sent
 from swarm.specs.https.console import ConsoleSettings
 
 from orchestrator.client.login.addresses import parse_address
 from orchestrator.client.login.connection import find_port
 from orchestrator.console.access.gate import Gate
-from orchestrator.console.access.managers import Managers
+from orchestrator.console.access.managers import ManagerEndpoints
 from tests.integration.orchestrator.users.conftest import Swarm, two_managers
 from tests.support.confirmations import fields_of, text
 from tests.support.laptop import Laptop
@@ -30,7 +30,7 @@ class Browser:
     def __init__(self, swarm: Swarm) -> None:
         port, options = find_port(parse_address(swarm.address("address")))
         addresses = [f"127.0.0.1:{options.cluster_port}"]
-        self.managers = Managers(
+        self.managers = ManagerEndpoints(
             ConsoleSettings("console.test", addresses, swarm.second.enrolment, port.ca_pem.decode())
         )
         self.swarm, self.cookie = swarm, ""
@@ -39,11 +39,11 @@ class Browser:
 
     async def send(self, link: str, form: dict[str, str] | None = None) -> Document:
         path, _, query = link.partition("?")
-        headers, body = Pairs({**self.headers, "cookie": self.cookie}), sent(urlencode(form or {}).encode())
+        headers, body = MultiMap({**self.headers, "cookie": self.cookie}), sent(urlencode(form or {}).encode())
         gate = Gate(self.managers, SystemClock())
         self.gates.append(gate)
         response = await gate.handle(
-            Request("GET" if form is None else "POST", f"/{path}", Pairs(parse_qsl(query)), headers, body)
+            Request("GET" if form is None else "POST", f"/{path}", MultiMap(parse_qsl(query)), headers, body)
         )
         for cookie in response.cookies:
             self.cookie = cookie.partition(";")[0]

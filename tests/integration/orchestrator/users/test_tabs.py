@@ -12,7 +12,7 @@ from urllib.parse import parse_qsl, urljoin, urlsplit
 
 import pytest
 from swarm.basics.clock import SystemClock
-from swarm.http.messages import Pairs, Request
+from swarm.http.messages import MultiMap, Request
 from swarm.specs.https.console import SITE_COOKIE, SITE_LOGIN_PATH, ConsoleSettings
 
 from orchestrator.client.login.addresses import parse_address
@@ -20,7 +20,7 @@ from orchestrator.client.login.connection import find_port
 from orchestrator.console.access.browsers import SESSION_COOKIE
 from orchestrator.console.access.gate import Gate
 from orchestrator.console.access.login import MAX_ATTEMPT_BYTES, MAX_ATTEMPTS
-from orchestrator.console.access.managers import Managers
+from orchestrator.console.access.managers import ManagerEndpoints
 from tests.integration.orchestrator.users.conftest import Swarm
 from tests.support import providers
 from tests.support.laptop import TIMEOUT
@@ -46,7 +46,9 @@ class Browser:
         headers = {"host": parts.netloc, "cookie": "; ".join(f"{name}={value}" for name, value in jar.items())}
         headers["x-real-ip"] = self.address
         await asyncio.sleep(0)  # tabs that begin together all send their requests before one gets a response
-        response = await self.gate.handle(Request("GET", parts.path, Pairs(parse_qsl(parts.query)), Pairs(headers)))
+        response = await self.gate.handle(
+            Request("GET", parts.path, MultiMap(parse_qsl(parts.query)), MultiMap(headers))
+        )
         for cookie in response.cookies:
             name, _, value = cookie.partition(";")[0].partition("=")
             jar[name] = value
@@ -85,11 +87,11 @@ def settings(swarm: Swarm) -> Iterator[ConsoleSettings]:
 
 @pytest.fixture
 async def browser(settings: ConsoleSettings) -> AsyncIterator[Browser]:
-    managers = Managers(settings)
+    managers = ManagerEndpoints(settings)
     made = Browser(Gate(managers, SystemClock()))
     yield made
     cookie = f"{SESSION_COOKIE}={made.cookies[CONSOLE].get(SESSION_COOKIE, '')}"
-    if session := await made.gate.sessions.of(Request("GET", "/", headers=Pairs({"cookie": cookie}))):
+    if session := await made.gate.sessions.of(Request("GET", "/", headers=MultiMap({"cookie": cookie}))):
         await session.close()
     await managers.anonymous.close()
 

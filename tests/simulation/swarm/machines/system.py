@@ -142,7 +142,7 @@ def _connections(net):
             raise failover.NoListener(f"{endpoint.address}: {error}") from error
 
     yield probe.Probe, partial(network.Probe, net)
-    yield silence.examine, lambda address, clock: asyncio.sleep(0, silence.Silence())
+    yield silence.examine, lambda address, clock: asyncio.sleep(0, silence.SilenceCause())
     yield caller._probe, partial(block, check_listener)
 
 

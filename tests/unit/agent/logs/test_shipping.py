@@ -19,13 +19,13 @@ import pytest
 from agent.logs.fluentd import Fluentd
 from agent.logs.fluentd import record as fluentd_record
 from agent.logs.journald import Journald, entry
-from agent.logs.origin import Origin
+from agent.logs.origin import LogOrigin
 from agent.logs.reading import LogLine
 from agent.logs.shipping import LogDestination, ship
 from agent.logs.syslog import Syslog, message
 from tests.support.waiting import until
 
-ORIGIN = Origin("0123456789abcdef", "web.1.0123456789abcdef", "nginx:1", "web", {"zone": "a"})
+ORIGIN = LogOrigin("0123456789abcdef", "web.1.0123456789abcdef", "nginx:1", "web", {"zone": "a"})
 TIME = "2026-01-31T12:00:00.123456789+00:00"
 
 

@@ -18,7 +18,7 @@ from agent.network.container import interfaces
 from agent.network.dns.client import ResolverClient
 from agent.network.host import devices, verification
 from agent.network.kernel import namespaces
-from agent.network.kernel.ruleset import Table
+from agent.network.kernel.ruleset import NftTable
 from agent.network.overlay_plan import HostChanges, HostState
 from agent.network.plane import LinuxDataPlane
 from agent.network.wiring import Wiring
@@ -188,7 +188,7 @@ async def test_a_flush_during_a_comparison_is_reported_in_full(tmp_path: Path, m
     plane = plane_on(Kernel(), tmp_path, monkeypatch)
     compared: list[str] = []
 
-    def flushed_after_the_first(contexts: Any, table: Table) -> list[str]:
+    def flushed_after_the_first(contexts: Any, table: NftTable) -> list[str]:
         compared.append(table.name)
         return [f"{table.name} is gone"] if len(compared) > 1 else []
 

@@ -13,7 +13,7 @@ from swarm.v1 import types_pb2 as types
 from agent.network.container.rules import BridgeMacs, Rules, balancing, port_mappings, task_tables
 from agent.network.host.rules import host_table, published_ports
 from agent.network.incremental import ShardedDict
-from agent.network.kernel.ruleset import Table
+from agent.network.kernel.ruleset import NftTable
 from agent.network.layout import node_zone
 from agent.network.view import HostPort, NetworkView
 from agent.network.wiring import Wiring, wire
@@ -39,7 +39,7 @@ def _wiring(seen: NetworkView, task: str = "t1", *networks: types.Network) -> Wi
     return wire(task, [attachment(one, addresses[one.id]) for one in chosen], realised(seen), hostname="h")
 
 
-def _tables(seen: NetworkView, wiring: Wiring) -> tuple[Table, ...]:
+def _tables(seen: NetworkView, wiring: Wiring) -> tuple[NftTable, ...]:
     return task_tables(wiring, balancing(seen), BridgeMacs()(seen))
 
 

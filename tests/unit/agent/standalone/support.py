@@ -22,7 +22,7 @@ from agent.logs.archive import LogArchive
 from agent.logs.retention import Retention
 from agent.network.bridge.networks import StandaloneAttachment
 from agent.network.interface import ContainerNetwork
-from agent.runtime.interface import ContainerSettings, ContainerState, Streams
+from agent.runtime.interface import AttachmentFiles, ContainerSettings, ContainerState
 from agent.runtime.spec.document import HostFacts
 from agent.runtime.spec.dry_run import dry_run
 from agent.services.containers import NodeContainersService
@@ -67,8 +67,8 @@ class Runtime(FakeRuntime):
         self.held[settings.id].settings = settings
         return ()
 
-    def streams(self, container_id: str) -> Streams:
-        return Streams(Path("/run") / container_id / "attach", Path("/run") / container_id / "ctl")
+    def streams(self, container_id: str) -> AttachmentFiles:
+        return AttachmentFiles(Path("/run") / container_id / "attach", Path("/run") / container_id / "ctl")
 
 
 class Images(FakeImages):

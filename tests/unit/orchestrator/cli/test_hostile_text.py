@@ -9,7 +9,7 @@ import sys
 from collections.abc import Iterator
 
 import pytest
-from swarm.rules.log_lines import Line, Source
+from swarm.rules.log_lines import Line, LineSource
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -98,7 +98,7 @@ class Stream(io.StringIO):
 
 def test_logs_are_raw_only_in_files_and_pipes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TERM", "xterm")
-    source = Source("t", "web.1", "n", f"h{EVIL}")
+    source = LineSource("t", "web.1", "n", f"h{EVIL}")
     text = f"\x1b[31mred {EVIL}".encode()
     streams = Stream(False), Stream(True)
     monkeypatch.setattr(sys, "stdout", streams[0])

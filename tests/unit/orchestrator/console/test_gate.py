@@ -7,13 +7,13 @@ from urllib.parse import urljoin, urlsplit
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from swarm.http.messages import Pairs, Request
+from swarm.http.messages import MultiMap, Request
 from swarm.specs.https.console import ConsoleSettings
 
 from orchestrator.console.access.browsers import ATTEMPTS_AT_ONCE, SESSION_COOKIE, cookie_of, local_path
 from orchestrator.console.access.gate import Gate
 from orchestrator.console.access.login import ATTEMPT_COOKIE
-from orchestrator.console.access.managers import Managers
+from orchestrator.console.access.managers import ManagerEndpoints
 from tests.support.clock import ManualClock
 
 OWN = "https://console.test"
@@ -21,12 +21,12 @@ OWN = "https://console.test"
 
 @pytest.fixture
 def gate() -> Gate:
-    return Gate(Managers(ConsoleSettings("console.test", [], 0, "")), ManualClock())
+    return Gate(ManagerEndpoints(ConsoleSettings("console.test", [], 0, "")), ManualClock())
 
 
 async def status(gate: Gate, method: str, path: str, query: dict[str, str] | None = None, **headers: str) -> int:
     named = {name.replace("_", "-"): value for name, value in {"host": "console.test", **headers}.items()}
-    return int((await gate.handle(Request(method, path, Pairs(query or {}), Pairs(named)))).status[:3])
+    return int((await gate.handle(Request(method, path, MultiMap(query or {}), MultiMap(named)))).status[:3])
 
 
 @pytest.mark.parametrize("origin", [{}, *({"origin": one} for one in ("null", "http://console.test", f"{OWN}:8443"))])
@@ -66,5 +66,5 @@ def test_a_login_leads_back_to_the_same_site(text: str) -> None:
 @pytest.mark.slow
 @given(st.text(max_size=12))
 def test_other_cookies_do_not_hide_ours(other: str) -> None:
-    headers = Pairs({"cookie": f"\xa0{SESSION_COOKIE}=theirs; {other}; {SESSION_COOKIE}=ours"})
+    headers = MultiMap({"cookie": f"\xa0{SESSION_COOKIE}=theirs; {other}; {SESSION_COOKIE}=ours"})
     assert cookie_of(Request("GET", "/", headers=headers), SESSION_COOKIE) == "ours"

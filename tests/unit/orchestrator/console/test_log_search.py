@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from swarm.basics.errors import InvalidArgument
-from swarm.rules.log_lines import Line, Source, grep_filter
+from swarm.rules.log_lines import Line, LineSource, grep_filter
 from swarm.text.escaping import plain_line
 
 from orchestrator.console import log_search
@@ -23,7 +23,7 @@ NOW = 1_800_000_000.0  # 2027-01-15T08:00Z
 
 @given(st.binary(min_size=1) | st.text(min_size=1).map(str.encode))
 def test_the_text_that_the_page_shows_finds_its_line(text: bytes) -> None:
-    line = Line(1, Source("t", "web.1", "n"), b"a \x1b[31m" + text + b"\x1b[K b")
+    line = Line(1, LineSource("t", "web.1", "n"), b"a \x1b[31m" + text + b"\x1b[K b")
     assert grep_filter(log_request({"q": plain_line(line.text)}, NOW).grep)([line]) == [line]
 
 
@@ -36,8 +36,8 @@ def test_a_range_includes_removed_tasks_and_times_replace_it() -> None:
 
 
 def test_the_position_stays_behind_while_a_node_is_missing() -> None:
-    now, task = int(NOW * 1e9), Source("t", "web.1", "n")
-    missing = Line(0, Source("", "", "w2", notice="not reachable", missing=True), b"")
+    now, task = int(NOW * 1e9), LineSource("t", "web.1", "n")
+    missing = Line(0, LineSource("", "", "w2", notice="not reachable", missing=True), b"")
     first, later = Line(now + 1, task, b""), Line(now + 10 * OVERLAP, task, b"")
 
     def last_position(*lines: Line) -> int:
@@ -49,7 +49,7 @@ def test_the_position_stays_behind_while_a_node_is_missing() -> None:
 
 
 async def test_a_download_does_not_begin_inside_a_character(monkeypatch: pytest.MonkeyPatch) -> None:
-    lines = [Line(1, Source("t", "web.1", "n"), text) for text in ("€uro".encode()[1:], b"\xb0C")]
+    lines = [Line(1, LineSource("t", "web.1", "n"), text) for text in ("€uro".encode()[1:], b"\xb0C")]
     monkeypatch.setattr(log_search, "resumed_logs", lambda *_: iter(lines))
     file = b"".join([part async for part in log_file(Mock(), log_request({}, NOW), asyncio.to_thread)])
     assert [line.partition(b" | ")[2] for line in file.splitlines()] == ["…uro".encode(), b"\xb0C"]

@@ -13,7 +13,7 @@ from pathlib import Path
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
 import pytest
-from swarm.http.messages import Document, Pairs, Request, sent
+from swarm.http.messages import Document, MultiMap, Request, sent
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.client.objects import change_service, get_service
@@ -45,7 +45,7 @@ class Browser:
         return answer
 
     async def get(self, path: str, **query: str) -> Document:
-        return await self.handle(Request("GET", FRONT + path, Pairs(query), Pairs(self.headers)))
+        return await self.handle(Request("GET", FRONT + path, MultiMap(query), MultiMap(self.headers)))
 
     async def ask(self, **form: str) -> Document:
         """The page that follows a button."""
@@ -54,7 +54,9 @@ class Browser:
 
     async def post(self, path: str, origin: str = f"http://{HOST}", **form: str) -> Document:
         headers = {**self.headers, "origin": origin}
-        return await self.handle(Request("POST", FRONT + path, Pairs(), Pairs(headers), sent(urlencode(form).encode())))
+        return await self.handle(
+            Request("POST", FRONT + path, MultiMap(), MultiMap(headers), sent(urlencode(form).encode()))
+        )
 
 
 @pytest.fixture
@@ -97,7 +99,7 @@ async def test_the_cookie_is_for_this_dashboard_only(browser: Browser, guard: Gu
     """Browsers send cookies to all ports of a host. Another user may listen at one of them."""
     opened = await browser.open(guard.link(8080))
     assert opened.headers["Set-Cookie"] == "swarm-8080=session; Path=/place/; HttpOnly; SameSite=Strict"
-    outside = await browser.handle(Request("GET", "/", Pairs(), Pairs(browser.headers)))
+    outside = await browser.handle(Request("GET", "/", MultiMap(), MultiMap(browser.headers)))
     assert outside.status.startswith("401")
 
 

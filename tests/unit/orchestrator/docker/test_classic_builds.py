@@ -6,7 +6,7 @@ import json
 
 import pytest
 from swarm.basics.errors import SwarmError
-from swarm.http.messages import Pairs
+from swarm.http.messages import MultiMap
 from swarm.v1.builds_pb2 import BuildOptions, StepProgress
 
 from orchestrator.docker.buildkit.frontend import STORE, Export, options_of
@@ -14,7 +14,7 @@ from orchestrator.docker.classic_builds import ClassicOutput, attributes_of, bui
 
 
 def options(squash: bool = False, **query: str) -> BuildOptions:
-    return options_of(attributes_of(Pairs(query), no_cache=False, pull=True, squash=squash), Export(STORE))
+    return options_of(attributes_of(MultiMap(query), no_cache=False, pull=True, squash=squash), Export(STORE))
 
 
 def test_the_query_of_dockers_command_line() -> None:

@@ -6,7 +6,7 @@ import json
 from typing import Any, NamedTuple
 from urllib.parse import parse_qsl
 
-from swarm.http.messages import Document, Pairs, Request, sent
+from swarm.http.messages import Document, MultiMap, Request, sent
 
 from orchestrator.client.target import Endpoint
 from orchestrator.docker_api.apis import api_of_swarm
@@ -45,9 +45,9 @@ async def document(
 ) -> Document:
     path, _, rest = path.partition("?")
     content = b"" if body is None else json.dumps(body).encode()
-    pairs = Pairs([*parse_qsl(rest), *query.items()])
+    pairs = MultiMap([*parse_qsl(rest), *query.items()])
     return await api.answer(
-        Request(method, path, pairs, Pairs({"content-type": "application/json", **(headers or {})}), sent(content))
+        Request(method, path, pairs, MultiMap({"content-type": "application/json", **(headers or {})}), sent(content))
     )
 
 

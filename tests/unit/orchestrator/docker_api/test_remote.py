@@ -13,7 +13,7 @@ from swarm.v1.containers_pb2 import CreateContainerRequest
 
 from orchestrator.client.aio import resumed
 from orchestrator.client.target import Endpoint
-from orchestrator.docker_api.remote import Managers, ManagersHere, Node
+from orchestrator.docker_api.remote import LocalDaemon, Managers, ManagersHere
 from tests.unit.orchestrator.api.support import ServedApi, web
 
 
@@ -42,7 +42,7 @@ async def test_a_host_without_a_manager_says_so(tmp_path: Path) -> None:
 
             return LocalState(state="active")
 
-    node = Node(Endpoint("swarmd", str(tmp_path / "swarmd.sock")))
+    node = LocalDaemon(Endpoint("swarmd", str(tmp_path / "swarmd.sock")))
     node.__dict__["membership"] = Membership()
     with pytest.raises(NotManager, match="is not a swarm manager"):
         await ManagersHere(tmp_path / "control.sock", node).control.GetInfo(control.GetInfoRequest())
@@ -62,7 +62,7 @@ async def test_a_broken_stream_resumes_where_it_was() -> None:
 
 
 async def test_a_request_that_no_daemon_would_take_is_the_clients_mistake(tmp_path: Path) -> None:
-    node = Node(Endpoint("swarmd", str(tmp_path / "none")))
+    node = LocalDaemon(Endpoint("swarmd", str(tmp_path / "none")))
     with pytest.raises(InvalidArgument, match="at most 4194304 are allowed"):
         await node.containers.Create(CreateContainerRequest(name="x" * (5 << 20)))
     await node.caller.close()

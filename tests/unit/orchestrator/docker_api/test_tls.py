@@ -28,7 +28,7 @@ from orchestrator.core.identity.certificates import revoke_certificates
 from orchestrator.core.identity.users.credentials import DAY, new_credential
 from orchestrator.core.store import Create, Update, copy_of, kinds
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.remote import Managers, Node
+from orchestrator.docker_api.remote import LocalDaemon, Managers
 from orchestrator.docker_api.router import DockerApi, HttpRoutes, raw_stream
 from orchestrator.docker_api.tls import DEFAULT_TIMES, CheckTimes, TlsListener
 from tests.unit.orchestrator.api.support import ServedApi
@@ -120,7 +120,7 @@ async def serving(
     served.authority.root = managers.api.authority
     node, made = TlsFiles(directory / "node"), served.authority.node("n1")
     node.write(made.key, made.certificate, made.ca)
-    api = DockerApi([routes], known, Node(Endpoint("swarmd", str(directory / "none"))))
+    api = DockerApi([routes], known, LocalDaemon(Endpoint("swarmd", str(directory / "none"))))
     listener = TlsListener(HttpServer(api.answer), checker or known, node, node.ca, times)
     await listener.start(listening)
     try:

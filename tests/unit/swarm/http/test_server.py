@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from swarm.http.messages import DEFAULT, MAX_BODY_BYTES, Document, Limits, Pairs, RawStream, Request
+from swarm.http.messages import DEFAULT, MAX_BODY_BYTES, Document, Limits, MultiMap, RawStream, Request
 from swarm.http.server import HttpServer
 
 from tests.unit.swarm.http.test_listener import ask
@@ -239,7 +239,7 @@ async def raw_client(path: Path, answer: Callable[[Request], Awaitable[Document]
 
 
 def test_the_first_of_repeated_names_counts() -> None:
-    names = Pairs([("names", "a"), ("names", "b"), ("x", "c")])
+    names = MultiMap([("names", "a"), ("names", "b"), ("x", "c")])
     assert (names["names"], names.every("names"), names.every("y")) == ("a", ["a", "b"], [])
 
 

@@ -12,7 +12,7 @@ from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsMaterial
 from swarm.rpc import silence
 from swarm.rpc.servers import RpcServer
-from swarm.rpc.silence import Silence, examine
+from swarm.rpc.silence import SilenceCause, examine
 from swarm.v1.types_pb2 import NODE_ROLE_WORKER
 
 from orchestrator.core.identity.authority import RootAuthority
@@ -56,7 +56,7 @@ async def test_a_single_lost_handshake_proves_nothing(
         return await real(address, is_large=is_large)
 
     monkeypatch.setattr(silence, "_handshake", handshake)
-    assert await examine(address, SystemClock()) == Silence(loses_large_packets=losses == 2)
+    assert await examine(address, SystemClock()) == SilenceCause(loses_large_packets=losses == 2)
 
 
 @pytest.mark.parametrize("response", [b"", b"SSH-2.0-other\r\n"])

@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from swarm.rules import log_lines
-from swarm.rules.log_lines import Line, LineReader, LineWriter, Source, in_order
+from swarm.rules.log_lines import Line, LineReader, LineSource, LineWriter, in_order
 from swarm.v1 import control_pb2 as control
 
 SOURCES = [
-    Source(task, f"web.{task}", "n1", "host", stream, whole=whole)
+    LineSource(task, f"web.{task}", "n1", "host", stream, whole=whole)
     for whole in (True, False)
     for task in "ab"
     for stream in (1, 2)
@@ -21,7 +21,7 @@ LINES = st.lists(
     st.builds(
         Line,
         st.integers(1, 10**12),
-        st.sampled_from([*SOURCES, Source("", "", "n2", notice="gone", missing=True)]),
+        st.sampled_from([*SOURCES, LineSource("", "", "n2", notice="gone", missing=True)]),
         st.binary(max_size=20).map(lambda text: text.replace(b"\n", b"")),
     ),
     min_size=1,
@@ -54,12 +54,12 @@ def test_messages_stay_small(form: control.ServiceLogsRequest) -> None:
 
 @given(st.lists(st.lists(st.lists(st.integers(1, 50), min_size=1)), max_size=5))
 async def test_logs_are_merged_by_time(logs: list[list[list[int]]]) -> None:
-    async def log(batches: list[list[int]], source: Source) -> AsyncIterator[list[Line]]:
+    async def log(batches: list[list[int]], source: LineSource) -> AsyncIterator[list[Line]]:
         times = iter(sorted(at for batch in batches for at in batch))
         for batch in batches:
             yield [Line(next(times), source, b"") for _ in batch]
 
-    sources = [Source(str(number), "", "") for number in range(len(logs))]
+    sources = [LineSource(str(number), "", "") for number in range(len(logs))]
     merged = [
         line async for batch in in_order([log(*one) for one in zip(logs, sources, strict=True)]) for line in batch
     ]

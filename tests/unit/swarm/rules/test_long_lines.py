@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 from swarm.rules import long_lines
-from swarm.rules.log_lines import Line, Source
+from swarm.rules.log_lines import Line, LineSource
 from swarm.rules.long_lines import PIECE_BYTES, whole_lines
 
 TEXT = ("€" * PIECE_BYTES + "end").encode()
 
 
 def line(text: bytes, task: str = "a", *, whole: bool = True) -> Line:
-    return Line(1, Source(task, task, "n", whole=whole), text)
+    return Line(1, LineSource(task, task, "n", whole=whole), text)
 
 
 def pieces() -> list[Line]:

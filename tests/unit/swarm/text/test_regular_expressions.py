@@ -7,11 +7,11 @@ import sys
 
 import pytest
 from swarm.basics.errors import InvalidArgument
-from swarm.rules.log_lines import Line, Source, grep_filter
+from swarm.rules.log_lines import Line, LineSource, grep_filter
 
 
 def test_an_expression_that_backtracks_elsewhere_finishes() -> None:
-    line = Line(1, Source("t", "web.1", "n"), b"a" * 100_000 + b"b")
+    line = Line(1, LineSource("t", "web.1", "n"), b"a" * 100_000 + b"b")
     assert grep_filter("(a+)+$")([line]) == []
 
 

@@ -17,7 +17,7 @@ from swarm.v1.types_pb2 import (
     Node,
 )
 
-from orchestrator.cli.commands.system.acceptance.results import SWARM, Check, Outcome, Problem
+from orchestrator.cli.commands.system.acceptance.results import SWARM, Check, CheckOutcome, Problem
 from orchestrator.wording.objects import name_of
 
 SAMPLE = 10  # nodes
@@ -121,8 +121,8 @@ def obstacle(node: Node) -> Problem | None:
     if node.status.cause == NODE_CAUSE_UNFIT:
         return Problem(f"the node is unfit: {node.status.message}", "`swarmctl status` has the remedy")
     if node.status.state != NODE_STATE_READY:
-        return Problem("the node is down", "start its host and swarmd, or remove the node", Outcome.NOT_CHECKED)
+        return Problem("the node is down", "start its host and swarmd, or remove the node", CheckOutcome.NOT_CHECKED)
     if node.spec.availability in (AVAILABILITY_DRAIN, AVAILABILITY_PAUSE):
         advice = f"name only other nodes, or: swarmctl node update --availability active {node.id}"
-        return Problem("the node is drained or paused", advice, Outcome.NOT_CHECKED)
+        return Problem("the node is drained or paused", advice, CheckOutcome.NOT_CHECKED)
     return None

@@ -35,7 +35,7 @@ class Check(StrEnum):
     CLEAN_UP = "clean-up"
 
 
-class Outcome(StrEnum):
+class CheckOutcome(StrEnum):
     PASSED = "passed"
     FAILED = "failed"
     NOT_CHECKED = "not checked"
@@ -48,7 +48,7 @@ SWARM = ""  # in place of a node, for the checks that run once
 class CheckResult:
     check: Check
     node: str
-    outcome: Outcome
+    outcome: CheckOutcome
     problem: str = ""  # empty if it passed, or if the result of another check explains it
     advice: str = ""
 
@@ -56,7 +56,7 @@ class CheckResult:
 class Problem(Exception):
     """Ends a check."""
 
-    def __init__(self, problem: str, advice: str = "", outcome: Outcome = Outcome.FAILED) -> None:
+    def __init__(self, problem: str, advice: str = "", outcome: CheckOutcome = CheckOutcome.FAILED) -> None:
         super().__init__(problem)
         self.advice, self.outcome = advice, outcome
 
@@ -64,17 +64,21 @@ class Problem(Exception):
 def completed(results: Sequence[CheckResult], planned: Iterable[tuple[Check, str]]) -> list[CheckResult]:
     """Adds the planned checks that never ran, and sorts all. A check that ran twice must have passed twice."""
     missing = set(planned) - {(each.check, each.node) for each in results}
-    skipped = [CheckResult(check, node, Outcome.NOT_CHECKED) for check, node in missing]
-    spoiled = {CheckResult(each.check, each.node, Outcome.PASSED) for each in results if each.outcome != Outcome.PASSED}
+    skipped = [CheckResult(check, node, CheckOutcome.NOT_CHECKED) for check, node in missing]
+    spoiled = {
+        CheckResult(each.check, each.node, CheckOutcome.PASSED)
+        for each in results
+        if each.outcome != CheckOutcome.PASSED
+    }
     kept = [each for each in dict.fromkeys(results) if each not in spoiled]
     return sorted([*kept, *skipped], key=lambda each: (list(Check).index(each.check), each.node))
 
 
-def rows(results: Sequence[CheckResult]) -> Iterator[tuple[str, Outcome, str]]:
+def rows(results: Sequence[CheckResult]) -> Iterator[tuple[str, CheckOutcome, str]]:
     """For each check: its worst outcome, and the nodes that have it."""
     for check in dict.fromkeys(each.check for each in results):
-        nodes: dict[Outcome, list[str]] = {}
-        for outcome in (Outcome.FAILED, Outcome.NOT_CHECKED, Outcome.PASSED):
+        nodes: dict[CheckOutcome, list[str]] = {}
+        for outcome in (CheckOutcome.FAILED, CheckOutcome.NOT_CHECKED, CheckOutcome.PASSED):
             if names := {each.node for each in results if (each.check, each.outcome) == (check, outcome)}:
                 nodes[outcome] = sorted(names)
         worst, *others = nodes
@@ -84,16 +88,18 @@ def rows(results: Sequence[CheckResult]) -> Iterator[tuple[str, Outcome, str]]:
 
 def explanations(results: Iterable[CheckResult]) -> Iterator[Finding]:
     """Nodes with the same problem share one."""
-    nodes: dict[tuple[Check, Outcome, str, str], list[str]] = {}
+    nodes: dict[tuple[Check, CheckOutcome, str, str], list[str]] = {}
     for each in results:
         if each.problem:
             nodes.setdefault((each.check, each.outcome, each.problem, each.advice), []).append(each.node)
     for (check, outcome, problem, advice), names in nodes.items():
         where = f" on {some_of(names)}" if any(names) else ""
-        yield Finding(problem=f"{check} {outcome}{where}: {problem}", advice=advice, note=outcome != Outcome.FAILED)
+        yield Finding(
+            problem=f"{check} {outcome}{where}: {problem}", advice=advice, note=outcome != CheckOutcome.FAILED
+        )
 
 
 def totals(results: Sequence[CheckResult]) -> str:
     outcomes = [outcome for _, outcome, _ in rows(results)]
-    counts = ", ".join(f"{outcomes.count(each)} {each}" for each in Outcome if each in outcomes)
+    counts = ", ".join(f"{outcomes.count(each)} {each}" for each in CheckOutcome if each in outcomes)
     return f"{plural(len(outcomes), 'check')}: {counts}"

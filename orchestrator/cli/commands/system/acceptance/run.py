@@ -14,7 +14,7 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, Node
 
 from orchestrator.cli.commands.system.acceptance import hosts, overlay, serving, volumes
 from orchestrator.cli.commands.system.acceptance.plan import CheckPlan, Options, obstacle, sample
-from orchestrator.cli.commands.system.acceptance.results import Check, CheckResult, Outcome, completed
+from orchestrator.cli.commands.system.acceptance.results import Check, CheckOutcome, CheckResult, completed
 from orchestrator.cli.commands.system.acceptance.trial import LIFETIME, Trial
 from orchestrator.cli.images.publishing import cluster_of
 from orchestrator.client import contexts, ssh
@@ -58,9 +58,9 @@ def run_checks(client: Session, plan: CheckPlan, diagnosis: DiagnoseResponse, sa
 def _of_hosts(diagnosis: DiagnoseResponse) -> Iterator[CheckResult]:
     problems = [each for each in diagnosis.findings if not each.note]
     for each in problems:
-        yield CheckResult(Check.HOST, each.name, Outcome.FAILED, each.problem, each.advice)
+        yield CheckResult(Check.HOST, each.name, CheckOutcome.FAILED, each.problem, each.advice)
     for name in set(diagnosis.nodes) - {each.name for each in problems}:
-        yield CheckResult(Check.HOST, name, Outcome.PASSED)
+        yield CheckResult(Check.HOST, name, CheckOutcome.PASSED)
 
 
 async def _run(trial: Trial, say: Say) -> None:
@@ -73,7 +73,7 @@ async def _run(trial: Trial, say: Say) -> None:
     except SwarmError as error:
         problem = f"the managers did not take the test stack: {error}"
         for node in trial.plan.nodes:
-            trial.results.append(CheckResult(Check.START, trial.plan.label(node), Outcome.NOT_CHECKED, problem))
+            trial.results.append(CheckResult(Check.START, trial.plan.label(node), CheckOutcome.NOT_CHECKED, problem))
     else:
         try:
             await _check_all(trial, say)
@@ -95,7 +95,7 @@ async def _check_all(trial: Trial, say: Say) -> None:
     say("Sending traffic between them…")
     probes = await overlay.check_overlay(trial, [probe for probe in started if probe])
     # The rest runs on the healthiest nodes, so that one fault does not fail everything.
-    failures = [each.node for each in trial.results if each.outcome == Outcome.FAILED]
+    failures = [each.node for each in trial.results if each.outcome == CheckOutcome.FAILED]
     nodes = await _still_usable(trial, [probe.node for probe in probes])
     nodes.sort(key=lambda node: failures.count(plan.label(node)))
     say("Trying ports, routes, an update and volumes…")

@@ -21,7 +21,7 @@ from swarm.v1.system_pb2 import DiagnoseRequest
 from swarm.v1.system_pb2_grpc import SystemStub
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node
 
-from orchestrator.cli.commands.system.acceptance.results import SWARM, Check, CheckResult, Outcome, Problem
+from orchestrator.cli.commands.system.acceptance.results import SWARM, Check, CheckOutcome, CheckResult, Problem
 from orchestrator.cli.commands.system.acceptance.trial import TRANSFER, Trial
 from orchestrator.stacks.states import has_outcome, has_served
 
@@ -93,7 +93,7 @@ class TrialSite:
             port, tls = await self._open(check)
         except (Problem, SwarmError) as error:
             names = [trial.plan.label(node) for node in nodes] or [SWARM]
-            trial.results += [CheckResult(check, name, Outcome.NOT_CHECKED, str(error)) for name in names]
+            trial.results += [CheckResult(check, name, CheckOutcome.NOT_CHECKED, str(error)) for name in names]
             return []
 
         async def works(entrance: Entrance) -> bool:

@@ -22,7 +22,7 @@ from swarm.v1.node_pb2_grpc import BuildHostStub
 
 from orchestrator.cli.commands.stack.files import as_compose_file, stack_of_text
 from orchestrator.cli.commands.system.acceptance.plan import CheckPlan
-from orchestrator.cli.commands.system.acceptance.results import SWARM, Check, CheckResult, Outcome, Problem
+from orchestrator.cli.commands.system.acceptance.results import SWARM, Check, CheckOutcome, CheckResult, Problem
 from orchestrator.client.aio import AsyncCaller, Method
 from orchestrator.client.aio_exec import CommandSession
 from orchestrator.stacks.messages import as_contents
@@ -50,14 +50,14 @@ class Trial:
             result = CheckResult(check, name, problem.outcome, str(problem), problem.advice or advice)
         except DeadlineExceeded:  # its sentence would blame the manager that only forwards the call
             result = CheckResult(
-                check, name, Outcome.FAILED, "it did not finish in time; --timeout allows more", advice
+                check, name, CheckOutcome.FAILED, "it did not finish in time; --timeout allows more", advice
             )
         except SwarmError as error:
-            result = CheckResult(check, name, Outcome.FAILED, str(error), advice)
+            result = CheckResult(check, name, CheckOutcome.FAILED, str(error), advice)
         else:
-            result = CheckResult(check, name, Outcome.PASSED)
+            result = CheckResult(check, name, CheckOutcome.PASSED)
         self.results.append(result)
-        return result.outcome == Outcome.PASSED
+        return result.outcome == CheckOutcome.PASSED
 
     async def until(self, attempt: Callable[[], Awaitable[T]], timeouts: float = 1) -> T:
         """Repeats `attempt` while it raises Problem or SwarmError. Raises its last error."""

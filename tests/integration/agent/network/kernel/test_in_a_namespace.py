@@ -20,7 +20,7 @@ from agent.network.host import devices, routes, verification
 from agent.network.kernel import iproute, listeners
 from agent.network.kernel.netlink import NETLINK_NETFILTER, KernelRefused, transact
 from agent.network.kernel.nft import Nft
-from agent.network.kernel.ruleset import Table, replacement
+from agent.network.kernel.ruleset import NftTable, replacement
 from agent.network.layout import rotation
 from agent.network.overlay import probes
 from agent.network.overlay_plan import HostState, Overlay, changes
@@ -87,7 +87,7 @@ def test_netlink_messages_and_libnftables_write_the_same_virtual_ips() -> None:
         {},
     ]
 
-    def table(virtual_ips: Backends) -> Table:
+    def table(virtual_ips: Backends) -> NftTable:
         return task_tables(wiring, {"n": virtual_ips}, {})[0]
 
     nft = Nft()

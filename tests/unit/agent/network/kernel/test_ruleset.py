@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.network.kernel.ruleset import Chain, ElementSet, Table, balanced, difference, removal, replacement
+from agent.network.kernel.ruleset import Chain, ElementSet, NftTable, balanced, difference, removal, replacement
 
 
 class Model:
@@ -81,14 +81,14 @@ class Model:
         for key in listed.strip("{} ").split(", "):
             del self.sets[name][2][key]
 
-    def holds(self, table: Table) -> bool:
+    def holds(self, table: NftTable) -> bool:
         chains = {name: (chain.hook, list(chain.rules)) for name, chain in table.chains.items()}
         sets = {name: (one.kind, one.type, dict(one.elements)) for name, one in table.sets.items()}
         return self.chains == chains and self.sets == sets
 
 
 @st.composite
-def tables(draw: st.DrawFn) -> Table:
+def tables(draw: st.DrawFn) -> NftTable:
     targets = draw(st.sets(st.sampled_from(["a", "b", "c", "d"])))
     chains = {name: Chain((f"dnat to {draw(st.sampled_from(['1', '2']))}",)) for name in sorted(targets)}
     chains["hook"] = Chain(("ip daddr vmap @vips",), draw(st.sampled_from(["type nat hook output;", "type route;"])))
@@ -96,12 +96,12 @@ def tables(draw: st.DrawFn) -> Table:
     if draw(st.booleans()):
         sets["refused"] = ElementSet("set", draw(st.sampled_from(["x", "y"])), {"k": ""})
         chains["filter"] = Chain(("ip daddr @refused drop",), "type filter hook output;")
-    return Table("ip", "swarm", sets, chains)
+    return NftTable("ip", "swarm", sets, chains)
 
 
 @pytest.mark.slow
 @given(tables(), tables())
-def test_a_difference_leads_from_one_table_to_the_other(old: Table, new: Table) -> None:
+def test_a_difference_leads_from_one_table_to_the_other(old: NftTable, new: NftTable) -> None:
     model = Model()
     model.run(replacement(old))
     assert model.holds(old)
@@ -111,8 +111,8 @@ def test_a_difference_leads_from_one_table_to_the_other(old: Table, new: Table) 
 
 
 def test_a_changed_chain_does_not_touch_the_others() -> None:
-    old = Table("ip", "swarm", chains={"a": Chain(("dnat to 1",)), "b": Chain(("dnat to 2",))})
-    new = Table("ip", "swarm", chains={"a": Chain(("dnat to 1",)), "b": Chain(("dnat to 3",))})
+    old = NftTable("ip", "swarm", chains={"a": Chain(("dnat to 1",)), "b": Chain(("dnat to 2",))})
+    new = NftTable("ip", "swarm", chains={"a": Chain(("dnat to 1",)), "b": Chain(("dnat to 3",))})
     assert difference(old, new).splitlines() == [
         "add table ip swarm",
         "flush chain ip swarm b",
@@ -121,7 +121,7 @@ def test_a_changed_chain_does_not_touch_the_others() -> None:
 
 
 def test_what_is_not_known_is_replaced() -> None:
-    table = Table("ip", "swarm", chains={"a": Chain()})
+    table = NftTable("ip", "swarm", chains={"a": Chain()})
     assert difference(None, table) == replacement(table)
     assert removal(table) == "add table ip swarm\ndelete table ip swarm\n"
 

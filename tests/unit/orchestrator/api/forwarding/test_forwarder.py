@@ -28,7 +28,7 @@ from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import ControlServicer, ControlStub, add_ControlServicer_to_server
 
 from orchestrator.api.forwarding.channels import CLOSING_GRACE, PeerChannels
-from orchestrator.api.forwarding.forwarder import Forwarder, Route
+from orchestrator.api.forwarding.forwarder import Forwarder, ServedBy
 from orchestrator.core.consensus import ConsensusStatus, Leadership, Member, MemberStatus
 from tests.unit.orchestrator.api.support import as_new_field
 from tests.unit.orchestrator.core.identity.certificates import TestAuthority
@@ -144,9 +144,9 @@ class _Manager:
             add_ControlServicer_to_server,
             self.control,
             {
-                "GetInfo": Route.ANYWHERE,
-                "WatchService": Route.LEADER_RESUMED,
-                "ServiceLogs": Route.ANYWHERE_IF_FOUND if cluster.logs_anywhere else Route.LEADER,
+                "GetInfo": ServedBy.ANYWHERE,
+                "WatchService": ServedBy.LEADER_RESUMED,
+                "ServiceLogs": ServedBy.ANYWHERE_IF_FOUND if cluster.logs_anywhere else ServedBy.LEADER,
             },
         )
         self.member = Member(node_id, f"127.0.0.1:{self.server.listen_tls('127.0.0.1:0', lambda: self.tls)}")

@@ -266,9 +266,9 @@ async def test_parts_name_the_nodes_that_are_missing(monkeypatch: pytest.MonkeyP
         for node in nodes[:1:-1]:
             found((node, "late"))
 
-    coming = parts.Question(nodes, ask).parts()
+    coming = parts.NodeQuestion(nodes, ask).parts()
     first = await anext(coming)
-    assert first == parts.Part(
+    assert first == parts.AnswerBatch(
         [(nodes[0], "early")], ['node "w2" does not answer: it is down'], "w3, w4, w5 and 1 more"
     )
     proceed.set()

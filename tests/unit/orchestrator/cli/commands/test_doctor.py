@@ -9,7 +9,14 @@ from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands.system.acceptance.plan import SAMPLE, CheckPlan, Options, obstacle, sample
-from orchestrator.cli.commands.system.acceptance.results import Check, CheckResult, Outcome, completed, rows, totals
+from orchestrator.cli.commands.system.acceptance.results import (
+    Check,
+    CheckOutcome,
+    CheckResult,
+    completed,
+    rows,
+    totals,
+)
 from orchestrator.cli.commands.system.acceptance.trial import Trial
 from orchestrator.cli.commands.system.doctor import FullFlags
 
@@ -29,15 +36,15 @@ def test_a_check_that_never_ran_on_one_node_has_not_passed() -> None:
     twins = nodes(2)
     twins[1].description.hostname = "n00"
     plan = CheckPlan(Options(30), twins, twins, types.Cluster())
-    results = completed([CheckResult(Check.START, plan.label(twins[0]), Outcome.PASSED)], plan.checks())
+    results = completed([CheckResult(Check.START, plan.label(twins[0]), CheckOutcome.PASSED)], plan.checks())
     assert next(rows(results)) == ("start", "not checked", "id1 (1 passed)")
     assert totals(results) == "14 checks: 14 not checked"
 
 
 def test_a_host_that_fails_later_loses_its_pass() -> None:
     passed, failed = (
-        CheckResult(Check.HOST, "w1", Outcome.PASSED),
-        CheckResult(Check.HOST, "w1", Outcome.FAILED, "it is unfit"),
+        CheckResult(Check.HOST, "w1", CheckOutcome.PASSED),
+        CheckResult(Check.HOST, "w1", CheckOutcome.FAILED, "it is unfit"),
     )
     assert completed([passed, passed], ()) == [passed]
     assert completed([passed, failed], ()) == [failed]

@@ -12,7 +12,7 @@ from swarm.basics.errors import InvalidArgument, Unavailable
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.features.notifications import messages, webhook
-from orchestrator.features.notifications.settling import Changes
+from orchestrator.features.notifications.settling import SettledChanges
 
 
 @asynccontextmanager
@@ -84,7 +84,7 @@ def test_other_urls_are_refused(url: str) -> None:
 
 def text_of(*problems: str) -> str:
     found = [Finding(type="service", name="web", problem=problem, severity="critical") for problem in problems]
-    text: str = json.loads(messages.about("shop", Changes(found, [])))["text"]
+    text: str = json.loads(messages.about("shop", SettledChanges(found, [])))["text"]
     return text
 
 

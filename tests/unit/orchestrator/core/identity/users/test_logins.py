@@ -14,7 +14,7 @@ from orchestrator.core.identity.users.credentials import DAY, HOUR, MAX_PER_TYPE
 from orchestrator.core.identity.users.rights import MAX_BEHIND, check_rights_are_current, with_rights
 from orchestrator.core.store import Create, Remove, kinds
 from orchestrator.validation.users import check_user_name
-from orchestrator.wording.users import standing_of
+from orchestrator.wording.users import login_status_of
 from tests.unit.orchestrator.api.support import Api
 
 TRUST = JobTrust(issuer="https://ci", claims={"id": "7", "ref": "v[1]*", "protected": "true"})
@@ -89,7 +89,7 @@ async def test_lists_tell_who_can_log_in_and_who_did(api: Api) -> None:
     user = User(id=ANN.id)
 
     def standing(now: float) -> tuple[str, str]:
-        return standing_of(user, credentials.access_of_users(api.snapshot, now), now)[:2]
+        return login_status_of(user, credentials.access_of_users(api.snapshot, now), now)[:2]
 
     start = api.clock.wall()
     assert standing(start) == ("none", "-")

@@ -6,7 +6,7 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
-from swarm.rpc.silence import Silence
+from swarm.rpc.silence import SilenceCause
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.consensus import Leadership
@@ -32,9 +32,11 @@ async def watched(workers: int, *, leads: bool = True) -> tuple[list[str], dict[
         leadership=lambda: Leadership(1, "m1", is_leader=leads, ready=leads),
     )
 
-    async def examine(address: str) -> Silence:
+    async def examine(address: str) -> SilenceCause:
         called.append(address)
-        return {"m3:7946": Silence(clock_ahead=-3 * 86400), "w1:7946": Silence(True)}.get(address, Silence())
+        return {"m3:7946": SilenceCause(clock_ahead=-3 * 86400), "w1:7946": SilenceCause(True)}.get(
+            address, SilenceCause()
+        )
 
     watcher = observer.Observer(
         SimpleNamespace(snapshot=lambda: snapshot, history=EventHistory()), consensus, ManualClock(NOW)
