@@ -42,7 +42,7 @@ class SharedWatch:
     def once(self, directory: Path, *, writes: bool) -> Iterator[Callable[[], Awaitable[object]]]:
         """Yields a function that waits for the next rename in the directory, and with `writes` for any other change too.
 
-        Later changes cost nothing until the next call. If the directory cannot be watched, the function waits for POLL_PERIOD."""
+        Later changes cost nothing until the next call. If the directory cannot be watched, the wait lasts POLL_PERIOD."""
         try:
             inotify = self._instance()
             watch = inotify.add_watch(directory, _ALL_CHANGES if writes else _RENAMES)
