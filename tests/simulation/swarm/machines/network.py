@@ -333,6 +333,9 @@ class Context:
     def time_remaining(self):
         return self.call.deadline and self.call.deadline - asyncio.get_running_loop().time()
 
+    async def send_initial_metadata(self, metadata):
+        """Callers here do not wait for it."""
+
     async def write(self, response):
         self.call.respond(_coded(self.serializer, response))
 
