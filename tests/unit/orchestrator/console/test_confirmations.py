@@ -206,6 +206,8 @@ async def test_a_drain_has_the_warnings_of_its_dry_run(swarm: Swarm, sites: tupl
     assert warning in swarm.run("node drain --dry-run host1") and warning in await ask(site, "drain", "host1")
     assert f"It would now say: {warning}" in text(await answer(site, earlier))
     assert "Drain" not in swarm.run("node ls")
+    await confirm(site, "drain", "host1")
+    assert "Drain" in swarm.run("node ls")
 
 
 async def test_a_rotation_says_that_it_ends_a_canary(swarm: Swarm, sites: tuple[Site, Site]) -> None:
