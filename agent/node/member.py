@@ -18,13 +18,12 @@ from swarm.basics.clock import timestamp
 from swarm.basics.errors import NodeRemoved, ResourceExhausted, SwarmError
 from swarm.basics.names import AGENT_PORT, ENROLMENT_PORT
 from swarm.concurrency.cancellation import run_shielded
-from swarm.concurrency.pulse import Pulse
 from swarm.concurrency.retry import keep_trying
 from swarm.concurrency.supervision import Loop
 from swarm.host.logs import one_line
 from swarm.identity.peers import TlsFiles
 from swarm.network.addresses import join_address, split_address, with_default_port
-from swarm.network.mesh import HOSTS, address_in, agent_host
+from swarm.network.mesh import agent_host
 from swarm.rpc.channels import SLOW_HANDSHAKE, open_channel
 from swarm.rpc.keepalive import DEAD_PEER_TIMEOUT
 from swarm.rpc.probe import answers
@@ -33,7 +32,7 @@ from swarm.rpc.silence import examine
 from swarm.rules.task_causes import is_out_of_service
 from swarm.specs.https.console import ConsoleSettings
 from swarm.specs.https.proxies import PROXY_PORTS
-from swarm.specs.networking.ports import PortKey, conflict_messages
+from swarm.specs.networking.ports import conflict_messages
 from swarm.text.advice import swarmctl
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -46,7 +45,8 @@ from agent.logs.last_line import last_line
 from agent.network.firewall.addresses import PeerAddresses
 from agent.network.firewall.keeper import Members
 from agent.node.addresses.watch import AddressWatch
-from agent.node.description import describe, is_own
+from agent.node.agent_port import AgentPort
+from agent.node.description import describe
 from agent.node.fitness.watch import FitnessWatch
 from agent.node.host_problems import (
     MEMORY_SHORT,
@@ -61,7 +61,8 @@ from agent.node.host_problems import (
 from agent.node.memory.keeper import task_memory
 from agent.node.parts import NodeParts
 from agent.node.paths import PathWatch, Port, neighbour_ports
-from agent.node.record import NodeFile, NodeRecord, is_unknown_manager
+from agent.node.port_conflicts import PortConflicts
+from agent.node.record import NodeFile, NodeRecord
 from agent.node.role import NodeRole
 from agent.node.routing import Routing
 from agent.node.silence import SilenceWatch
@@ -88,7 +89,6 @@ from agent.volumes.store import SwarmHooks
 
 log = logging.getLogger(__name__)
 
-PORT_CHECK_INTERVAL = 10.0  # seconds between two checks of published ports that processes of this host use
 CLOCK_CHECK_INTERVAL = 300.0  # seconds
 HOST_CHECK_INTERVAL = 2.0  # seconds between two checks of the host's disks and memory
 CONNECTIONS_CHECK_INTERVAL = 10.0  # seconds between two visits to all containers
@@ -199,11 +199,11 @@ class Member:
             parts.new_rng(),
         )
 
-        self._step_problem = self._port_problem = ""
+        self._step_problem = ""
         self.recovered = asyncio.Event()  # the tasks of an earlier agent process are adopted
         self.is_shutting_down = False
         self.is_shutdown_confirmed = False  # the managers have stored `is_shutting_down`, and replace the tasks
-        self._port_conflicts: dict[PortKey, str] = {}
+        self._port_conflicts = PortConflicts(parts, self.session.reopen)
         self._host_problems = HostProblems()
         self.defaults_level = 0  # only passed on to clients of level 10
         self._restart: asyncio.Event | None = None  # while one is announced; it is set when a manager confirms it
@@ -211,7 +211,7 @@ class Member:
         self._own_addresses = parts.addresses and AddressWatch(
             self._options, parts.addresses, lambda: self.record, self.change_record
         )
-        self._moved = Pulse()
+        self._port = AgentPort(parts, self.tls, lambda: self.record, self._register_services)
         self._announced = record.address  # in the last session
         self._writing = asyncio.Lock()  # the record
         self._paths = PathWatch(self.session.describe)
@@ -228,7 +228,7 @@ class Member:
 
     @property
     def problem(self) -> str:
-        return self._step_problem or self._port_problem
+        return self._step_problem or self._port.problem
 
     async def run(self) -> None:
         """Runs the node's part in the swarm. Raises NodeRemoved if the managers say that this node is no longer a member."""
@@ -254,9 +254,10 @@ class Member:
         exchanging = peers.in_swarm(lambda: self.session.connected_to) if peers else contextlib.nullcontext()
         try:
             async with self.volumes.in_swarm(hooks), exchanging, asyncio.TaskGroup() as group:
-                group.create_task(self._serve_agent_port())
+                group.create_task(self._port.run())
                 if not ipaddress.ip_address(self.record.listen_address).is_unspecified:
-                    group.create_task(supervisor.supervise("agent port in the mesh", self._serve_in_mesh))
+                    in_mesh = partial(self._port.run_in_mesh, lambda: bool(self.assigned.mirror.meshes))
+                    group.create_task(supervisor.supervise("agent port in the mesh", in_mesh))
                 group.create_task(supervisor.supervise("firewall", partial(self.firewall.run, self._members)))
                 group.create_task(self.role.run())
                 await self._retry_step(self._recover, SwarmError, OSError)
@@ -284,7 +285,7 @@ class Member:
             "volume leases": self._leases.run,
             "plugins": self.plugins.run,
             "driver reports": self._report_drivers,
-            "port conflicts": self._watch_ports,
+            "port conflicts": self._port_conflicts.run,
             "closed ports": self._closed_ports.run,
             "connections of teams": self._team_limits.watch_connections,
             "volumes of teams": self._team_limits.watch_volumes,
@@ -336,7 +337,7 @@ class Member:
         if (record.address, record.data_path_address) != (before.address, before.data_path_address):
             self.assigned.moved()
             self.session.reopen()  # the connection is dead, and the next hello has the new address
-            self._moved.beat()
+            self._port.moved()
         self.role.record_changed()
         try:
             await self._write_record()
@@ -373,9 +374,7 @@ class Member:
         self._volume_reporter.changed()
         self._discarder.changed()
 
-    def _listen(self, host: str) -> RpcServer | None:
-        """Opens the agent port. A node also works without it, but others cannot reach its logs and images."""
-        server = RpcServer(is_revoked=lambda peer: is_unknown_manager(peer, self.record.manager_ids))
+    def _register_services(self, server: RpcServer) -> None:
         self._add_services(server)
         copies = NodeCopiesService(
             self.volumes.copies,
@@ -386,38 +385,6 @@ class Member:
             ComparedCopies(self.volumes, self.clock),
         )
         add_NodeCopiesServicer_to_server(copies, server.server)
-        address = join_address(host, self.record.agent_port)
-        try:
-            server.listen_tls(address, self.tls.read)
-        except SwarmError as error:
-            self._port_problem = f"managers cannot reach this node's logs and images: {error}"
-            log.error("%s", self._port_problem)
-            return None
-        return server
-
-    async def _serve(self, host: str, until: Callable[[], object] = lambda: False) -> None:
-        """Keeps the agent port open at `host`. Checks `until` after each move."""
-        server = self._listen(host)
-        try:
-            if server is not None:
-                await self._parts.until_serving()
-                await run_shielded(server.start())
-            await self._moved.wait_until(until)
-        finally:
-            if server is not None:
-                await run_shielded(server.stop())
-
-    async def _serve_agent_port(self) -> None:
-        while True:
-            host = self.record.listen_address
-            await self._serve(host, until=lambda: self.record.listen_address != host)  # noqa: B023 – it is awaited here
-            self._port_problem = ""
-
-    async def _serve_in_mesh(self) -> None:
-        """Opens the agent port also at this host's address in the mesh, once it has one. Nodes behind NAT call it there."""
-        while not (self.assigned.mirror.meshes and is_own(host := address_in(HOSTS, self.record.number))):
-            await self._parts.sleep(HOST_CHECK_INTERVAL)
-        await self._serve(host)
 
     # ---------------------------------------------------------------------------------------------- session handler
 
@@ -476,24 +443,9 @@ class Member:
         generic = (*options.generic_resources, *self._cdi_devices)
         description = describe(options.hostname, record.address, record.agent_port, options.labels, generic)
         description.data_path_address = record.data_path_address
-        description.port_conflicts.extend(conflict_messages(self._port_conflicts))
+        description.port_conflicts.extend(conflict_messages(self._port_conflicts.programs))
         description.problems.extend([*self._host_problems.all(), *self._parts.supervisor.problems()])
         return description
-
-    async def _watch_ports(self) -> None:
-        """Opens a new session to report it if the set of published ports that processes of this host use has changed."""
-        while True:
-            await self._parts.sleep(PORT_CHECK_INTERVAL)
-            try:
-                conflicts = await self.data_plane.port_conflicts()
-            except SwarmError as error:
-                log.warning("%s", error)
-                continue
-            if conflicts != self._port_conflicts:
-                self._port_conflicts = conflicts
-                for (protocol, number), program in conflicts.items():
-                    log.warning("port %d/%s is not published on this node: %s uses it", number, protocol, program)
-                self.session.reopen()
 
     async def _watch_host(self) -> None:
         """Opens a new session to report it if the host's problems have changed."""

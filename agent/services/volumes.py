@@ -25,6 +25,7 @@ from swarm.v1.types_pb2 import BackupSet
 
 from agent.host.disk import disk_error, within_room
 from agent.volumes import archive
+from agent.volumes.inventory import is_empty, is_named
 from agent.volumes.replication.backups import VolumeBackups
 from agent.volumes.replication.earlier_copies import earlier_copy
 from agent.volumes.replication.freezing import Freezer, Frozen
@@ -32,7 +33,7 @@ from agent.volumes.replication.generations import activate, superseded_name
 from agent.volumes.replication.snapshots import CONTENT, snapshot
 from agent.volumes.replication.together import together
 from agent.volumes.reports import list_volumes
-from agent.volumes.store import VolumeStore, is_empty, is_named
+from agent.volumes.store import VolumeStore
 
 PROCEED_TIMEOUT = 3600.0  # seconds in which the caller of a restore stops the tasks
 

@@ -2,7 +2,7 @@
 
 If a container uses a volume that does not exist yet, `VolumeStore` creates it, fills it from the image and mounts it if it
 has options or a plugin. As in Docker, a new container also fills a volume that exists, but is empty.
-A volume is the directory STATE/volumes/NAME, and `.NAME.spec` beside it holds its options.
+Its base, `VolumeInventory`, knows where the volumes and their records are on the disk.
 
 Each volume has a lock. Creating, removing, copying or replacing a volume takes it, and containers that need it wait.
 
@@ -13,21 +13,17 @@ down.
 from __future__ import annotations
 
 import asyncio
-import os
-import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from itertools import chain, islice
 from pathlib import Path
 from typing import ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
-from google.protobuf.message import DecodeError
 from swarm.basics.clock import timestamp
-from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InUse, NotFound, ResourceExhausted
-from swarm.basics.names import DIFFERING_LABEL, FRESH_LABEL, SINGLE_WRITER_LABEL
+from swarm.basics.errors import FailedPrecondition, InUse, NotFound, ResourceExhausted
+from swarm.basics.names import FRESH_LABEL, SINGLE_WRITER_LABEL
 from swarm.concurrency.cancellation import run_shielded
 from swarm.concurrency.pulse import Pulse
 from swarm.host import durable
@@ -36,7 +32,6 @@ from swarm.host.threads import in_own_thread
 from swarm.rules.volume_versions import is_left_behind, summary
 from swarm.specs.storage.volumes import (
     binds,
-    bound_path,
     differences,
     is_directory,
     is_single_writer,
@@ -44,30 +39,25 @@ from swarm.specs.storage.volumes import (
     plugin_of,
 )
 from swarm.v1 import containers_pb2 as containers
-from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from agent.host.disk import chown_tree, exchange, remove_tree, scratch, tree_sizes
+from agent.host.disk import chown_tree, exchange, remove_tree, scratch
 from agent.host.layout import Directories
 from agent.host.mounting import unmount
 from agent.volumes.accepted import AcceptedOptions
 from agent.volumes.copies import About, CopyStore
 from agent.volumes.expected import ExpectedVolumes
 from agent.volumes.history import VersionHistory
+from agent.volumes.inventory import VolumeInventory, is_empty, is_named
 from agent.volumes.mounting import CHECK_TIMEOUT, COPY_TIMEOUT, check_same, fill, is_mounted, mount_volume
 from agent.volumes.plugins.drivers import Drivers
 from agent.volumes.plugins.mounts import Kill, PluginVolumes
-from agent.volumes.subpaths import empty_subpath, fill_subpath, has_nothing_at, release_subpaths
-from agent.volumes.uses import VolumeUses
+from agent.volumes.subpaths import empty_subpath, fill_subpath, release_subpaths
 
 RELEASE_TIMEOUT = 10.0  # for tasks that are stopping
 SHARED_PREFIX = "shared-"  # of the last part in the name of an anonymous volume that sidecars mount too
 SCRATCH = ".scratch"  # volumes that are being created or removed; emptied when swarmd starts
-JOINT_COUNT_TIMEOUT = 3.0  # seconds for the sizes of all volumes together
-MAX_EXAMINED = 10_000  # files that are examined to find the last write
-_REPORTED = re.compile(r"(?!anonymous\.|[0-9a-f]{64}$).{1,128}")  # names that users chose
 _NOT_INHERITED = (FRESH_LABEL, "com.docker.compose.", "com.docker.volume.")  # a snapshot must not pass for its volume
-_NOT_A_VOLUME = "lost+found"  # if the volumes have a separate disk
 P = ParamSpec("P")
 T = TypeVar("T")
 
@@ -85,7 +75,7 @@ class SwarmHooks:
     catch_up: Callable[[str], Awaitable[None]] = lambda name: asyncio.sleep(0)  # updates the volume's copies
 
 
-class VolumeStore(VolumeUses):
+class VolumeStore(VolumeInventory):
     """The volumes of tasks and of standalone containers. `kill` is for containers that have lost a plugin's volume."""
 
     def __init__(
@@ -101,7 +91,6 @@ class VolumeStore(VolumeUses):
         super().__init__(directories)
         self._emit = emit
         self._release_timeout = release_timeout
-        self._directory = directories.volumes
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._released = Pulse()
         self._provided: set[str] = set()  # the containers that got volumes from this process
@@ -218,30 +207,6 @@ class VolumeStore(VolumeUses):
         else:
             self._restored_marker(name).unlink(missing_ok=True)
 
-    def path(self, name: str) -> Path:
-        return self._directory / name
-
-    def plugin_of(self, name: str) -> str:
-        """The volume's plugin. Empty if the volume is local, or does not exist."""
-        return plugin_of(self._spec(name))
-
-    def bound_path(self, spec: types.VolumeSpec) -> str:
-        """The directory of the host that a mount with this spec would get, if any."""
-        return bound_path(spec if spec.options else self._spec(spec.name))
-
-    def labels(self, name: str) -> dict[str, str]:
-        return dict(self._spec(name).labels)
-
-    def created_at(self, name: str) -> float:
-        """When the volume had got the image's files, by the clock of its file system. 0 if that is not known."""
-        with suppress(FileNotFoundError):
-            return self._spec_file(name).stat().st_mtime
-        return 0.0
-
-    def is_directory(self, name: str) -> bool:
-        """False if a file server, a plugin or a path of the host has the volume's files."""
-        return is_directory(self._spec(name))
-
     def own(self) -> Sequence[About]:
         """The metadata of the volumes whose primary node is or was this one."""
         names = self._names()
@@ -266,41 +231,6 @@ class VolumeStore(VolumeUses):
     def has_provided(self, container_id: str) -> bool:
         """Whether the container got its volumes from this process."""
         return container_id in self._provided
-
-    def has_served_tasks(self, name: str) -> bool:
-        return is_named(name) and exists(self._used_file(name))
-
-    def used(self) -> list[types.UsedVolume]:
-        """The named volumes with data of their own, the last used first. Reads files."""
-        found = []
-        names = list(filter(_REPORTED.fullmatch, self._names()))
-        users = self.all_users() if names else {}
-        for name in names:
-            with suppress(OSError):  # it was removed meanwhile
-                if binds(spec := self._spec(name)):
-                    used = types.UsedVolume(name=name, used_at=timestamp(self._used_at(name)))
-                    used.differing_files = DIFFERING_LABEL in spec.labels
-                    used.by_hand = exists(self._standalone_marker(name))
-                    used.empty = all(map(self.is_standalone, users.get(name, ()))) and is_empty(self.path(name))
-                    used.in_container = any(map(self.is_standalone, users.get(name, ())))
-                    found.append(used)
-        return sorted(found, key=lambda used: (used.used_at.ToNanoseconds(), used.name), reverse=True)
-
-    def without_files(self) -> list[str]:
-        """The `used` volumes that are empty at this moment, even if tasks use them. Reads files."""
-        return [each.name for each in self.used() if is_empty(self.path(each.name))]
-
-    def has_no_files(self, name: str, subpath: str = "") -> bool:
-        """Whether the volume is a directory of this node, and has no files, or none at the subpath. Reads files."""
-        with suppress(OSError):
-            path = self.path(name)
-            return self.is_directory(name) and (is_empty(path) or (bool(subpath) and has_nothing_at(path, subpath)))
-        return False
-
-    def differing_files(self, name: str) -> list[str]:
-        """The volumes with versions of this volume's files that comparisons have set aside. Reads files."""
-        earlier = (each for each in self._names() if each.rpartition(".")[0] == name)
-        return [each for each in earlier if DIFFERING_LABEL in self._spec(each).labels]
 
     def missing(self) -> list[str]:
         """The volumes that tasks have used here, and whose files are gone. Reads files."""
@@ -361,25 +291,6 @@ class VolumeStore(VolumeUses):
         self._emit("volume", "destroy", volume.name, {"driver": driver})
 
     # ----------------------------------------------------------------------------------------------------- for users
-
-    async def listed(self, *, sizes: bool) -> Sequence[control.VolumeOnNode]:
-        """Every volume of the node. `tasks` holds ids."""
-        names = await asyncio.to_thread(self._names)
-        users = await asyncio.to_thread(self.all_users)
-        found, counted = [], await self._sizes(names) if sizes else {}
-        for name in names:
-            volume = control.VolumeOnNode(spec=self._spec(name), mountpoint=str(self.path(name)))
-            try:
-                made = self._spec_file(name) if exists(self._spec_file(name)) else self.path(name)
-                volume.created_at.CopyFrom(timestamp(made.stat().st_mtime))
-                volume.used_at.CopyFrom(timestamp(self._used_at(name)))
-            except FileNotFoundError:
-                continue  # it was removed meanwhile
-            volume.tasks.extend(users.get(name, ()))
-            if (size := counted.get(name)) is not None:
-                volume.size_bytes = size
-            found.append(volume)
-        return found
 
     async def create(self, spec: types.VolumeSpec) -> containers.LocalVolume:
         """Creates an empty volume, or returns the existing one of that name. Raises SwarmError."""
@@ -543,70 +454,12 @@ class VolumeStore(VolumeUses):
     def _lock(self, name: str) -> asyncio.Lock:
         return self._locks.setdefault(name, asyncio.Lock())
 
-    def _spec_file(self, name: str) -> Path:
-        return self._directory / f".{name}.spec"
-
-    def _used_file(self, name: str) -> Path:
-        return self._directory / f".{name}.used"
-
-    def _standalone_marker(self, name: str) -> Path:
-        return self._directory / f".{name}.by-hand"
-
-    def _restored_marker(self, name: str) -> Path:
-        return self._directory / f".{name}.restored-empty"
-
-    def _written_at(self, name: str) -> float:
-        """The last sign of use: the noted time, or a later change of a file."""
-        newest, root = 0.0, self.path(name)
-        with suppress(OSError):  # another container may remove files meanwhile
-            newest = self._used_at(name)
-            for path in chain([root], islice(root.rglob("*"), MAX_EXAMINED)):
-                newest = max(newest, path.lstat().st_ctime)
-        return newest
-
-    def _touch(self, name: str, at: float | None = None) -> None:
-        """Records that a task or a restore used the volume, by default now. The scheduler places new services by this time."""
-        if _REPORTED.fullmatch(name):
-            with suppress(OSError):  # a full disk must not keep a container from stopping
-                self._standalone_marker(name).unlink(missing_ok=True)
-                self._used_file(name).touch()
-                if at is not None:
-                    os.utime(self._used_file(name), (at, at))
-
     def _expect(self, name: str) -> None:
-        if _REPORTED.fullmatch(name) and binds(self._spec(name)):
+        if is_named(name) and binds(self._spec(name)):
             self.expected.add(name)
 
-    def _used_at(self, name: str) -> float:
-        """Earlier releases recorded less, or nothing. Raises FileNotFoundError."""
-        noted = (path for path in (self._used_file(name), self._spec_file(name)) if exists(path))
-        return next(noted, self.path(name)).stat().st_mtime
-
-    async def size(self, name: str) -> int | None:
-        """How many bytes a volume has. None if a plugin stores it, or if counting its files takes too long."""
-        if self.plugin_of(name):
-            return None
-        with suppress(DeadlineExceeded):
-            (size,) = await tree_sizes([self.path(name)])
-            return size
-        return None
-
-    async def _sizes(self, names: Sequence[str]) -> Mapping[str, int | None]:
-        """`size` of many volumes. If they take long together, each gets its own time, so that a huge one hides no other."""
-        local = [name for name in names if not self.plugin_of(name)]
-        with suppress(DeadlineExceeded):
-            sizes = await tree_sizes([self.path(name) for name in local], timeout=JOINT_COUNT_TIMEOUT, rule="apart")
-            return dict(zip(local, sizes, strict=True))
-        return {name: await self.size(name) for name in local}
-
-    def _names(self) -> list[str]:
-        if not self._directory.is_dir():
-            return []
-        names = (path.name for path in self._directory.iterdir())
-        return sorted(name for name in names if not name.startswith(".") and name != _NOT_A_VOLUME)
-
     def _has_version(self, name: str) -> bool:
-        return bool(_REPORTED.fullmatch(name) and binds(self._spec(name))) or self.history.read(name) is not None
+        return (is_named(name) and binds(self._spec(name))) or self.history.read(name) is not None
 
     def _check_same(self, wanted: types.VolumeSpec) -> None:
         """Raises FailedPrecondition. A host in no swarm ignores other options, as Docker does."""
@@ -637,18 +490,6 @@ class VolumeStore(VolumeUses):
         if self.plugin_of(name):
             await self.plugins.remove(self._spec(name), force=force)
 
-    def _spec(self, name: str) -> types.VolumeSpec:
-        """An earlier release may have written no file, or one that a power cut left empty."""
-        spec = types.VolumeSpec()
-        with suppress(FileNotFoundError, DecodeError):
-            spec = types.VolumeSpec.FromString(self._spec_file(name).read_bytes())
-        spec.name = name
-        return spec
-
-    def _write_spec(self, spec: types.VolumeSpec) -> None:
-        durable.make_directory(self._directory)
-        durable.write_atomically(self._spec_file(spec.name), spec.SerializeToString())
-
     async def _create(self, spec: types.VolumeSpec, image: Path | None, *, standalone: bool, mode: int = 0) -> None:
         if binds(spec):
             self.expected.check_new(spec.name, self.swarm.node_id)
@@ -668,7 +509,7 @@ class VolumeStore(VolumeUses):
             await run_shielded(asyncio.to_thread(self._write_spec, spec))
             if (lost := self.history.read(spec.name)) is not None and lost.version.branches:
                 self.history.forget(spec.name)  # its files were deleted, and the new ones must not pass for them
-            if standalone and _REPORTED.fullmatch(spec.name):
+            if standalone and is_named(spec.name):
                 self._standalone_marker(spec.name).touch()
             self._restored_marker(spec.name).unlink(missing_ok=True)
             content.rename(self.path(spec.name))
@@ -685,14 +526,3 @@ class VolumeStore(VolumeUses):
     async def _unmount(self, name: str) -> None:
         if is_mounted(self.path(name)) and not self.plugin_of(name):
             await asyncio.to_thread(unmount, self.path(name))  # it first writes to the file server, which may be gone
-
-
-def is_named(name: str) -> bool:
-    """Whether a user chose the name of the volume."""
-    return bool(_REPORTED.fullmatch(name))
-
-
-def is_empty(directory: Path) -> bool:
-    """Reads at most one entry. Raises OSError."""
-    with os.scandir(directory) as entries:
-        return next(entries, None) is None

@@ -30,7 +30,7 @@ from swarm.basics.names import MANAGER_PROBLEMS, MONITORING_PORT
 from swarm.concurrency.supervision import Loop, Supervisor
 from swarm.host import durable, footprint
 from swarm.host.labs import in_lab
-from swarm.identity.peers import Peer, Role, check_authority, check_not_revoked
+from swarm.identity.peers import Role
 from swarm.identity.tokens import new_secret
 from swarm.monitoring.service import MetricsService
 from swarm.network.addresses import join_address, split_address
@@ -77,9 +77,8 @@ from orchestrator.core.dispatcher.reads.service import SessionReads
 from orchestrator.core.dispatcher.service import DispatcherService
 from orchestrator.core.identity.certificates import UnlistedCertificates
 from orchestrator.core.identity.enrolment import CertificatesService, EnrolmentService
-from orchestrator.core.identity.revocation import check_history, is_demoted, is_revoked
 from orchestrator.core.identity.rotation import RotationKeeper
-from orchestrator.core.identity.users.rights import check_rights_are_current, with_rights
+from orchestrator.core.identity.users.rights import with_rights
 from orchestrator.core.queries.standby import may_serve_original
 from orchestrator.core.raft import RaftConfig, RaftNode
 from orchestrator.core.raft.admission import supported_level
@@ -102,6 +101,7 @@ from orchestrator.manager.autolock import AutoLock, NotLocked, announce_ready
 from orchestrator.manager.autoscaler import Autoscaler
 from orchestrator.manager.backups import Backups
 from orchestrator.manager.bootstrap import ClusterLost, commit_bootstrap, is_bootstrapping
+from orchestrator.manager.callers import CallerChecks
 from orchestrator.manager.clocks.agreement import ClockAgreement, ask_time
 from orchestrator.manager.clocks.certificate import keep_valid
 from orchestrator.manager.clocks.stored_times import correct_times
@@ -149,7 +149,6 @@ class Manager:
         self._member = Member(me.name, join_address(options.advertise, options.cluster_port))
         self._stop = asyncio.Event()
         self._failure: SwarmError | None = None
-        self._last_informed = 0.0
         self._recorded_term = 0
         self.store = Store()
         self.consensus = self._make_consensus()
@@ -340,15 +339,14 @@ class Manager:
 
     def _make_servers(self) -> tuple[RpcServer, RpcServer, RpcServer]:
         """The servers of the cluster port, the enrolment port and the local socket, with their services."""
+        callers = CallerChecks(self.store, self.consensus, self._unlisted, self._clock)
         cluster = RpcServer(
             audit=self._audit.add,
             hides=lambda peer, name: hides(self.store.snapshot(), peer, name),
-            is_revoked=self._is_revoked,
+            is_revoked=callers.is_revoked,
             waits_for=lambda peer: peer.is_user,  # they upload images; nodes transfer nothing to managers
             with_rights=lambda peer: with_rights(self.store.snapshot(), peer, self._clock.wall()),
-            is_demoted=lambda peer: is_demoted(
-                self.store.snapshot(), peer, self._informed_until(), leading=self.consensus.leadership().ready
-            ),
+            is_demoted=callers.is_demoted,
             call_priority=self._transactions.call_priority,
         )
         enrolment = RpcServer(anonymous=True, audit=self._audit.add)
@@ -435,25 +433,6 @@ class Manager:
 
     async def _ask_time(self, member: Member) -> float:
         return await ask_time(self._channels.to(member.address, member.node_id))
-
-    def _is_revoked(self, peer: Peer) -> bool:
-        """Whether the peer is refused. Raises HistoryCut or Unauthenticated if there is a more specific reason."""
-        snapshot, now = self.store.snapshot(), self._informed_until()
-        check_rights_are_current(peer, 0.0 if self.consensus.is_current() else self._clock.wall() - now)
-        check_not_revoked(snapshot.cluster, peer)
-        self._unlisted.notice(peer)
-        check_authority(snapshot.cluster, peer, now)
-        check_history(snapshot, peer)
-        return is_revoked(snapshot, peer, now)
-
-    def _informed_until(self) -> float:
-        """The wall time up to which this manager's state is current.
-
-        Newer certificates are trusted, because a manager that was offline does not know the current leader yet.
-        """
-        if self.consensus.is_current():
-            self._last_informed = self._clock.wall()
-        return self._last_informed
 
     def _make_feature_keeper(self) -> FeatureKeeper:
         return FeatureKeeper(

@@ -19,7 +19,8 @@ from swarm.v1 import types_pb2 as types
 
 from agent.host.disk import disk_error
 from agent.volumes.copies import About
-from agent.volumes.store import VolumeStore, is_empty
+from agent.volumes.inventory import is_empty
+from agent.volumes.store import VolumeStore
 
 SAME_AGE = 180.0  # seconds; the managers know the time of a copy without a version only roughly
 

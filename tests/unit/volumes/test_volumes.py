@@ -28,7 +28,7 @@ from swarm.v1.dispatcher_pb2 import VolumeUsers
 
 from agent.host.layout import Directories
 from agent.services.volumes import NodeVolumesService
-from agent.volumes import store
+from agent.volumes import inventory, store
 from agent.volumes.copies import About, write_about
 from agent.volumes.history import VersionHistory
 from agent.volumes.replication.freezing import Freezer
@@ -192,7 +192,7 @@ def test_a_volume_whose_files_cannot_be_counted_in_time_is_listed_and_removed(
     async def too_slow(paths: list[Path], **_: object) -> list[int]:
         raise DeadlineExceeded("`agent.host.trees` did not end within 60 s and was killed")
 
-    monkeypatch.setattr(store, "tree_sizes", too_slow)
+    monkeypatch.setattr(inventory, "tree_sizes", too_slow)
     swarm.make("w1", "mail")
     assert swarm.run("volume", "ls", "-s").output.splitlines()[1].split() == [b"local", b"mail", b"w1", b"unknown"]
     assert swarm.run("volume", "rm", "mail").output == b"mail\n"
@@ -211,7 +211,7 @@ def test_one_process_counts_all_volumes_unless_one_is_huge(swarm: Swarm, monkeyp
     def sizes() -> list[bytes]:
         return [line.split()[-1] for line in swarm.run("volume", "ls", "-s").output.splitlines()[1:]]
 
-    monkeypatch.setattr(store, "tree_sizes", count)
+    monkeypatch.setattr(inventory, "tree_sizes", count)
     swarm.make("w1", "mail")
     swarm.make("w1", "news")
     assert (sizes(), counted) == ([b"7B", b"7B"], [["mail", "news"]])

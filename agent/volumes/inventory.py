@@ -1,0 +1,207 @@
+"""Lists the volumes of this node, and reads and writes the records about them.
+
+A volume is the directory STATE/volumes/NAME. Beside it, `.NAME.spec` holds its options, and empty files note when it was last
+used and how it came to be. This module takes no locks, and changes no volume's contents: `store` does that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from itertools import chain, islice
+from pathlib import Path
+
+from google.protobuf.message import DecodeError
+from swarm.basics.clock import timestamp
+from swarm.basics.errors import DeadlineExceeded
+from swarm.basics.names import DIFFERING_LABEL
+from swarm.host import durable
+from swarm.host.paths import exists
+from swarm.specs.storage.volumes import (
+    binds,
+    bound_path,
+    is_directory,
+    plugin_of,
+)
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from agent.host.disk import tree_sizes
+from agent.host.layout import Directories
+from agent.volumes.subpaths import has_nothing_at
+from agent.volumes.uses import VolumeUses
+
+JOINT_COUNT_TIMEOUT = 3.0  # seconds for the sizes of all volumes together
+MAX_EXAMINED = 10_000  # files that are examined to find the last write
+_REPORTED = re.compile(r"(?!anonymous\.|[0-9a-f]{64}$).{1,128}")  # names that users chose
+_NOT_A_VOLUME = "lost+found"  # if the volumes have a separate disk
+
+
+class VolumeInventory(VolumeUses):
+    """The volumes on this node's disk."""
+
+    def __init__(self, directories: Directories) -> None:
+        super().__init__(directories)
+        self._directory = directories.volumes
+
+    def path(self, name: str) -> Path:
+        return self._directory / name
+
+    def plugin_of(self, name: str) -> str:
+        """The volume's plugin. Empty if the volume is local, or does not exist."""
+        return plugin_of(self._spec(name))
+
+    def bound_path(self, spec: types.VolumeSpec) -> str:
+        """The directory of the host that a mount with this spec would get, if any."""
+        return bound_path(spec if spec.options else self._spec(spec.name))
+
+    def labels(self, name: str) -> dict[str, str]:
+        return dict(self._spec(name).labels)
+
+    def created_at(self, name: str) -> float:
+        """When the volume had got the image's files, by the clock of its file system. 0 if that is not known."""
+        with suppress(FileNotFoundError):
+            return self._spec_file(name).stat().st_mtime
+        return 0.0
+
+    def is_directory(self, name: str) -> bool:
+        """False if a file server, a plugin or a path of the host has the volume's files."""
+        return is_directory(self._spec(name))
+
+    def has_served_tasks(self, name: str) -> bool:
+        return is_named(name) and exists(self._used_file(name))
+
+    def used(self) -> list[types.UsedVolume]:
+        """The named volumes with data of their own, the last used first. Reads files."""
+        found = []
+        names = list(filter(_REPORTED.fullmatch, self._names()))
+        users = self.all_users() if names else {}
+        for name in names:
+            with suppress(OSError):  # it was removed meanwhile
+                if binds(spec := self._spec(name)):
+                    used = types.UsedVolume(name=name, used_at=timestamp(self._used_at(name)))
+                    used.differing_files = DIFFERING_LABEL in spec.labels
+                    used.by_hand = exists(self._standalone_marker(name))
+                    used.empty = all(map(self.is_standalone, users.get(name, ()))) and is_empty(self.path(name))
+                    used.in_container = any(map(self.is_standalone, users.get(name, ())))
+                    found.append(used)
+        return sorted(found, key=lambda used: (used.used_at.ToNanoseconds(), used.name), reverse=True)
+
+    def without_files(self) -> list[str]:
+        """The `used` volumes that are empty at this moment, even if tasks use them. Reads files."""
+        return [each.name for each in self.used() if is_empty(self.path(each.name))]
+
+    def has_no_files(self, name: str, subpath: str = "") -> bool:
+        """Whether the volume is a directory of this node, and has no files, or none at the subpath. Reads files."""
+        with suppress(OSError):
+            path = self.path(name)
+            return self.is_directory(name) and (is_empty(path) or (bool(subpath) and has_nothing_at(path, subpath)))
+        return False
+
+    def differing_files(self, name: str) -> list[str]:
+        """The volumes with versions of this volume's files that comparisons have set aside. Reads files."""
+        earlier = (each for each in self._names() if each.rpartition(".")[0] == name)
+        return [each for each in earlier if DIFFERING_LABEL in self._spec(each).labels]
+
+    async def listed(self, *, sizes: bool) -> Sequence[control.VolumeOnNode]:
+        """Every volume of the node. `tasks` holds ids."""
+        names = await asyncio.to_thread(self._names)
+        users = await asyncio.to_thread(self.all_users)
+        found, counted = [], await self._sizes(names) if sizes else {}
+        for name in names:
+            volume = control.VolumeOnNode(spec=self._spec(name), mountpoint=str(self.path(name)))
+            try:
+                made = self._spec_file(name) if exists(self._spec_file(name)) else self.path(name)
+                volume.created_at.CopyFrom(timestamp(made.stat().st_mtime))
+                volume.used_at.CopyFrom(timestamp(self._used_at(name)))
+            except FileNotFoundError:
+                continue  # it was removed meanwhile
+            volume.tasks.extend(users.get(name, ()))
+            if (size := counted.get(name)) is not None:
+                volume.size_bytes = size
+            found.append(volume)
+        return found
+
+    async def size(self, name: str) -> int | None:
+        """How many bytes a volume has. None if a plugin stores it, or if counting its files takes too long."""
+        if self.plugin_of(name):
+            return None
+        with suppress(DeadlineExceeded):
+            (size,) = await tree_sizes([self.path(name)])
+            return size
+        return None
+
+    async def _sizes(self, names: Sequence[str]) -> Mapping[str, int | None]:
+        """`size` of many volumes. If they take long together, each gets its own time, so that a huge one hides no other."""
+        local = [name for name in names if not self.plugin_of(name)]
+        with suppress(DeadlineExceeded):
+            sizes = await tree_sizes([self.path(name) for name in local], timeout=JOINT_COUNT_TIMEOUT, rule="apart")
+            return dict(zip(local, sizes, strict=True))
+        return {name: await self.size(name) for name in local}
+
+    def _names(self) -> list[str]:
+        if not self._directory.is_dir():
+            return []
+        names = (path.name for path in self._directory.iterdir())
+        return sorted(name for name in names if not name.startswith(".") and name != _NOT_A_VOLUME)
+
+    def _spec(self, name: str) -> types.VolumeSpec:
+        """An earlier release may have written no file, or one that a power cut left empty."""
+        spec = types.VolumeSpec()
+        with suppress(FileNotFoundError, DecodeError):
+            spec = types.VolumeSpec.FromString(self._spec_file(name).read_bytes())
+        spec.name = name
+        return spec
+
+    def _write_spec(self, spec: types.VolumeSpec) -> None:
+        durable.make_directory(self._directory)
+        durable.write_atomically(self._spec_file(spec.name), spec.SerializeToString())
+
+    def _spec_file(self, name: str) -> Path:
+        return self._directory / f".{name}.spec"
+
+    def _used_file(self, name: str) -> Path:
+        return self._directory / f".{name}.used"
+
+    def _standalone_marker(self, name: str) -> Path:
+        return self._directory / f".{name}.by-hand"
+
+    def _restored_marker(self, name: str) -> Path:
+        return self._directory / f".{name}.restored-empty"
+
+    def _written_at(self, name: str) -> float:
+        """The last sign of use: the noted time, or a later change of a file."""
+        newest, root = 0.0, self.path(name)
+        with suppress(OSError):  # another container may remove files meanwhile
+            newest = self._used_at(name)
+            for path in chain([root], islice(root.rglob("*"), MAX_EXAMINED)):
+                newest = max(newest, path.lstat().st_ctime)
+        return newest
+
+    def _touch(self, name: str, at: float | None = None) -> None:
+        """Records that a task or a restore used the volume, by default now. The scheduler places new services by this time."""
+        if _REPORTED.fullmatch(name):
+            with suppress(OSError):  # a full disk must not keep a container from stopping
+                self._standalone_marker(name).unlink(missing_ok=True)
+                self._used_file(name).touch()
+                if at is not None:
+                    os.utime(self._used_file(name), (at, at))
+
+    def _used_at(self, name: str) -> float:
+        """Earlier releases recorded less, or nothing. Raises FileNotFoundError."""
+        noted = (path for path in (self._used_file(name), self._spec_file(name)) if exists(path))
+        return next(noted, self.path(name)).stat().st_mtime
+
+
+def is_named(name: str) -> bool:
+    """Whether a user chose the name of the volume."""
+    return bool(_REPORTED.fullmatch(name))
+
+
+def is_empty(directory: Path) -> bool:
+    """Reads at most one entry. Raises OSError."""
+    with os.scandir(directory) as entries:
+        return next(entries, None) is None
