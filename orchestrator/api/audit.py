@@ -38,7 +38,9 @@ _FILTERS: Mapping[str, Predicate[AuditRecord]] = {
 
 
 def list_audit(kept: Sequence[bytes], request: ListAuditRequest) -> ListAuditResponse:
-    """`kept` are the serialised records, the oldest first. Raises InvalidArgument."""
+    """One page of the audit records that match the request.
+
+    `kept` are the serialised records, the oldest first. Raises InvalidArgument."""
     for each in request.filters:
         if each.key == "type" and each.value not in TYPES:
             raise InvalidArgument(f"filter type: {each.value!r} is not one of {', '.join(TYPES)}")

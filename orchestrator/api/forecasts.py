@@ -40,7 +40,7 @@ class Forecasts:
     async def get(
         self, snapshot: Snapshot, request: ForecastRequest, consensus: ConsensusStatus, caller: Peer, now: float
     ) -> ForecastResponse:
-        """Raises NotFound, InvalidArgument, FailedPrecondition. `now` is the wall-clock time."""
+        """The forecasts for a request. Raises NotFound, InvalidArgument, FailedPrecondition. `now` is the wall-clock time."""
         if request.brief and (len(snapshot.nodes) < 2 or _work(snapshot) > MAX_BRIEF_WORK):
             return ForecastResponse()
         services = [each for each in seen_by(snapshot, caller).services if _is_reported(snapshot, each, request)]

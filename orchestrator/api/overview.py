@@ -284,7 +284,7 @@ class EventRecorder:
 def status_of(
     snapshot: Snapshot, observed: Observed, now: float, caller: Peer = LOCAL_PEER
 ) -> overview_pb2.GetStatusResponse:
-    """`now` is the wall-clock time."""
+    """The swarm's status as the caller may see it. `now` is the wall-clock time."""
     services = [service for service in seen_by(snapshot, caller).services if not service.removing]
     status = overview_pb2.GetStatusResponse(
         leader=snapshot.nodes.name_of(observed.consensus.leader_id),

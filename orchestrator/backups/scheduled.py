@@ -54,7 +54,7 @@ CHECK_TIMEOUT = 20.0  # seconds to list a repository's backups; tasks may wait f
 
 @dataclass(eq=False)
 class ScheduledBackups:
-    """`saved` provides a file with the swarm's snapshot."""
+    """Makes the backups that are due. `saved` provides a file with the swarm's snapshot."""
 
     store: Store
     transactions: Transactions

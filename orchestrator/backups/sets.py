@@ -29,7 +29,7 @@ from orchestrator.stacks.states import has_run
 
 
 class VolumeOutcome(NamedTuple):
-    """Of one volume. It has both if only the removal of old backups failed."""
+    """The backup of one volume, or its error. It has both if only the removal of old backups failed."""
 
     backup: Backup | None = None
     error: SwarmError | None = None
@@ -52,7 +52,9 @@ class BackupSets:
     clock: Clock
 
     async def make(self, snapshot: Snapshot, due: DueSet) -> SetAttempt:
-        """If the volumes cannot be captured together, each gets a backup of its own. That is better than none."""
+        """Backs up a set of volumes.
+
+        If the volumes cannot be captured together, each gets a backup of its own. That is better than none."""
         outcomes: dict[str, VolumeOutcome] = {}
         label, failures = await self._together(snapshot, due, outcomes)
         if not failures:

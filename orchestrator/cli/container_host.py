@@ -83,7 +83,7 @@ class ContainerHost:
         return lambda channel: make_stub(_ToNode(channel, self.node) if self.node else channel)
 
     def find(self, reference: str) -> LocalContainer:
-        """Raises NotFound, InvalidArgument if the beginning of an id means several."""
+        """The container with this name or id. Raises NotFound, InvalidArgument if the beginning of an id means several."""
         from swarm.v1.containers_pb2 import ContainerRequest
 
         return self.containers.call(lambda stub: stub.Get, ContainerRequest(reference=reference))
@@ -123,7 +123,7 @@ def _is_service(session: Session, name: str) -> bool:
 
 
 def check_running(container: LocalContainer) -> None:
-    """Raises FailedPrecondition."""
+    """Raises FailedPrecondition unless the container runs."""
     from orchestrator.docker.containers import is_up
 
     if not is_up(container):

@@ -82,7 +82,7 @@ def session(context: typer.Context) -> Session:
 
 
 def new_session(context: typer.Context) -> Session:
-    """As `session`, but the caller closes it."""
+    """Opens a session with the command's target. Unlike that of `session`, the caller closes it."""
     with postponed(*RARELY_USED):
         from orchestrator.client.session import Session
 

@@ -48,7 +48,7 @@ def chosen() -> str:
 
 
 def read(name: str) -> Context:
-    """Raises NotFound, InvalidArgument."""
+    """Reads a context. Raises NotFound, InvalidArgument."""
     if name == DEFAULT:
         return Context("This host, or its lab")
     path = _file(name)
@@ -85,13 +85,13 @@ def note_role(name: str, node_id: str, *, is_manager: bool, is_removed: bool = F
 
 
 def use(name: str) -> None:
-    """Raises the errors of `read`."""
+    """Makes a context the current one. Raises the errors of `read`."""
     read(name)
     _replace(_directory() / "current", name)
 
 
 def remove(name: str) -> None:
-    """Raises NotFound, InvalidArgument."""
+    """Removes a context. Raises NotFound, InvalidArgument."""
     path = _file(name)
     if name == chosen():
         use(DEFAULT)
@@ -108,7 +108,7 @@ def login_directory(name: str) -> Path:
 
 
 def check_writable() -> None:
-    """Raises FailedPrecondition."""
+    """Raises FailedPrecondition unless contexts can be stored."""
     with suppress(OSError):
         _directory().mkdir(parents=True, exist_ok=True, mode=0o700)
     if not os.access(_directory(), os.W_OK):

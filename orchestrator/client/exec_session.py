@@ -78,7 +78,7 @@ class ExecSession:
         return inside.ConnectRequest(opening=self.opening)
 
     def next_request(self) -> inside.ConnectRequest | None:
-        """None if there is nothing to send now."""
+        """The next request to send, or None if there is nothing to send now."""
         data = self._conversation.outgoing
         self._conversation.sent(len(data))
         return inside.ConnectRequest(data=data) if data else None

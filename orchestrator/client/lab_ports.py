@@ -21,7 +21,7 @@ def forwarded(configuration: Path) -> dict[int, int]:
 
 
 def with_port(route: str) -> str:
-    """`DOMAIN[/PATH]`, with the port of 127.0.0.1 that leads to it if the command uses a lab."""
+    """Adds to `DOMAIN[/PATH]` the port of 127.0.0.1 that leads to it, if the command uses a lab."""
     domain, slash, path = route.partition("/")
     port = _https_port() if _leads_to_lab(domain) else None
     return route if port in (None, HTTPS) else f"{domain}:{port}{slash}{path}"

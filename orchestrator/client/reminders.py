@@ -13,7 +13,9 @@ PERIOD = 15.0  # seconds
 
 
 class Reminders:
-    """`begin` announces each step. Inside the `with` block, a thread repeats the current step every `period`
+    """Reminds the user what a long command waits for.
+
+    `begin` announces each step. Inside the `with` block, a thread repeats the current step every `period`
     seconds: `Still waiting after 30 s: Joining m2, m3`."""
 
     def __init__(self, say: Callable[[str], None], step: str = "", *, period: float = PERIOD) -> None:

@@ -70,19 +70,19 @@ class Session:
         return self._controls[stale]
 
     def overview(self) -> Caller[OverviewStub]:
-        """For events and findings."""
+        """A caller for events and findings."""
         from swarm.v1.overview_pb2_grpc import OverviewStub
 
         return self.managers(OverviewStub)
 
     def inside(self) -> Caller[InsideStub]:
-        """For requests that the managers forward to running tasks."""
+        """A caller for requests that the managers forward to running tasks."""
         from swarm.v1.inside_pb2_grpc import InsideStub
 
         return self.managers(InsideStub)
 
     def system(self) -> Caller[SystemStub]:
-        """For requests that the managers forward to the nodes."""
+        """A caller for requests that the managers forward to the nodes."""
         from swarm.v1.system_pb2_grpc import SystemStub
 
         return self.managers(SystemStub)
@@ -119,7 +119,7 @@ class Session:
         return [host for host in hosts if host]
 
     def manager_lock(self) -> Caller[ManagerLockStub]:
-        """For the manager of one host, which may be locked. Raises FailedPrecondition if there are several."""
+        """A caller for the manager of one host, which may be locked. Raises FailedPrecondition if there are several."""
         from swarm.v1.control_pb2_grpc import ManagerLockStub
 
         if len(managers := self._managers()) > 1:
@@ -128,7 +128,7 @@ class Session:
         return self.managers(ManagerLockStub, at_most_once=True)
 
     def local(self) -> Caller[LocalNodeStub]:
-        """For the node daemon of one host. Raises FailedPrecondition if there are several."""
+        """A caller for the node daemon of one host. Raises FailedPrecondition if there are several."""
         from swarm.v1.node_pb2_grpc import LocalNodeStub
 
         if len(daemons := self._daemons()) > 1:
@@ -139,7 +139,9 @@ class Session:
         return self.daemon(LocalNodeStub, at_most_once=True)
 
     def images(self) -> Caller[ImagesStub]:
-        """For the images of this host, or of the first lab host that is up. For a remote client, the managers choose the
+        """A caller for the images of this host, or of the first lab host that is up.
+
+        For a remote client, the managers choose the
         host. Repeated calls return the same caller."""
         from swarm.v1.node_pb2_grpc import BuildHostStub, ImagesStub
 
@@ -185,16 +187,18 @@ class Session:
         return bool(self._endpoints.control)
 
     def daemon(self, make_stub: Callable[[Any], StubT], *, at_most_once: bool = False) -> Caller[StubT]:
-        """For a service of this host's node daemon, or of the first host of the lab. See `Policy.at_most_once`."""
+        """A caller for a service of this host's node daemon, or of the first host of the lab. See `Policy.at_most_once`."""
         return self._caller(self._daemons()[:1], make_stub, _DAEMON, at_most_once=at_most_once)
 
     def managers(self, make_stub: Callable[[Any], StubT], *, at_most_once: bool = False) -> Caller[StubT]:
-        """For a service of the managers. Raises FailedPrecondition if this host is not a manager or not in a swarm, and
+        """A caller for a service of the managers.
+
+        Raises FailedPrecondition if this host is not a manager or not in a swarm, and
         Unavailable if its manager is down."""
         return self._caller(self._managers(), make_stub, _MANAGER, at_most_once=at_most_once)
 
     def async_managers(self) -> AsyncCaller:
-        """For calls on the running event loop. The caller closes it. Raises the errors of `managers`."""
+        """A caller of the managers for the running event loop. Close it after use. Raises the errors of `managers`."""
         from orchestrator.client.aio import AsyncCaller
 
         managers = self._managers()

@@ -54,7 +54,7 @@ class SshDestination:
 
 
 def parse(address: str) -> SshDestination:
-    """Raises InvalidArgument."""
+    """Parses an address that begins with `ssh://`. Raises InvalidArgument."""
     found = _ADDRESS.fullmatch(address)
     if found is None or not 0 < int(found["port"] or 22) < 65536:
         raise InvalidArgument(f"--host {address} is no address for ssh; write ssh://[USER@]HOST[:PORT][/RUN-DIRECTORY]")
@@ -87,7 +87,7 @@ class SshConnection:
         return self._ssh is not None and self._ssh.poll() is None
 
     def open(self, options: Sequence[str], *, ask: bool = True, timeout: int = TIMEOUT) -> None:
-        """Without `ask`, neither `ssh` nor that of a jump host can ask the user a question.
+        """Logs in. Without `ask`, neither `ssh` nor that of a jump host can ask the user a question.
 
         Raises FailedPrecondition if a host key or the login was refused, and Unavailable for other failures."""
         far, log = self.destination, self.directory / "log"

@@ -87,7 +87,9 @@ class Target:
         return self.context or (contexts.DEFAULT if self.host or self.lab else contexts.current())
 
     def find(self, run_directory: Path | None = None, lab_directory: Path | None = None) -> Endpoints:
-        """Raises InvalidArgument for settings that contradict each other, NotFound if the lab or node does not exist,
+        """Finds the endpoints that the settings name.
+
+        Raises InvalidArgument for settings that contradict each other, NotFound if the lab or node does not exist,
         and FailedPrecondition if there are several labs to choose from."""
         if self.host and self.unattended:
             return Endpoints((Endpoint("the leader", self.host, in_memory=self.unattended),), (), remote=True)

@@ -26,7 +26,9 @@ REPEATED = "You had confirmed this already, so nothing was done again. This is t
 
 
 class Answers:
-    """`run` calls a function of `confirmation` in a thread, with the user's session and rights."""
+    """Answers the forms of one user.
+
+    `run` calls a function of `confirmation` in a thread, with the user's session and rights."""
 
     def __init__(self, run: Callable[[Callable[..., Any], Form], asyncio.Future[Any]]) -> None:
         self._run = run

@@ -58,7 +58,7 @@ class BackgroundCache(Generic[T]):
         return self._value
 
     def aged(self) -> Aged[T] | None:
-        """As `latest`, with the value's age."""
+        """The `latest` value with its age."""
         value = self.latest()
         return None if value is None else Aged(value, self._clock() - self._read_at)
 

@@ -99,7 +99,7 @@ class Shared:
 
 
 def page_at(path: str, query: Mapping[str, str], managers: Managers, shared: Shared, now: float) -> Page:
-    """Raises NotFound, and the managers' errors."""
+    """Reads and builds the page at a path. Raises NotFound, and the managers' errors."""
     name, of, rights = query.get("name", ""), query.get("of", ""), managers.rights
     control = managers.control
 

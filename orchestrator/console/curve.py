@@ -46,7 +46,7 @@ def span_of(curves: Iterable[Sequence[HealthPoint]], now: float) -> int:
 
 
 def draw_all(known: Mapping[str, Sequence[HealthPoint]], now: float) -> Curves:
-    """`known` has the points of each service, by its id."""
+    """Draws the curves of all services over the same time. `known` has the points of each service, by its id."""
     span = span_of(known.values(), now)
     return Curves(span, {id_: draw(points, now, span) for id_, points in known.items()})
 

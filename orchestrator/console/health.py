@@ -30,7 +30,7 @@ _FINISHED = {
 
 
 def badge_of(task: types.Task, node_problem: str = "") -> Badge:
-    """`node_problem` says why the task's status may be outdated."""
+    """The badge that shows a task's health. `node_problem` says why the task's status may be outdated."""
     state = task.status.state
     if node_problem:
         return Badge(BAD, "?", "node down")

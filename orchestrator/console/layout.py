@@ -46,7 +46,9 @@ class Frame(NamedTuple):
 
 
 def document(page: Page, frame: Frame | None = None, *, status: str = "200 OK", live: str = "") -> Document:
-    """Without `frame`, the page is a card without navigation. `live` is where the browser gets the changes of the page."""
+    """The whole HTML document of a page.
+
+    Without `frame`, the page is a card without navigation. `live` is where the browser gets the changes of the page."""
     head = tag(
         "head",
         tag("meta", charset="utf-8"),

@@ -65,7 +65,7 @@ def range_of(query: Mapping[str, str]) -> str:
 
 
 def time_in(query: Mapping[str, str], name: str) -> float:
-    """0 if it is missing. Addresses have UTC; `log.js` converts."""
+    """The time in a parameter of the query. 0 if it is missing. Addresses have UTC; `log.js` converts."""
     text = query.get(name)
     if not text:
         return 0.0
@@ -92,7 +92,7 @@ def subject_of(managers: Caller[ControlStub], reference: str) -> tuple[str, str]
 
 
 def check_request(session: Session, request: control.ServiceLogsRequest) -> None:
-    """Raises what the managers would, while a page can still say it."""
+    """Tries a request for logs, so that its error is raised while a page can still show it."""
     trial = control.ServiceLogsRequest()
     trial.CopyFrom(request)
     trial.tail = 0

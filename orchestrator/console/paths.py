@@ -24,7 +24,7 @@ def settings_path(service: str) -> str:
 
 
 def log_path(of: str, *, archived: bool = False) -> str:
-    """`of`: a service or a task."""
+    """The path of the log page for a service or a task."""
     return f"logs?{urlencode({'of': of})}" + ("&last=all" if archived else "")
 
 

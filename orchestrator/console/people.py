@@ -49,7 +49,7 @@ def read_teams(connections: Managers) -> Teams:
 
 
 def read_team(connections: Managers, reference: str, curves: CurveReader, now: float) -> TeamDetails:
-    """Raises NotFound."""
+    """Reads what a team's page shows. Raises NotFound."""
     managers = connections.control
     spec = get_object(managers, "team", reference).spec
     services = [each for each in read_services(managers) if owns_name(spec, each.service.spec.name)]
@@ -76,7 +76,7 @@ def read_users(connections: Managers, now: float) -> Users:
 
 
 def read_user(connections: Managers, reference: str) -> tuple[User, Sequence[Credential]]:
-    """Raises NotFound."""
+    """Reads a user and the user's credentials. Raises NotFound."""
     user = get_object(connections.control, "user", reference)
     request = ListCredentialsRequest(user=user.id)
     return user, connections.users.call(lambda stub: stub.ListCredentials, request).credentials

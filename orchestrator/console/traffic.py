@@ -43,7 +43,7 @@ def routes_line(service: types.Service, traffic: Traffic | None) -> Markup | Non
 
 
 def route_rows(service: types.Service, traffic: Traffic | None) -> Iterator[tuple[str, Markup]]:
-    """For the service's page, by the ids of the elements."""
+    """The rows for the routes on a service's page, by the ids of the elements."""
     counted = traffic_of(service.id, traffic).routes
     for number, route in enumerate(service.spec.routes):
         name = route_name(route)

@@ -59,7 +59,7 @@ _UPDATABLE = (  # the fields of `HostConfig` that `docker update` changes, in lo
 
 
 def read_container(document: Loose) -> containers.LocalContainerSpec:
-    """Raises InvalidArgument for invalid and unsupported settings."""
+    """Reads Docker's document for a new container. Raises InvalidArgument for invalid and unsupported settings."""
     with parsing("the container"):
         text = json.dumps(document)
         rest: Loose = parse(text.encode())

@@ -85,7 +85,7 @@ def is_up(each: containers.LocalContainer) -> bool:
 
 
 def status_text(each: containers.LocalContainer, now: float) -> str:
-    """`Up 5 minutes (healthy)`."""
+    """The container's status as `docker ps` shows it: `Up 5 minutes (healthy)`."""
     state = state_of(each)
     if state in ("running", "paused"):
         words = f"Up {human_duration(now - seconds_of(each.started_at))}"
@@ -119,7 +119,7 @@ def _image_config(each: containers.LocalContainer) -> Json:
 
 
 def listed(each: containers.LocalContainer, now: float, *, sizes: bool = False) -> Json:
-    """As in `docker ps`."""
+    """The container as Docker's API lists it."""
     document = sent_document(each.spec)
     return {
         "Id": docker_id(each),

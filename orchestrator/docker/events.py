@@ -18,7 +18,9 @@ _TYPES = ("container", "image", "network", "volume")
 
 
 def shown_event(event: containers.LocalEvent) -> Json:
-    """`status`, `id` and `from` come from older API versions; some clients still read them."""
+    """The event as Docker's API shows it.
+
+    `status`, `id` and `from` come from older API versions; some clients still read them."""
     old = {"status": event.action, "id": event.id} if event.type in ("container", "image") else {}
     if event.type == "container":
         old["from"] = event.attributes.get("image", "")
@@ -34,7 +36,7 @@ def shown_event(event: containers.LocalEvent) -> Json:
 
 
 def is_wanted(event: containers.LocalEvent, filters: Filters) -> bool:
-    """`event=health_status` matches `health_status: healthy`."""
+    """Whether the event passes the filters. `event=health_status` matches `health_status: healthy`."""
     name = event.attributes.get("name", "")
 
     def names(kind: str, word: str) -> bool:

@@ -25,7 +25,7 @@ _KNOWN = {
 
 
 def read_exec(body: Json) -> inside.Opening:
-    """Raises InvalidArgument."""
+    """Reads Docker's document for a command in a container. Raises InvalidArgument."""
     with parsing("the command"):
         refuse_unknown(body, _KNOWN)
         opening = inside.Opening(

@@ -32,7 +32,7 @@ EMPTY_CONFIG = {  # `inspect` has these fields even if the image leaves them out
 
 
 def short_name(name: str, default_registry: str) -> str:
-    """`alpine:latest`, as a user writes it."""
+    """An image's name as a user writes it: `alpine:latest`."""
     if default_registry:
         return name.removeprefix(f"{default_registry}/")
     return name.removeprefix(PUBLIC).removeprefix("library/") if name.startswith(PUBLIC) else name
@@ -138,7 +138,9 @@ def _microseconds(image: node.ImageInfo) -> int:
 def chosen(
     found: Iterable[node.ImageInfo], filters: Filters, default_registry: str, now: float
 ) -> list[node.ImageInfo]:
-    """Raises InvalidArgument, and NotFound if a filter names a missing image."""
+    """The images that pass the filters, the newest first.
+
+    Raises InvalidArgument, and NotFound if a filter names a missing image."""
     newest = sorted(found, key=lambda image: image.created_at.ToNanoseconds(), reverse=True)
     patterns = {"reference": [as_typed(pattern) for pattern in filters.get("reference", ())]}
 

@@ -30,7 +30,7 @@ def joined_at(address: str) -> str:
 
 
 def drivers() -> dict[str, list[str]]:
-    """Those that each host has."""
+    """The log and network drivers that each host has."""
     from swarm.specs.containers import log_drivers
 
     return {"Log": sorted(log_drivers.OPTIONS.keys() - {"none"}), "Network": ["bridge", "host", "null", "overlay"]}
@@ -50,7 +50,9 @@ def membership(state: LocalState, failure: SwarmError | None = None) -> Json:
 
 
 def of_host(name: str, state: LocalState, facts: Json, of_manager: Json | SwarmError | None) -> Json:
-    """`facts` are the fields about the machine and its contents. `of_manager` is what `swarm_objects.described` makes of
+    """The document of `docker info` for a host.
+
+    `facts` are the fields about the machine and its contents. `of_manager` is what `swarm_objects.described` makes of
     the answers of the host's manager, or its error. It is None if no manager runs there."""
     found = {**facts, "ID": state.node_id or name, "Name": name}
     if "Plugins" in facts:

@@ -68,7 +68,7 @@ def put(document: dict[str, Any], path: str, value: Any) -> None:
 
 
 def parse(text: bytes) -> Any:
-    """Raises ValueError; also for NaN and Infinity, which Python would read."""
+    """Parses JSON into `Loose` objects. Raises ValueError; also for NaN and Infinity, which Python would read."""
     return json.loads(text, object_hook=Loose, parse_constant=_refused)
 
 

@@ -45,7 +45,7 @@ def bind(text: str) -> types.Mount:
 
 
 def tmpfs(target: str, options: str) -> types.Mount:
-    """Raises InvalidArgument."""
+    """The mount for a tmpfs with Docker's options. Raises InvalidArgument."""
     made = types.Mount(type=types.MOUNT_TYPE_TMPFS, target=target)
     for option in filter(None, options.split(",")):
         name, _, value = option.partition("=")
@@ -68,7 +68,9 @@ def tmpfs(target: str, options: str) -> types.Mount:
 
 
 def mounts_of(binds: Iterable[str], temporary: Json, anonymous: Json) -> Iterator[types.Mount]:
-    """`anonymous`: the paths that are volumes if nothing else is mounted there."""
+    """The mounts for Docker's binds, tmpfs and volumes.
+
+    `anonymous`: the paths that are volumes if nothing else is mounted there."""
     taken = set()
     for made in (*map(bind, binds), *(tmpfs(target, options or "") for target, options in temporary.items())):
         taken.add(made.target.rstrip("/"))

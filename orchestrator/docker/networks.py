@@ -24,7 +24,7 @@ _IGNORED = ("checkduplicate", "scope", "ingress", "configonly", "ipam.driver", "
 
 
 def read_network(document: Loose) -> containers.LocalNetworkSpec:
-    """Raises InvalidArgument."""
+    """Reads Docker's document for a new network. Raises InvalidArgument."""
     with parsing("the network"):
         rest = copy.deepcopy(document)
         check_ipv4(rest)
@@ -55,7 +55,9 @@ def read_network(document: Loose) -> containers.LocalNetworkSpec:
 
 
 def check_ipv4(document: Json) -> None:
-    """Raises InvalidArgument. With only a warning, containers would be reachable in a way that the user ruled out."""
+    """Raises InvalidArgument if IPv4 is turned off.
+
+    With only a warning, containers would be reachable in a way that the user ruled out."""
     if document.get("EnableIPv4") is False:
         raise InvalidArgument("IPv4 cannot be turned off; leave out --ipv4=false")
 
@@ -90,7 +92,7 @@ def _shown_pool(pool: containers.LocalNetworkSpec | containers.AddressPool) -> J
 
 
 def shown_network(each: containers.LocalNetwork) -> Json:
-    """As in lists, which omit the `members`."""
+    """The network as Docker's API lists it, without its `members`."""
     spec = each.spec
     return {
         "Name": spec.name,
@@ -137,7 +139,7 @@ def _endpoint(container: containers.LocalContainer, found: containers.LocalEndpo
 
 
 def is_wanted(each: containers.LocalNetwork, filters: Filters, now: float = 0.0) -> bool:
-    """Raises InvalidArgument."""
+    """Whether the network passes the filters. Raises InvalidArgument."""
     builtin = each.spec.name in BUILTIN
     fits = {
         "id": each.id.startswith,

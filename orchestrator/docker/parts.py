@@ -198,7 +198,9 @@ def _read_mount(mount: Json) -> types.Mount:
 
 
 def mount_warnings(mounts: Iterable[Json] | None) -> list[str]:
-    """`docker` leaves a mode of 0 out of its request. Only options without any value reveal it."""
+    """Warns of a tmpfs with the mode 0.
+
+    `docker` leaves a mode of 0 out of its request. Only options without any value reveal it."""
     return [
         f"the tmpfs {mount.get('Target')}: mode 0 means 1777 in Docker's API; use --tmpfs or swarmctl for mode 0"
         for mount in mounts or ()
@@ -288,7 +290,7 @@ def ignored(paths: Iterable[str]) -> list[str]:
 
 
 def refuse_unknown(document: Json, known: Collection[str] = ()) -> None:
-    """`known`: paths in lower case."""
+    """Refuses a document with settings that are not `known`. `known`: paths in lower case."""
     unknown = [
         path
         for path, value in _leaves(document)

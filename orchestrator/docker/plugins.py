@@ -27,7 +27,9 @@ _KINDS = {
 
 
 def read_config(image: str, resolved: str) -> PluginConfig:
-    """`resolved` is `ResolveImageResponse.config`. Raises InvalidArgument unless it is that of a volume plugin."""
+    """Reads the configuration of a plugin's image.
+
+    `resolved` is `ResolveImageResponse.config`. Raises InvalidArgument unless it is that of a volume plugin."""
     config = PluginConfig()
     try:
         found = parse(resolved.encode())

@@ -85,7 +85,9 @@ class TotalSwap(Setting):
 
 
 class Ports(Many):
-    """Without a port of the host, the container gets a free one at each start. With `8080-8089:80`, one of these."""
+    """The published ports of a container.
+
+    Without a port of the host, the container gets a free one at each start. With `8080-8089:80`, one of these."""
 
     def parsed(self, texts: Iterable[str], where: str, around: SettingContext) -> list[Any]:
         return at_most(self._maximum, (port for text in texts for port in _ports(text, where)), where)
@@ -293,7 +295,7 @@ def _flags(chosen: Iterable[Setting]) -> list[Flag]:
 def new_container(
     image: str, arguments: Sequence[str], given: Given, around: SettingContext
 ) -> containers.LocalContainerSpec:
-    """Raises InvalidArgument."""
+    """The spec of a new container, from the flags of `run`. Raises InvalidArgument."""
     spec = containers.LocalContainerSpec()
     box = spec.task.container
     box.image = image

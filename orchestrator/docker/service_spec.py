@@ -96,7 +96,7 @@ def with_current_replicas(summary: ServiceSummary) -> types.ServiceSpec:
 
 
 def read_spec(document: Loose) -> types.ServiceSpec:
-    """Raises InvalidArgument for what the swarm cannot do."""
+    """Reads Docker's document for a service. Raises InvalidArgument for what the swarm cannot do."""
     with parsing("the service"):
         rest, spec, keys = copied(document), types.ServiceSpec(), keys_in(document)
     for field in (field for key, field in _WITH_KEYS if key in keys):  # most are missing

@@ -90,7 +90,7 @@ def read_init(body: Json) -> node.InitRequest:
 
 
 def recovered_spec(stored: types.ClusterSpec, asked: types.ClusterSpec) -> types.ClusterSpec:
-    """For `--force-new-cluster`: `stored` with the settings of `read_init` that an existing swarm can change."""
+    """The spec after `--force-new-cluster`: `stored` with the settings of `read_init` that an existing swarm can change."""
     spec, asked = deepcopy(stored), deepcopy(asked)
     for fixed in ("address_pools", "subnet_prefix_length", "data_path_port", "without_effect"):
         asked.ClearField(fixed)

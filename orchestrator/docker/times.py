@@ -31,7 +31,7 @@ def when(moment: Timestamp) -> str:
 
 
 def human_duration(seconds: float) -> str:
-    """`About a minute`, `3 hours`."""
+    """Writes a duration as Docker does: `About a minute`, `3 hours`."""
     words, unit = next((words, unit) for limit, words, unit in _DURATIONS if seconds < limit)
     return words.format(int(seconds // unit))
 

@@ -17,7 +17,7 @@ ANONYMOUS = "com.docker.volume.anonymous"  # the label of a volume with a genera
 
 
 def read_volume(document: Loose) -> types.VolumeSpec:
-    """Raises InvalidArgument."""
+    """Reads Docker's document for a new volume. Raises InvalidArgument."""
     with parsing("the volume"):
         rest = Loose(document)
         spec = types.VolumeSpec(
@@ -50,7 +50,7 @@ def is_dangling(each: control.VolumeOnNode, unconfirmed: Container[str]) -> bool
 
 
 def is_wanted(each: control.VolumeOnNode, filters: Filters, unconfirmed: Container[str] = ()) -> bool:
-    """Raises InvalidArgument."""
+    """Whether the volume passes the filters. Raises InvalidArgument."""
     fits = {
         "driver": lambda driver: driver == (each.spec.driver or "local"),
         "dangling": lambda word: is_true(word) == is_dangling(each, unconfirmed),

@@ -47,7 +47,7 @@ class Call:
 
     @property
     def node(self) -> LocalDaemon:
-        """`swarmd` of this host."""
+        """The client of this host's `swarmd`."""
         assert self.host is not None, "only a node's API has this route"
         return self.host
 
@@ -79,7 +79,9 @@ class Call:
         return -1 if text == "all" else max(-1, min(int(text), MAX_TAIL))
 
     def filters(self, known: Collection[str] | None = None) -> Filters:
-        """`{"label": {"a=b": true}}` and `{"label": ["a=b"]}` mean the same. Raises InvalidArgument, also for keys that are
+        """Parses the request's filters.
+
+        `{"label": {"a=b": true}}` and `{"label": ["a=b"]}` mean the same. Raises InvalidArgument, also for keys that are
         not in `known`."""
         with parsing("filters"):
             given = json.loads(self.query.get("filters") or "{}") or {}

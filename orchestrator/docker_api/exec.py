@@ -100,7 +100,9 @@ def exec_routes(
     connect: Callable[[Call], Connect],
     known: dict[str, ExecInstance],
 ) -> HttpRoutes:
-    """`prepare` returns the request's container, and raises SwarmError if the command cannot run there. `connect`
+    """The endpoints of `docker exec`.
+
+    `prepare` returns the request's container, and raises SwarmError if the command cannot run there. `connect`
     finds the service that runs the commands. `known` gets them, by their ids."""
     routes = HttpRoutes()
 

@@ -101,7 +101,7 @@ def _lazy(module: str, stub: str) -> Any:
 
 
 class LocalDaemon:
-    """`swarmd` of this host."""
+    """The client of this host's `swarmd`."""
 
     # Containers and local networks, and the creation of volumes.
     containers: NodeContainersAsyncStub = _lazy("containers_pb2_grpc", "NodeContainersStub")

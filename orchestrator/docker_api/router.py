@@ -75,7 +75,9 @@ class HttpRoutes:
         self.all: list[HttpRoute] = []
 
     def add(self, method: str, path: str, status: int = 200) -> Callable[[Handler], Handler]:
-        """`{name}` in the path is the name of an object. Names of images may have slashes: `{image}`. Both are `call.name`.
+        """Returns a decorator that makes a function the handler of an endpoint.
+
+        `{name}` in the path is the name of an object. Names of images may have slashes: `{image}`. Both are `call.name`.
         The response has this status."""
         pattern = re.compile(path.replace("{name}", "(?P<name>[^/]+)").replace("{image}", "(?P<name>.+)"))
 

@@ -85,7 +85,7 @@ async def _from_managers(call: Call) -> Json:
 
 @routes.add("POST", "/auth")
 async def check_login(call: Call) -> Json:
-    """`docker login` checks credentials here, and then stores them on the client's machine."""
+    """Checks the credentials of `docker login`, which then stores them on the client's machine."""
     login = read_credentials(await call.json(), PUBLIC_REGISTRY)
     if login is None:
         raise InvalidArgument("a user name and a password are needed")

@@ -95,7 +95,9 @@ async def end(layout: LabLayout, host: LabHost) -> None:
 
 
 async def mend_link(layout: LabLayout, host: LabHost) -> None:
-    """Call it before a power cut too, because the switch would keep its part of the faults."""
+    """Ends the faults of a host's link.
+
+    Call it before a power cut too, because the switch would keep its part of the faults."""
     records = [_record(host, fault) for fault in _OF_LINKS]
     if any(record.exists() for record in records) and wiring.namespace_exists(host.plugged_namespace):
         await links.mend(link_of(layout, host))

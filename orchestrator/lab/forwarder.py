@@ -109,7 +109,9 @@ async def remove(layout: LabLayout, unwanted: Sequence[Forward]) -> None:
 
 
 async def follow_hosts(layout: LabLayout) -> None:
-    """Call it after a host was added or removed, or its address has changed."""
+    """Restarts the forwarder with the current hosts.
+
+    Call it after a host was added or removed, or its address has changed."""
     if ports := current(layout):
         await _restart(layout, ports, {})
 

@@ -147,7 +147,7 @@ class LabHost:
 
     @property
     def docker_socket(self) -> Path:
-        """For Docker's clients."""
+        """The socket for Docker's clients."""
         return self.run_directory / "docker.sock"
 
     @property
@@ -217,12 +217,12 @@ class LabLayout:
 
     @property
     def size(self) -> str:
-        """For example `3 managers and 1 worker`."""
+        """The lab's size in words, for example `3 managers and 1 worker`."""
         managers = len(self.managers)
         return f"{_counted(managers, 'manager')} and {_counted(len(self.hosts) - managers, 'worker')}"
 
     def host(self, name: str) -> LabHost:
-        """Raises NotFound and lists the existing names."""
+        """The host with this name. Raises NotFound, which lists the existing names."""
         for host in self.hosts:
             if host.name == name:
                 return host
@@ -250,7 +250,7 @@ class LabLayout:
         return replace(self, hosts=tuple(new if host is old else host for host in self.hosts))
 
     def free_address(self) -> str:
-        """Raises ResourceExhausted."""
+        """The address for a new host. Raises ResourceExhausted."""
         taken = (address for host in self.hosts for address in (host.switch_address, host.first_address) if address)
         used = {ipaddress.ip_address(address).packed[-1] for address in taken}
         free = set(range(1, MAX_HOSTS + 1)) - used
@@ -261,7 +261,7 @@ class LabLayout:
         return address6(self.number, number) if self.options.ipv6 else str(self.subnet[number])
 
     def without_host(self, name: str) -> LabLayout:
-        """Raises NotFound, or FailedPrecondition for the last manager."""
+        """The layout after the removal of a host. Raises NotFound, or FailedPrecondition for the last manager."""
         if self.managers == (self.host(name),):
             raise FailedPrecondition(
                 f"{name} is the last manager of lab {self.name!r}; add another one first, "

@@ -13,7 +13,7 @@ CGROUPS = Path("/sys/fs/cgroup")
 
 
 def limit(host: LabHost, size: int) -> None:
-    """`size` is in bytes, and 0 removes the limit. Raises FailedPrecondition."""
+    """Limits the memory of a host. `size` is in bytes, and 0 removes the limit. Raises FailedPrecondition."""
     file, unlimited = ("memory.max", "max") if _is_version_2() else ("memory.limit_in_bytes", "-1")
     try:
         delegate_controllers()

@@ -364,7 +364,7 @@ def offer_link(program: Path, target: Path = Path("/usr/local/bin/swarmctl")) ->
 
 
 def run(lab_name: str, further: Mapping[str, str] | None = None) -> None:
-    """`further` has more commands to suggest, each with its purpose."""
+    """Runs the quick start. `further` has more commands to suggest, each with its purpose."""
     with steps:
         asyncio.run(main(lab_name, further or {}))
     if not shutil.which("swarmctl"):

@@ -73,7 +73,9 @@ FEATURES = (
 
 
 def check_programs(further: Mapping[str, str]) -> None:
-    """`further` adds to PACKAGES. Raises FailedPrecondition with the command that installs all missing programs."""
+    """Checks that the machine has the programs for a lab.
+
+    `further` adds to PACKAGES. Raises FailedPrecondition with the command that installs all missing programs."""
     wanted = {**PACKAGES, **further}
     if missing := [package for names, package in wanted.items() if not any(map(shutil.which, names.split("|")))]:
         raise FailedPrecondition(

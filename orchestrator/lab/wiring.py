@@ -161,7 +161,7 @@ class HostRoute(NamedTuple):
 
     @property
     def is_default(self) -> bool:
-        """Also true for the parts into which a VPN splits the default route."""
+        """Whether this is the default route, or one of the parts into which a VPN splits it."""
         return self.subnet.prefixlen < SHORTEST_ROUTE
 
 

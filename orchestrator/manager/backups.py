@@ -19,7 +19,9 @@ _PREFIX = "snapshot-"
 
 
 class Backups:
-    """Only the manager may read `directory`, because a snapshot contains the cluster's secrets."""
+    """Saves snapshots of the swarm's state.
+
+    Only the manager may read `directory`, because a snapshot contains the cluster's secrets."""
 
     def __init__(self, consensus: RaftNode, directory: Path) -> None:
         self._consensus = consensus

@@ -57,7 +57,7 @@ class ManagerStateService(ManagerStateServicer):
 
 
 async def ask_hashes(channel: grpc.aio.Channel, request: HashStateRequest) -> StateHashes:
-    """Raises SwarmError."""
+    """Asks another manager for the hashes of its state. Raises SwarmError."""
     try:
         return await ManagerStateStub(channel).Hash(request, timeout=TIMEOUT)
     except grpc.aio.AioRpcError as error:

@@ -19,7 +19,7 @@ RESOLVE_TIMEOUT = 15.0  # seconds; the API waits for a shorter time and then con
 
 
 class AgentImages:
-    """`socket` is the agent's socket."""
+    """Calls the image service of this host's agent at its `socket`."""
 
     def __init__(self, socket: Path) -> None:
         self._socket = socket

@@ -40,7 +40,9 @@ _JOIN_BACKOFF = Backoff(first=0.5, maximum=10.0)
 
 @dataclass(eq=False)
 class Joining:
-    """`others` are addresses of managers to ask besides the members that the log names. The agent's `file` replaces them,
+    """Makes this manager a member of the log.
+
+    `others` are addresses of managers to ask besides the members that the log names. The agent's `file` replaces them,
     and has this manager's own address."""
 
     consensus: RaftNode

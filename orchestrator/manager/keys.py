@@ -75,7 +75,7 @@ def has_log(paths: ManagerPaths) -> bool:
 
 
 class CertificateSource:
-    """Call it to get the newest key, certificate and CA certificate from the agent's files.
+    """Provides the newest key, certificate and CA certificate from the agent's files when it is called.
 
     The agent replaces the files in one step (`TlsFiles`). Each new connection checks whether they changed, which takes
     microseconds. So a renewal needs no restart."""
@@ -107,7 +107,9 @@ class CertificateSource:
 
 
 class ManagerKeys:
-    """Call it to get the newest key, certificate and CA certificate. `read` and `write` serve the certificate renewal."""
+    """Provides the newest key, certificate and CA certificate when it is called.
+
+    `read` and `write` serve the certificate renewal."""
 
     def __init__(self, paths: ManagerPaths, unlock_key: bytes = b"") -> None:
         """Raises FailedPrecondition if this host has no certificate, InvalidArgument if `unlock_key` is wrong."""

@@ -30,7 +30,9 @@ AskLevel = Callable[[Member], Awaitable[int]]
 
 @dataclass(eq=False)
 class FeatureKeeper:
-    """`ask` returns the level that a member supports, or raises SwarmError if the member is unreachable."""
+    """Raises the swarm's feature level when the managers support a higher one.
+
+    `ask` returns the level that a member supports, or raises SwarmError if the member is unreachable."""
 
     store: Store
     transactions: Transactions

@@ -59,7 +59,7 @@ GRAFANA = Program("grafana", 3000, "docker.io/grafana/grafana:12.4.16")
 
 
 def retention_of(arguments: Sequence[str]) -> Sequence[str]:
-    """Those of Prometheus's arguments that say how long it keeps metrics, as `--flag=value`. The defaults if none does."""
+    """The arguments of Prometheus that say how long it keeps metrics, as `--flag=value`. The defaults if none does."""
     found = [
         word if "=" in word else f"{word}={following}"
         for word, following in zip_longest(arguments, arguments[1:], fillvalue="")
@@ -74,7 +74,7 @@ def compose_file(
     alertmanagers: Sequence[str] = (),
     retention: Sequence[str] = RETENTION,
 ) -> str:
-    """Raises InvalidArgument."""
+    """The Compose file of the monitoring stack. Raises InvalidArgument."""
     model: Yaml = {
         "name": MONITORING_STACK,
         "services": {},

@@ -43,7 +43,7 @@ async def watch_scrapes(store: Store, to_agent: AgentChannel, observer: Observer
 
 
 async def read_targets(ask: Ask) -> tuple[list[Labels], Errors]:
-    """Raises SwarmError."""
+    """Asks Prometheus about its targets and their errors. Raises SwarmError."""
     rows = [each["metric"] for each in (await ask("query", {"query": _TARGETS}))["result"]]
     targets = []
     if any("task_id" in row for row in rows):

@@ -169,7 +169,9 @@ def require_node(server: Server, node_id: str, ca_pem: bytes) -> None:
 
 
 def parse_facts(text: str, asked: float, answered: float) -> Facts:
-    """`asked` and `answered` are this machine's times before and after the server printed `text`."""
+    """Parses the facts that a server has printed about itself.
+
+    `asked` and `answered` are this machine's times before and after the server printed `text`."""
     lines: dict[str, list[str]] = defaultdict(list)
     for line in text.splitlines():
         key, _, value = line.partition(" ")

@@ -45,5 +45,7 @@ ADVICE = f"use {', '.join(system.name for system in SUPPORTED[:-1])} or {SUPPORT
 
 
 def find(release: str, family: Sequence[str] = ()) -> System | None:
-    """`release` is "ID VERSION_ID", and `family` has the ID and the words of ID_LIKE."""
+    """The known operating system that a host has.
+
+    `release` is "ID VERSION_ID", and `family` has the ID and the words of ID_LIKE."""
     return next((system for system in SYSTEMS if {release, *family} & set(system.ids)), None)

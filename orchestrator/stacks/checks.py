@@ -66,7 +66,7 @@ def _lost_objects(stack: Stack, current: CurrentObjects) -> Iterator[SwarmError]
 
 
 def policy_refusals(stack: Stack, current: CurrentObjects) -> Iterator[SwarmError]:
-    """Those of `x-release`. They do not hold for previews, which ignore the policy."""
+    """The reasons for which `x-release` refuses a deployment. They do not hold for previews, which ignore the policy."""
     mounted = {mount.source for spec in stack.services for mount in _volume_mounts(spec)}
     volumes = [*stack.volumes, *(each.spec for each in current.volumes if each.spec.name in mounted)]
     try:
@@ -158,7 +158,7 @@ def left_over(stack: Stack, current: CurrentObjects) -> list[str]:
 
 
 def left_over_warnings(stack: Stack, current: CurrentObjects) -> list[str]:
-    """For a deployment that does not prune."""
+    """Warns a deployment that does not prune of the objects that stay."""
     if not (names := left_over(stack, current)):
         return []
     stay, them = ("stays", "it") if len(names) == 1 else ("stay", "them")

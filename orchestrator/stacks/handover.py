@@ -39,7 +39,7 @@ class Entrances:
             self._users.setdefault(key, []).append(spec)
 
     def rivals_of(self, spec: types.ServiceSpec) -> list[types.ServiceSpec]:
-        """Those that have one of its ports or domains."""
+        """The services that have one of this service's ports or domains."""
         return list({each.name: each for key in self._keys(spec) for each in self._users.get(key, ())}.values())
 
     @staticmethod

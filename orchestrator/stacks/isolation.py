@@ -49,7 +49,7 @@ def project_path(volume: str) -> str:
 
 @dataclass
 class Confinement:
-    """For the clone `name`. `services`: all of the swarm."""
+    """What the clone `name` may use. `services` are all those of the swarm."""
 
     name: str
     clone: StackCopy
@@ -154,7 +154,9 @@ def _host_access(container: Any) -> Iterator[str]:
 
 
 def isolated(stack: Stack, name: str, clone: StackCopy, current: CurrentObjects) -> tuple[Stack, list[str]]:
-    """`stack` is written for the clone `name` or for its original. Also returns warnings about what it loses."""
+    """The stack as a clone runs it.
+
+    `stack` is written for the clone `name` or for its original. Also returns warnings about what it loses."""
     confinement, stack = Confinement(name, clone, current.services), deepcopy(stack)
     own, warnings = confinement.own, []
     for spec in [each for each in stack.services if each.schedule.cron]:

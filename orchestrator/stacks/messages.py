@@ -44,7 +44,9 @@ def _stored_size(spec: Any) -> int:
 
 
 def as_contents(stack: Stack, store: Callable[[bytes], str]) -> StackContents:
-    """`store` takes the data of a file and returns its id, or "" if the data stays in the message."""
+    """The stack as the message that a release stores.
+
+    `store` takes the data of a file and returns its id, or "" if the data stays in the message."""
 
     def file(spec: FileSpec) -> StackContents.File:
         made = StackContents.File(spec=spec, file_id=store(spec.data))

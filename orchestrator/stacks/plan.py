@@ -119,7 +119,7 @@ Step = Create | Update | Vacate | DropRoutes | Remove
 
 @dataclass(frozen=True)
 class StackPlan:
-    """If there are `refusals`, the steps must not be executed."""
+    """The steps that deploy a stack. If there are `refusals`, the steps must not be executed."""
 
     steps: Sequence[Step]
     pruned: Sequence[Remove]  # follow the steps, once the services run
@@ -134,7 +134,9 @@ class StackPlan:
 
 
 def plan(stack: Stack, current: CurrentObjects, *, prune: bool = False) -> StackPlan:
-    """`prune`: also remove the objects of the stack that its files no longer name."""
+    """Plans the steps that lead from the current objects to the stack.
+
+    `prune`: also remove the objects of the stack that its files no longer name."""
     services = current.by_name("service")
     ordered = deployment_order(stack.services, [service.spec for service in services.values()])
     unused = removals(stack, current) if prune else []

@@ -25,7 +25,9 @@ from orchestrator.stacks.model import CurrentObjects, Stack
 
 
 def restored_stack(target: Stack, history: Sequence[Stack], current: CurrentObjects) -> tuple[Stack, list[Prefix]]:
-    """`history` has all releases of the stack, oldest first, and then its current state.
+    """The stack that a rollback to `target` deploys.
+
+    `history` has all releases of the stack, oldest first, and then its current state.
 
     Also returns the requests that keep guards which `target` lacks."""
     stack, running = deepcopy(target), {name: each.spec for name, each in current.by_name("service").items()}

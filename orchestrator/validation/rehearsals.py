@@ -32,13 +32,13 @@ def check_destinations(destinations: Sequence[str]) -> None:
 
 
 def check_size(spec: RehearsalSpec) -> None:
-    """Raises InvalidArgument."""
+    """Raises InvalidArgument if the checks of a rehearsal are too long."""
     if spec.ByteSize() > MAX_CHECK_BYTES:
         raise InvalidArgument("the checks are too long; put the script into the image")
 
 
 def check_schedule(cron: str) -> None:
-    """Raises InvalidArgument."""
+    """Raises InvalidArgument if the schedule is malformed or never fires."""
     if next_firing(cron, "", 0) is None:
         raise InvalidArgument(f"the schedule {cron!r} never fires; check its day and month")
 

@@ -37,7 +37,9 @@ class GitServer(NamedTuple):
 
 
 def server_of(url: str) -> GitServer:
-    """Raises InvalidArgument. The error does not repeat the URL, which may have a password."""
+    """The host and port in a repository's URL.
+
+    Raises InvalidArgument. The error does not repeat the URL, which may have a password."""
     for pattern, default_port in _URLS:
         if (found := pattern.fullmatch(url)) and 0 < (
             port := int(found.groupdict().get("port") or default_port)
@@ -53,7 +55,7 @@ def is_ssh(url: str) -> bool:
 
 
 def check_source_spec(spec: SourceSpec) -> None:
-    """Raises InvalidArgument."""
+    """Raises InvalidArgument if the spec of a source is invalid."""
     if spec.ByteSize() > MAX_SPEC_BYTES:
         raise refuse("spec", f"is larger than {MAX_SPEC_BYTES} bytes")
     for field in ("url", "branch", "path", "username"):

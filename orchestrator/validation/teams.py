@@ -35,7 +35,7 @@ def check_team_name(name: str) -> None:
 
 
 def check_team_spec(spec: TeamSpec) -> None:
-    """Raises InvalidArgument."""
+    """Raises InvalidArgument if the spec of a team is invalid."""
     for field in ("prefixes", "repositories", "domains", "ports", "allowed", "networks", "constraints", "denied"):
         check_count(field, len(getattr(spec, field)), MAX_ENTRIES)
     for prefix in spec.prefixes:

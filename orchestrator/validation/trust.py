@@ -22,7 +22,7 @@ def check_rule_name(name: str) -> None:
 
 
 def check_rule(spec: TrustRuleSpec) -> None:
-    """Raises InvalidArgument."""
+    """Raises InvalidArgument if a rule for signed images is invalid."""
     if spec.ByteSize() > MAX_RULE_BYTES:
         raise refuse("rule", f"its keys, identities and trusted root may have {MAX_RULE_BYTES >> 10} KiB together")
     is_keyless = spec.issuer or spec.identities or spec.trusted_root or spec.source_repositories or spec.source_refs

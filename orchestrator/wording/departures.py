@@ -14,7 +14,7 @@ _FURTHER = "further volumes"
 
 
 class Departures(NamedTuple):
-    """`name` is the user's word for the node."""
+    """The volumes of a node that is drained. `name` is the user's word for the node."""
 
     node: Node
     name: str

@@ -12,7 +12,7 @@ from orchestrator.wording.words import plural
 
 
 def coverage(summary: types.EncryptionSummary) -> str:
-    """For a list of the swarm's properties. Empty if nothing is encrypted."""
+    """Says what is encrypted, for a list of the swarm's properties. Empty if nothing is."""
     if summary.enabled:
         return "encrypted"
     return plural(summary.networks, "encrypted network") if summary.networks else ""

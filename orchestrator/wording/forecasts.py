@@ -22,7 +22,9 @@ _BAD = (NEEDS_PERSON, LOSES_DATA)
 
 
 def forecast_findings(forecast: Forecast) -> list[Finding]:
-    """Those that are no notes need the user's attention. Advice that several effects share follows the last of them."""
+    """The forecast as findings.
+
+    Those that are no notes need the user's attention. Advice that several effects share follows the last of them."""
     found = [] if forecast.keeps_quorum else [Finding(problem="The managers have no quorum, so they replace no tasks")]
     affected = (each for each in forecast.effects if each.reason)
     for _, group in groupby(affected, key=lambda each: (each.type, each.outcome)):

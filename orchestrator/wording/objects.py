@@ -28,12 +28,14 @@ def name_of(node: types.Node) -> str:
 
 
 def identity_of(node: types.Node) -> str:
-    """For a decision about its role. A host chooses its name itself."""
+    """Names a node by its id and address, for a decision about its role. A host chooses its name itself."""
     return f"node {node.id} at {node.description.address}"
 
 
 def only_node(found: Sequence[types.Node], reference: str) -> types.Node | None:
-    """Raises InvalidArgument if two nodes have the name, because any host can take it."""
+    """The one node that a reference means, if any.
+
+    Raises InvalidArgument if two nodes have the name, because any host can take it."""
     if len(found) > 1:
         states = {types.NODE_STATE_DOWN: " (down)"}
         choices = some_of([identity_of(each) + states.get(each.status.state, "") for each in found])

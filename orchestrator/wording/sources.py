@@ -62,7 +62,7 @@ def image_lines(source: Source) -> Iterator[str]:
 
 
 def place_of(source: Source) -> str:
-    """As Docker writes the context of a build: URL#BRANCH:PATH."""
+    """What a source follows, as Docker writes the context of a build: URL#BRANCH:PATH."""
     spec = source.spec
     if not spec.url:
         return "the tags of its images"

@@ -39,7 +39,9 @@ class Difference(NamedTuple):
 def differences(
     old: types.ServiceSpec, new: types.ServiceSpec, names: Mapping[str, str], private: Iterable[str] = ()
 ) -> Iterator[Difference]:
-    """`names` maps the ids of the objects in the specs to their names. `private`: further values that must not appear."""
+    """The settings in which two specs differ.
+
+    `names` maps the ids of the objects in the specs to their names. `private`: further values that must not appear."""
     entries = [entry for spec in (old, new) for each in containers_of(spec.task) for entry in each.env]
     own = (entry.partition("=")[2] for entry in (*entries, *old.clone.env, *new.clone.env))
     values = [value for value in (*own, *private) if len(value) >= MIN_PASSWORD]
@@ -65,7 +67,7 @@ def differences(
 
 
 def difference_lines(found: Iterable[Difference]) -> Iterator[str]:
-    """As in `Replicas: 2 → 5`."""
+    """Writes the differences as lines, such as `Replicas: 2 → 5`."""
     for title, old, new, hidden in found:
         if old or new:
             yield f"{title}: {', '.join(old) or 'none'} → {', '.join(new) or 'none'}"

@@ -16,7 +16,7 @@ TEAM = "TEAM[:view]"
 
 
 def change_teams(rights: Rights, added: Iterable[str], flag: str, removed: Iterable[str] = ()) -> None:
-    """Raises InvalidArgument."""
+    """Adds teams to a user's rights, and removes others. Raises InvalidArgument."""
     teams = {each.team: each.deploy for each in rights.teams}
     for team in dict.fromkeys(removed):
         if teams.pop(team, None) is None:  # a mistyped name would leave the right in place

@@ -30,7 +30,9 @@ class Prometheus:
         self._slots = asyncio.Semaphore(MAX_CONCURRENT)
 
     def find(self, snapshot: Snapshot) -> Ask:
-        """Raises FailedPrecondition if it does not run. The returned function raises SwarmError."""
+        """Returns a function that asks the swarm's Prometheus.
+
+        Raises FailedPrecondition if it does not run. The returned function raises SwarmError."""
         task = _running_task(snapshot)
 
         async def ask(path: str, parameters: dict[str, str | int]) -> Any:

@@ -28,7 +28,9 @@ MAX_STACKS = 20
 
 @dataclass(frozen=True)
 class Scope:
-    """`service_pattern` and `node_pattern` are the values of the queries' variables."""
+    """What a dashboard is about, as far as the caller may see it.
+
+    `service_pattern` and `node_pattern` are the values of the queries' variables."""
 
     type: str
     panels: model.Dashboard

@@ -41,7 +41,9 @@ class OwnImage:
 async def find_own(
     snapshot: Snapshot, reference: str, digest: str, channel: AgentChannel, now: float, *, for_team: bool = False
 ) -> OwnImage | None:
-    """`digest` is empty unless the caller has chosen one. `now` is the wall-clock time. Raises InvalidArgument."""
+    """Finds the swarm's own image for a reference.
+
+    `digest` is empty unless the caller has chosen one. `now` is the wall-clock time. Raises InvalidArgument."""
     name = swarm_name(reference)
     found = await _by_name(snapshot, name, channel, now) if name else None
     if not digest or (found is not None and found.digest == digest):

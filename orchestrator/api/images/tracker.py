@@ -54,7 +54,7 @@ class _Search:
 
 @dataclass(eq=False)
 class TrackerService(ImageTrackerServicer):
-    """`has_image` asks a node's agent for a digest. The leader runs `run`."""
+    """Tells nodes where to get images. `has_image` asks a node's agent for a digest. The leader runs `run`."""
 
     snapshot: Callable[[], Snapshot]
     has_image: Callable[[Node, str], Awaitable[bool]]
@@ -85,7 +85,9 @@ class TrackerService(ImageTrackerServicer):
         return await self.locate(current_peer().name, request)
 
     async def locate(self, node_id: str, request: messages.LocateImageRequest) -> messages.ImageAdvice:
-        """If the node has nothing to do, this waits for up to a period. Raises SwarmError if the node must help itself."""
+        """Advises a node on an image.
+
+        If the node has nothing to do, this waits for up to a period. Raises SwarmError if the node must help itself."""
         del request.failed_peers[:-MAX_COMPLAINTS]
         response = self._respond(node_id, request)
         busy = request.peer_id or request.pull in (request.PULL_RUNNING, request.PULL_STALLED)

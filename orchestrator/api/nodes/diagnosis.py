@@ -53,7 +53,9 @@ def among(peers: Mapping[str, Sequence[str]], able: Container[str]) -> dict[str,
 
 
 def closed_mesh_paths(received: Mapping[str, Iterable[system.ReceivedProbes]]) -> dict[Path, str]:
-    """`received` has the probes that arrived through the mesh, for each node that took part."""
+    """The paths of the mesh on which probes were lost.
+
+    `received` has the probes that arrived through the mesh, for each node that took part."""
     return {
         Path(probes.node_id, target, 0, MESH_MTU if probes.small else MESH): "no answer"
         for target, all_probes in received.items()
@@ -65,7 +67,9 @@ def closed_mesh_paths(received: Mapping[str, Iterable[system.ReceivedProbes]]) -
 def spare_port_findings(
     received: Mapping[str, Iterable[system.ReceivedProbes]], nodes: Mapping[str, Node], port: int
 ) -> Iterator[Finding]:
-    """`received` has the probes that arrived at the mesh's unused port, for each node that took part.
+    """Reports nodes that probes do not reach at the mesh's unused port.
+
+    `received` has the probes that arrived at the mesh's unused port, for each node that took part.
 
     Nodes behind NAT only send, and their probes cannot reach a data path."""
     for node_id, all_probes in received.items():

@@ -43,7 +43,9 @@ class AnswerBatch(Generic[ResponseT]):
 
 @dataclass(frozen=True)
 class NodeQuestion(Generic[ResponseT]):
-    """`ask` calls its argument with the answer of each of the `nodes`. `then` names what else it waits for."""
+    """A question to many nodes.
+
+    `ask` calls its argument with the answer of each of the `nodes`. `then` names what else it waits for."""
 
     nodes: Sequence[Node]
     ask: Callable[[Callable[[Answer[ResponseT]], None]], Awaitable[object]]

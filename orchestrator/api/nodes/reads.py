@@ -41,7 +41,7 @@ async def no_sessions(*_: object) -> None:
 
 @dataclass(frozen=True)
 class AgentReader:
-    """`channel` returns the connection to a node's agent."""
+    """Asks the agents of nodes. `channel` returns the connection to a node's agent."""
 
     store: Store
     channel: AgentChannel
@@ -84,11 +84,13 @@ class AgentReader:
     async def call(
         self, nodes: Iterable[Node], ask: Callable[[Node], Awaitable[T]]
     ) -> tuple[list[Answer[T]], list[str]]:
-        """`call_agents` for calls that may take long."""
+        """Makes calls that may take long, as `call_agents` does, but gives up on nodes that go down."""
         return await call_agents(nodes, lambda node: self.while_up(node, ask(node)))
 
     async def while_up(self, node: Node, call: Awaitable[T]) -> T:
-        """Raises Unavailable if the node goes down first. The connection to a hanging agent would last a minute."""
+        """Awaits a call to a node.
+
+        Raises Unavailable if the node goes down first. The connection to a hanging agent would last a minute."""
         asking = asyncio.ensure_future(call)
         try:
             while True:

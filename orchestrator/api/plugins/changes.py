@@ -40,7 +40,7 @@ def summary(snapshot: Snapshot, plugin: plugins.Plugin) -> plugins.PluginSummary
 def install(
     snapshot: Snapshot, request: plugins.InstallPluginRequest, resolved: plugins.PluginSpec, id_: str
 ) -> list[Change]:
-    """`resolved` has what the registry says of the image. Raises SwarmError."""
+    """Installs a plugin in the swarm. `resolved` has what the registry says of the image. Raises SwarmError."""
     spec, table = deepcopy(resolved), snapshot.table(kinds.PLUGIN)
     spec.name, spec.enabled = plugin_name(request.alias or request.image), request.enabled
     if driver_name(spec.name) == DRIVER or not is_driver_name(spec.name):
@@ -61,7 +61,9 @@ def update(
     resolved: plugins.PluginSpec | None,
     volumes: Sequence[VolumeSummary],
 ) -> list[Change]:
-    """`resolved` is the image of an upgrade. `volumes` are those of all nodes. Raises SwarmError."""
+    """Changes or upgrades a plugin.
+
+    `resolved` is the image of an upgrade. `volumes` are those of all nodes. Raises SwarmError."""
     stored = find_plugin(snapshot, request.reference)
     changed = copy_of(stored)
     spec = changed.spec
@@ -92,7 +94,7 @@ def dropped_settings(old: plugins.PluginSpec, new: plugins.PluginSpec) -> list[s
 def remove(
     snapshot: Snapshot, plugin: plugins.Plugin, volumes: Sequence[VolumeSummary], *, force: bool
 ) -> list[Change]:
-    """Raises InUse."""
+    """Removes a plugin. Raises InUse."""
     name = plugin.spec.name
     users = [f'volume "{each.spec.name}"' for each in volumes if plugin_of(each.spec) == driver_name(name)]
     if not force and (users := [*_users(snapshot, name, volumes), *users]):

@@ -33,7 +33,7 @@ from orchestrator.stacks.states import has_served
 
 
 def plan_restore(snapshot: Snapshot, request: RestoreStackRequest) -> StackRestore:
-    """Raises SwarmError."""
+    """Checks a request, and plans the restore of a stack. Raises SwarmError."""
     name, chosen = request.name, {each.name: each.backup for each in request.volumes}
     if not services_of(snapshot, name):
         raise NotFound(f'stack "{name}" has no services; deploy it first')

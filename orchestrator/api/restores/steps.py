@@ -39,7 +39,9 @@ def node_for(snapshot: Snapshot, entry: StackRestore.Volume) -> str:
 
 
 def stop(snapshot: Snapshot, stack: Stack) -> Commits:
-    """Also the services without volumes, because they write through the others. Those that a user has stopped stay so."""
+    """Stops the affected services, also those without volumes, because they write through the others.
+
+    Those that a user has stopped stay so."""
     changes: list[Change] = []
     for service in affected(snapshot, stack):
         if not service.stopped or starts_at(service) is not None:
@@ -50,7 +52,7 @@ def stop(snapshot: Snapshot, stack: Stack) -> Commits:
 
 
 def have_stopped(snapshot: Snapshot, stack: Stack) -> bool:
-    """Raises Conflict if a service was started meanwhile."""
+    """Whether all tasks of the affected services have stopped. Raises Conflict if a service was started meanwhile."""
     for service in affected(snapshot, stack):
         if not service.stopped:
             raise Conflict(f"another command has started service {service.spec.name}")
@@ -76,7 +78,9 @@ def begin_replacing(snapshot: Snapshot, stack: Stack, now: float, ids: IdSource)
 
 
 def are_promoted(snapshot: Snapshot, stack: Stack) -> bool:
-    """Raises Conflict if a volume has lost its node since `begin_replacing`."""
+    """Whether the promotions of the restore's volumes are over.
+
+    Raises Conflict if a volume has lost its node since `begin_replacing`."""
     volumes = [volume_named(snapshot, each.name) for each in _left(stack)]
     if any(each.home.promoted_node_id for each in volumes):
         return False
@@ -107,7 +111,7 @@ def begin_starting(stack: Stack) -> Commits:
 
 
 def return_to_release(snapshot: Snapshot, stack: Stack, now: float, ids: IdSource) -> Commits:
-    """Raises SwarmError."""
+    """Rolls the stack back to the release of the restore, if it differs from that. Raises SwarmError."""
     restore, name = stack.restore, stack.spec.name
     target = next((each for each in snapshot.releases.named(name) if each.number == restore.release), None)
     if target is None or any(rollbacks(snapshot, stack)) or not differs(snapshot, target):
@@ -169,7 +173,7 @@ def affected(snapshot: Snapshot, stack: Stack) -> list[Service]:
 
 
 def rollbacks(snapshot: Snapshot, stack: Stack) -> Iterator[Release]:
-    """Those since all volumes were replaced, the oldest first."""
+    """The stack's rollbacks since all volumes were replaced, the oldest first."""
     for release in snapshot.releases.named(stack.spec.name):
         if release.number > stack.restore.last_release and release.source == stacks.RELEASE_SOURCE_ROLLBACK:
             yield release

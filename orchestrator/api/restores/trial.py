@@ -23,7 +23,9 @@ OVERDUE = 86400.0  # seconds after which a release fails instead of waiting for 
 
 
 def try_restore(snapshot: Snapshot, stack: Stack, now: float, ids: IdSource) -> None:
-    """`stack` is the stored one, with its restore. The images of its release must have been verified. Raises SwarmError."""
+    """Plays a restore through on a snapshot, to find what would refuse it.
+
+    `stack` is the stored one, with its restore. The images of its release must have been verified. Raises SwarmError."""
 
     def commit(commits: Commits) -> None:
         nonlocal snapshot, stack

@@ -63,7 +63,9 @@ class LoginService(UserLoginServicer):
         forwarder.register(server, add_UserLoginServicer_to_server, self, routes, admit=self.admit)
 
     async def admit(self, request: users.LogInRequest | users.StartLoginRequest) -> None:
-        """Raises ResourceExhausted. A valid token passes, so that nobody can lock out others behind the same address."""
+        """Limits the attempts to log in from one address.
+
+        Raises ResourceExhausted. A valid token passes, so that nobody can lock out others behind the same address."""
         caller = current_call().actor
         assert caller is not None
         address = ipaddress.ip_address(caller.origin)

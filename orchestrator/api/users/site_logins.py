@@ -24,7 +24,9 @@ REDEMPTIONS = (20.0, 200)  # of one address; all browsers of a console share it
 
 
 class SiteLoginService(SiteLoginServicer):
-    """`until_served` waits briefly until the proxies have all that is committed."""
+    """Issues the codes and cookies of sites that need a login.
+
+    `until_served` waits briefly until the proxies have all that is committed."""
 
     def __init__(self, transactions: Transactions, until_served: Callable[[], Awaitable[None]], clock: Clock) -> None:
         self._transactions, self._until_served, self._clock = transactions, until_served, clock

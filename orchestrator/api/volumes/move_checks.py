@@ -55,7 +55,7 @@ def _with_files(snapshot: Snapshot, name: str) -> set[str]:
 
 
 def ready_source(snapshot: Snapshot, name: str, node_id: str, user: Service | None) -> Node:
-    """Raises FailedPrecondition if the node is lost, or has lost the volume."""
+    """The node from which a volume can move. Raises FailedPrecondition if the node is lost, or has lost the volume."""
     volume = copy_of(snapshot.volumes.on_node(name, node_id) or volume_named(snapshot, name))
     volume.home.node_id = node_id
     if is_lost(snapshot, volume):

@@ -144,7 +144,7 @@ def _move_groups(
 
 
 def list_departures(snapshot: Snapshot, name: str) -> control_pb2.ListDeparturesResponse:
-    """Raises NotFound."""
+    """Says for each volume of a node whether it would leave in a drain. Raises NotFound."""
     response = control_pb2.ListDeparturesResponse()
     for each in departures(snapshot, find_node(snapshot, name)):
         response.departures.add(

@@ -60,7 +60,7 @@ def export(text: str) -> Export:
 
 
 def host(text: str) -> str:
-    """`NAME:ADDRESS`, which may also be written with `=`."""
+    """Checks a value of --add-host, and returns it as `NAME:ADDRESS`. Users may also write it with `=`."""
     from swarm.specs.containers.settings import check_host
 
     check_host("--add-host", fields.host(text, "--add-host"))

@@ -144,7 +144,7 @@ def _checked(dockerfile: bytes, name: str) -> bytes:
 
 
 def context_directory(root: Path, dockerfile: str) -> ContextDirectory:
-    """`dockerfile` is an absolute path, or empty."""
+    """A build's context with its ignore file. `dockerfile` is an absolute path, or empty."""
     for name in ignore_file_names(dockerfile)[0 if dockerfile else 1 :]:
         if (root / name).is_file():
             return ContextDirectory(root, Ignored(read_ignore_file((root / name).read_bytes())))

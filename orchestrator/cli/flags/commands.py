@@ -21,7 +21,7 @@ class CommandFlags:
     workdir: Annotated[str, typer.Option("--workdir", "-w", metavar="DIR", help="Working directory")] = ""
 
     def variables(self) -> list[str]:
-        """Those of env files and of the command line. The command line has priority."""
+        """The variables of env files and of the command line. The command line has priority."""
         if not (self.env or self.env_file):
             return []
         from swarm.specs.containers.settings import file_variables

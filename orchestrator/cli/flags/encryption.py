@@ -32,7 +32,7 @@ class EncryptionFlags:
     ] = None
 
     def apply_encryption(self, spec: types.ClusterSpec) -> None:
-        """Raises InvalidArgument."""
+        """Writes the flags for encryption into the spec. Raises InvalidArgument."""
         encryption = types.EncryptionSpec()
         encryption.CopyFrom(spec.encryption)
         if self.encrypted is not None:

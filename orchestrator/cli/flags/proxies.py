@@ -90,7 +90,7 @@ class ProxyFlags:
     ] = None
 
     def apply_proxy(self, spec: types.ClusterSpec, warn: Warn) -> None:
-        """Raises InvalidArgument, NotFound."""
+        """Writes the flags for proxies into the spec. Raises InvalidArgument, NotFound."""
         proxy = ProxySpec()
         proxy.CopyFrom(spec.proxy)
         changed = partial(_changed, warn=warn)

@@ -31,7 +31,7 @@ _SETTINGS = [(field.json.split("."), field.path.split(".")) for field in FIELDS 
 
 
 def node(each: types.Node, members: Iterable[control.RaftMemberInfo], cluster: types.Cluster | None) -> TemplateRecord:
-    """Only `TLSInfo` needs the `cluster`."""
+    """A node as templates see it. Only `TLSInfo` needs the `cluster`."""
     return paired(swarm_objects.node(each, members, cluster), {**as_json(each), "manager_status": None}, TIMES)
 
 

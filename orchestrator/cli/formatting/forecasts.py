@@ -28,7 +28,7 @@ def note_forecast(managers: Caller[OverviewStub], stack: str = "") -> None:
 
 
 def print_forecast(managers: Caller[OverviewStub], request: ForecastRequest) -> None:
-    """Raises FailedPrecondition afterwards if the real command would refuse to give up data."""
+    """Gets and prints a forecast. Raises FailedPrecondition afterwards if the real command would refuse to give up data."""
     heading = "After a drain of" if request.drain else "After the removal of" if request.remove else "Without"
     for number, forecast in enumerate(get_forecast(managers, request).forecasts):
         if number:

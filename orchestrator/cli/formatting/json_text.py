@@ -10,7 +10,7 @@ from swarm.text.escaping import visible_in_json
 
 
 def json_text(value: Any, indent: int | None = None) -> str:
-    """As in Go, one line has no spaces, and bytes are base64."""
+    """Writes a value as JSON. As in Go, one line has no spaces, and bytes are base64."""
     separators = (",", ":" if indent is None else ": ")
     return visible_in_json(json.dumps(value, indent=indent, separators=separators, ensure_ascii=False, default=_base64))
 

@@ -65,7 +65,7 @@ def of_ours(document: Mapping[str, Any]) -> TemplateRecord:
 
 
 def field_of(value: Any, name: str) -> Any:
-    """None if a part lacks the field. Raises InvalidArgument if a record lacks it."""
+    """The field that a template names. None if a part lacks the field. Raises InvalidArgument if a record lacks it."""
     if isinstance(value, Time):
         return value.member(name)
     found = _found(value, name)

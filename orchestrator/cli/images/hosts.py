@@ -20,7 +20,9 @@ if TYPE_CHECKING:
 def image_hosts(
     client: Session, placements: Sequence[Placement] = (), *, prefer_here: bool = True
 ) -> Sequence[ImageHost]:
-    """`placements`: of the services that use the image. `prefer_here` costs a call to this host's node."""
+    """Asks the managers which nodes can build or take an image.
+
+    `placements`: of the services that use the image. `prefer_here` costs a call to this host's node."""
     here = next((state.node_id for state in client.states()), "") if prefer_here else ""
     request = ListImageHostsRequest(placements=placements, preferred_node_id=here)
     return client.control().call(lambda stub: stub.ListImageHosts, request).hosts
@@ -40,7 +42,7 @@ def split_platforms(texts: Iterable[str]) -> list[str]:
 
 
 def parse_platform(text: str) -> Platform:
-    """`linux/arm64/v8` or `arm64`. Nodes report no variants, so it drops them. Raises InvalidArgument."""
+    """Parses `linux/arm64/v8` or `arm64`. Nodes report no variants, so it drops them. Raises InvalidArgument."""
     parts = text.lower().split("/")
     if (
         parts == ["linux"]
@@ -65,7 +67,7 @@ def hosts_running(platform: Platform, hosts: Sequence[ImageHost]) -> list[ImageH
 
 
 def ready_host(platform: Platform, hosts: Sequence[ImageHost]) -> ImageHost:
-    """Raises FailedPrecondition."""
+    """A ready host of this platform. Raises FailedPrecondition."""
     able = hosts_running(platform, hosts)
     if not able:
         raise FailedPrecondition(

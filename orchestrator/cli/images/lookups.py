@@ -17,7 +17,9 @@ BACKOFF = Backoff(first=5.0, maximum=10.0, timeout=30.0)  # slow, because the re
 
 
 def retry_lookups(change: Callable[[], T], otherwise: str) -> T:
-    """Raises RegistrySilent when the time is up. `otherwise` tells the user how to do without the registry."""
+    """Repeats a change while a registry does not answer.
+
+    Raises RegistrySilent when the time is up. `otherwise` tells the user how to do without the registry."""
     note_once = cache(lambda: output.note(f"A registry does not answer; retrying for up to {BACKOFF.timeout:g} s"))
     try:
         return retry_blocking(change, backoff=BACKOFF, on=(RegistrySilent,), report=lambda _: note_once())

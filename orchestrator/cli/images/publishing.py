@@ -116,7 +116,7 @@ def publish_new(
 
 
 def lost_by_pruning(client: Session, nodes: Collection[str]) -> str:
-    """For the prompt of `prune --all` on these nodes (names or ids; none: all nodes). Empty if the swarm loses nothing."""
+    """Says what the swarm would lose by `prune --all` on these nodes (names or ids; none: all nodes). Empty if nothing."""
     lost = "the swarm's own images that no service uses are lost for good"
     try:
         pages = list(listed(client.without_retries().control(), lambda stub: stub.ListPublishedImages))

@@ -41,7 +41,9 @@ def show(responses: Iterable[node.ImageProgress], quiet: bool) -> node.ImageProg
 
 
 def registry_auth(client: Session, reference: str, creds: str | None) -> str:
-    """`user:password` in base64, from --creds or from the user's Docker configuration. Empty if there is none."""
+    """The credentials for an image's registry, as `user:password` in base64.
+
+    They come from --creds or from the user's Docker configuration, and are empty if there are none."""
     if creds is not None:
         return base64.b64encode(creds.encode()).decode()
     from orchestrator.cli.images.credentials import image_auth

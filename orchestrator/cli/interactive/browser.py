@@ -36,5 +36,5 @@ def private_page(link: str) -> Iterator[Path]:
 
 
 def has_desktop() -> bool:
-    """Without one, `webbrowser` would open a text browser in this terminal."""
+    """Whether this machine has a graphical desktop. Without one, `webbrowser` would open a text browser in this terminal."""
     return sys.platform == "darwin" or bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"))

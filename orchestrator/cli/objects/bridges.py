@@ -70,7 +70,7 @@ def networks(host: ContainerHost, wanted: Iterable[Filter], *, alone: bool) -> l
 
 
 def find(host: ContainerHost, reference: str) -> containers.LocalNetwork:
-    """Raises NotFound."""
+    """The host's network with this name or id. Raises NotFound."""
     request = containers.LocalNetworkRequest(reference=reference)
     return host.containers.call(lambda stub: stub.GetNetwork, request)
 
@@ -90,7 +90,7 @@ def in_swarm_or_on_host(host: ContainerHost, reference: str, in_swarm: Callable[
 
 
 def remove(host: ContainerHost, reference: str) -> None:
-    """Raises NotFound, FailedPrecondition if containers use it."""
+    """Removes a network of the host. Raises NotFound, FailedPrecondition if containers use it."""
     request = containers.LocalNetworkRequest(reference=reference)
     host.containers.call(lambda stub: stub.RemoveNetwork, request, timeout=CALL_TIMEOUT)
 

@@ -28,7 +28,9 @@ _OF_HOSTS = ("container", "image", "network")  # the kinds that need no manager
 
 
 class Inspector:
-    """`node` is the node whose containers, images and networks count. It is empty for this host."""
+    """Finds objects of any kind for `inspect`.
+
+    `node` is the node whose containers, images and networks count. It is empty for this host."""
 
     def __init__(
         self, context: typer.Context, form: str, *, node: str = "", stale: bool = False, sizes: bool = False

@@ -33,7 +33,7 @@ def declarations(name: str) -> ObjectCommands:
 
 
 def named(volumes: Iterable[control.VolumeSummary], name: str) -> control.VolumeSummary:
-    """Raises NotFound."""
+    """The volume with this name. Raises NotFound."""
     found = next((volume for volume in volumes if volume.spec.name == name), None)
     if found is None:
         raise NotFound(f'volume "{name}" was not found; `swarmctl volume ls` lists what is there')

@@ -40,7 +40,7 @@ class Display:
 
 
 class Lines(Display):
-    """For a pipe: a line for each change."""
+    """Shows progress in a pipe: a line for each change."""
 
     def __init__(self) -> None:
         self._summary = ""
@@ -75,7 +75,7 @@ class Lines(Display):
 
 
 class Redrawn(Display):
-    """For a terminal: a progress bar for each task, redrawn in place."""
+    """Shows progress in a terminal: a bar for each task, redrawn in place."""
 
     def __init__(self) -> None:
         from rich.console import Console

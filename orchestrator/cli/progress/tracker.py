@@ -44,7 +44,9 @@ class Tracker:
         return status.snapshot_problem if is_new else ""
 
     def problem_of(self, task: types.Task) -> str:
-        """Empty for a task of another revision that has exited: its error is not the result of this change."""
+        """The problem to show for a task.
+
+        Empty for a task of another revision that has exited: its error is not the result of this change."""
         is_old = not task.canary and task.revision_id != self.latest.summary.service.revision_id
         return "" if is_old and task.status.state > types.TASK_STATE_RUNNING else problem_of(task)
 

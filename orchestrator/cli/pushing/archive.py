@@ -120,7 +120,9 @@ class Archive:
 
 @contextmanager
 def open_archive(stream: IO[bytes], subject: str) -> Iterator[Archive]:
-    """Raises InvalidArgument. A pipe or a compressed archive is first copied to a temporary file."""
+    """Opens an archive of images.
+
+    Raises InvalidArgument. A pipe or a compressed archive is first copied to a temporary file."""
     with ExitStack() as stack:
 
         def copied(source: IO[bytes]) -> IO[bytes]:

@@ -69,5 +69,5 @@ def chosen_platforms(
 
 
 def variant_for(images: Sequence[SavedImage], platform: Platform) -> SavedImage:
-    """Of several images for one platform, the one that asks least of the CPU: amd64 before amd64/v3."""
+    """The image for a platform. Of several, the one that asks least of the CPU: amd64 before amd64/v3."""
     return min((each for each in images if each.details.platform == platform), key=lambda each: each.details.variant)

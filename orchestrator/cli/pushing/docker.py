@@ -20,7 +20,9 @@ _MISSING = ("no such image", "image not known")  # Docker's words, and podman's
 
 
 def image_id(name: str) -> str:
-    """Raises NotFound if Docker lacks the image, and FailedPrecondition if there is no Docker."""
+    """The id of an image in the local Docker.
+
+    Raises NotFound if Docker lacks the image, and FailedPrecondition if there is no Docker."""
     return _run(["image", "inspect", "--format", "{{.Id}}", name], subprocess.PIPE, INSPECT_TIMEOUT).decode().strip()
 
 

@@ -7,7 +7,7 @@ import sys
 
 
 def set_up() -> None:
-    """Call it before anything is read."""
+    """Makes the standard streams use UTF-8. Call it before anything is read."""
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(encoding="utf-8", errors=stream.errors)

@@ -33,7 +33,9 @@ class WatchTable(DataTable[Text]):
 
 
 class WatchApp(App[None]):
-    """`command` returns the command line of another `swarmctl` command. `shell` runs one with the whole terminal."""
+    """The screen of `swarmctl watch`.
+
+    `command` returns the command line of another `swarmctl` command. `shell` runs one with the whole terminal."""
 
     CSS = """
     #summary, #tabs { height: 1; }

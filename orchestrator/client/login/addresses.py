@@ -30,7 +30,7 @@ class LoginAddress:
 
 
 def parse_address(text: str) -> LoginAddress:
-    """Raises InvalidArgument, which does not quote the token."""
+    """Parses an invitation or a login address. Raises InvalidArgument, which does not quote the token."""
     if text.startswith("https://"):
         raise InvalidArgument("this link is for a browser; give the invitation or address that begins with swarm://")
     found = _ADDRESS.fullmatch(text.strip())

@@ -34,7 +34,9 @@ class LoginPort(NamedTuple):
     def call(
         self, method: Callable[[UserLoginStub], grpc.UnaryUnaryMultiCallable[Any, ResponseT]], request: Any
     ) -> ResponseT:
-        """Raises SwarmError. Each call connects, because the server closes idle connections."""
+        """Calls a method of the login service.
+
+        Raises SwarmError. Each call connects, because the server closes idle connections."""
         with open_blocking_enrolment(self.address, self.ca_pem, MANAGER_TLS_NAME) as channel:
             try:
                 return method(UserLoginStub(channel))(request, timeout=TIMEOUT)
@@ -46,7 +48,9 @@ class LoginPort(NamedTuple):
 
 
 def verified_port(address: str, digest: bytes) -> LoginPort:
-    """Raises Unavailable, or Untrusted if the server has neither the CA with this digest nor a successor of it."""
+    """Connects to a login port, and verifies its CA.
+
+    Raises Unavailable, or Untrusted if the server has neither the CA with this digest nor a successor of it."""
     shown = {ca_digest(der): pem_of(der) for der in shown_chain(*split_address(address))}
     trusted = shown.get(digest)
     if trusted is None:

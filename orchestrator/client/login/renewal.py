@@ -24,7 +24,7 @@ def _login_of(endpoint: Endpoint) -> StoredLogin | None:
 
 
 def is_due(endpoint: Endpoint) -> bool:
-    """Raises Unauthenticated after a logout."""
+    """Whether the login's certificate needs a renewal. Raises Unauthenticated after a logout."""
     login = _login_of(endpoint)
     if login is None:
         return False
@@ -35,7 +35,7 @@ def is_due(endpoint: Endpoint) -> bool:
 
 
 def renew_if_due(endpoint: Endpoint) -> None:
-    """Raises SwarmError only if the current certificate is useless."""
+    """Renews the login's certificate if it is due. Raises SwarmError only if the current certificate is useless."""
     if endpoint.tls and is_due(endpoint):
         try:
             _renew(StoredLogin(endpoint.tls), endpoint)

@@ -36,7 +36,9 @@ def read_current(managers: Caller[ControlStub], *wanted: control.Filter) -> Curr
 
 
 def read_swarm(managers: Caller[ControlStub], *wanted: control.Filter) -> tuple[CurrentObjects, Cluster]:
-    """As `read_current`, and the swarm's settings. It takes one round trip, and one for each further page."""
+    """Reads the objects as `read_current` does, and the swarm's settings.
+
+    It takes one round trip, and one for each further page."""
     lists = [(attrgetter("ListServices"), ""), (attrgetter("ListNetworks"), "")]
     lists += [(attrgetter("ListObjects"), kind) for kind in ("volume", "secret", "config")]
     *first_pages, settings = managers.call_all(

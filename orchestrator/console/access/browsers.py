@@ -23,12 +23,12 @@ def cookies_of(request: Request) -> list[tuple[str, str]]:
 
 
 def cookie_of(request: Request, name: str) -> str:
-    """Empty if there is none."""
+    """The value of a request's cookie. Empty if there is none."""
     return next((value for key, value in cookies_of(request) if key == name), "")
 
 
 def with_cookie(response: Document, name: str, value: str, seconds: int) -> Document:
-    """`Lax`, because identity providers and sites with `login` send the browser here."""
+    """Adds a cookie to a response. It is `Lax`, because identity providers and sites with `login` send the browser here."""
     cookie = f"{name}={value}; Max-Age={seconds}; Path=/; Secure; HttpOnly; SameSite=Lax"
     return replace(response, cookies=(*response.cookies, cookie))
 
@@ -43,7 +43,7 @@ def local_path(text: str) -> str:
 
 
 def host_of(request: Request) -> str:
-    """Without the port, as the proxy reads it."""
+    """The request's host without the port, as the proxy reads it."""
     return request.headers.get("host", "").partition(":")[0].lower().rstrip(".")
 
 
@@ -82,7 +82,7 @@ class Attempts:
         self._clock, self._limit = clock, RateLimit(ATTEMPTS_A_SECOND, ATTEMPTS_AT_ONCE)
 
     def count(self, request: Request) -> None:
-        """Raises ResourceExhausted. One IPv6 client usually has a whole /64."""
+        """Counts an attempt against its client's limit. Raises ResourceExhausted. One IPv6 client usually has a whole /64."""
         address = address_of(request)
         is_ipv6 = ":" in address and "." not in address
         client = ipaddress.ip_network(f"{address}/64", strict=False) if is_ipv6 else address

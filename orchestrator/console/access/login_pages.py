@@ -29,7 +29,9 @@ def choice_page(providers: Sequence[str], back: str) -> Page:
 
 
 def link_page(token: str, attempt: str) -> Page:
-    """Only the button uses the token, because chats and mail servers fetch links. `attempt` is as in `LogInRequest`."""
+    """The page that a login link opens.
+
+    Only the button uses the token, because chats and mail servers fetch links. `attempt` is as in `LogInRequest`."""
     return titled(
         "Log in",
         tag("p", "This link works once. Continue only if it was made for you."),

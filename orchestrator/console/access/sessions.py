@@ -71,7 +71,7 @@ class BrowserSession:
         return bool(found.rights == self.identity.rights)
 
     async def close(self) -> None:
-        """Call it when no request uses the session any more."""
+        """Closes the session's connections. Call it when no request uses the session any more."""
         self._site.close()
         await self.caller.close()
 
@@ -129,7 +129,7 @@ class BrowserSessions:
         return session
 
     async def log_in(self, request: Request, proof: LogInRequest) -> BrowserSession:
-        """Raises the managers' errors, and ResourceExhausted after too many attempts."""
+        """Logs a browser in at the managers. Raises the managers' errors, and ResourceExhausted after too many attempts."""
         self._attempts.count(request)
         key = new_key_and_request("console")
         proof.csr_pem, proof.client_address = key.csr_pem, address_of(request)

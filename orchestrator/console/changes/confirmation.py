@@ -60,7 +60,9 @@ def address(session: Session, rights: Rights, form: Form) -> str:
 
 
 def ask(session: Session, rights: Rights, form: Form) -> Question | Stale:
-    """Raises InvalidArgument if the form is malformed, PermissionDenied, and the managers' errors."""
+    """The question that confirms a form's change.
+
+    Raises InvalidArgument if the form is malformed, PermissionDenied, and the managers' errors."""
     try:
         subject = _read(session, rights, form)
     except NotFound:

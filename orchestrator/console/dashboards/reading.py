@@ -38,7 +38,7 @@ class Choice(NamedTuple):
 
     @classmethod
     def of(cls, query: Mapping[str, str]) -> Choice:
-        """Raises InvalidArgument."""
+        """Reads the choice from the query of a page's address. Raises InvalidArgument."""
         span = query.get("span") or DEFAULT_SPAN
         if not re.fullmatch(r"[1-9][0-9]{0,3}[mhd]", span):
             raise InvalidArgument(f"span {span!r} is not a time like 15m, 6h or 7d; check the address of this page")
@@ -63,7 +63,7 @@ class DashboardReader:
         self._kept: dict[Choice, tuple[float, Dashboard]] = {}  # with the time until which each is used
 
     def read(self, managers: Caller[OverviewStub], choice: Choice, now: float) -> Dashboard:
-        """Raises the managers' errors."""
+        """The dashboard for a choice, from the cache or from the managers. Raises the managers' errors."""
         with self._lock:
             self._kept = {key: kept for key, kept in self._kept.items() if kept[0] > now}
             if choice in self._kept:

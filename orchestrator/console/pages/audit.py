@@ -19,7 +19,7 @@ _KINDS = {"change": DONE, "access": WAIT, "login": GOOD, "refusal": BAD}
 
 
 def audit_page(found: ListAuditResponse, wanted: Mapping[str, str]) -> Page:
-    """`wanted` has the filters."""
+    """The page of the audit log. `wanted` has the filters."""
     rows = {str(record.number): _row(record, wanted) for record in found.records}
     older = link_button("Older", _path(wanted, before=str(found.records[-1].number))) if found.has_more else None
     return Page(

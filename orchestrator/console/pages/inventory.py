@@ -51,7 +51,7 @@ def stacks_page(
 
 
 def files_page(kind: str, files: Sequence[ListedFile], rights: Rights, now: float) -> Page:
-    """`kind` is `secret` or `config`."""
+    """The page that lists secrets or configs. `kind` is `secret` or `config`."""
 
     def row(file: ListedFile) -> Row:
         newest, name = file.newest, file.newest.spec.name
@@ -72,7 +72,9 @@ def files_page(kind: str, files: Sequence[ListedFile], rights: Rights, now: floa
 def volumes_page(
     found: Aged[control.ListVolumesResponse] | None, measured: Aged[control.ListVolumesResponse] | None
 ) -> Page:
-    """`measured` has the sizes, and may be older. Each is None while the nodes are being asked."""
+    """The page that lists volumes.
+
+    `measured` has the sizes, and may be older. Each is None while the nodes are being asked."""
     with_sizes, listed = (each.value if each else control.ListVolumesResponse() for each in (measured, found))
     sizes = {
         volume.spec.name: words.size(sum(known))

@@ -31,7 +31,7 @@ OVERLAP = 60 * 10**9  # nanoseconds; more than it takes to notice that a node is
 
 
 def logs_page(query: Mapping[str, str], subject: str, back: tuple[str, str] | None, now: float) -> Page:
-    """`back`: the text and the path of a link. Raises InvalidArgument."""
+    """The page that shows logs. `back`: the text and the path of a link. Raises InvalidArgument."""
     title, tail = f"Logs of {subject}", tail_of(log_request(query, now))
     wanted = {name: query[name] for name in FIELDS if query.get(name)}
     counted = "matches" if "q" in wanted else "lines"
@@ -74,7 +74,9 @@ def _time_field(name: str, at: float) -> Markup:
 
 
 def log_lines(session: Session, query: Mapping[str, str], after: int, now: float) -> Iterator[LiveItem]:
-    """`after` is the position of the browser's last line, or 0. Raises the errors of a lost connection, too."""
+    """Streams the lines of a log page.
+
+    `after` is the position of the browser's last line, or 0. Raises the errors of a lost connection, too."""
     request, reader = _live_request(query, after, now), LineReader()
     records: Iterator[control.LogRecord] = session.control().stream(
         lambda stub: stub.ServiceLogs, lambda: request, resume=False

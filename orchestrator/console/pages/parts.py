@@ -25,7 +25,9 @@ class Row(NamedTuple):
 
 
 def table(id_: str, columns: Sequence[str], rows: Mapping[str, Row], nothing: str) -> Region:
-    """`rows` by a key that stays the same while a row changes. A table without rows shows `nothing`."""
+    """A table whose rows can change one by one.
+
+    `rows` by a key that stays the same while a row changes. A table without rows shows `nothing`."""
     head = [tag("th", name, scope="col") for name in columns] if rows else [tag("td", prose(nothing), class_="empty")]
     children = {f"{id_}-head": tag("thead" if rows else "tbody", tag("tr", head), id=f"{id_}-head")}
     for key, (cells, problem) in rows.items():
@@ -101,5 +103,5 @@ def age(at: Timestamp, now: float) -> str:
 
 
 def ago(seconds: float) -> str:
-    """In steps, so that a page does not change each second."""
+    """Says how long ago something was, in steps, so that a page does not change each second."""
     return words.ago(seconds // 10 * 10) if seconds >= 10 else "just now"

@@ -28,7 +28,9 @@ def followed(patterns: Iterable[bytes]) -> list[str]:
 
 
 def entry_of(file: Stat) -> FileEntry | None:
-    """None for devices and sockets. Each name of a hard link becomes a file of its own."""
+    """Translates BuildKit's description of a file.
+
+    None for devices and sockets. Each name of a hard link becomes a file of its own."""
     kind = _KINDS.get(file.mode & _ANY_KIND)
     if kind is None:
         return None
@@ -45,7 +47,7 @@ def entry_of(file: Stat) -> FileEntry | None:
 
 
 def stat_of(member: TarInfo) -> Stat | None:
-    """None for the root and for devices."""
+    """Describes a member of an archive for BuildKit. None for the root and for devices."""
     path = _relative(member.name)
     if not path or member.ischr() or member.isblk():
         return None

@@ -75,7 +75,7 @@ def host_platform() -> str:
 
 
 def export_of(request: SolveRequest) -> Export:
-    """Raises FailedPrecondition for results that this host cannot make."""
+    """Where the result of a build goes. Raises FailedPrecondition for results that this host cannot make."""
     # With a remote context, buildx offers a policy even if there is none.
     if request.SourcePolicy or (request.SourcePolicySession and "context" not in request.FrontendAttrs):
         raise FailedPrecondition("this host cannot enforce a source policy; build without it")
@@ -159,7 +159,9 @@ def _url(place: str, subject: str) -> str:
 
 
 def sources_of(attributes: Mapping[str, str], session: str) -> ClientSources:
-    """`session` is that of the build. Directories that several builds share have sessions of their own."""
+    """Reads from a build's attributes what its client offers.
+
+    `session` is that of the build. Directories that several builds share have sessions of their own."""
 
     def directory(name: str, key: str = "") -> OfferedDirectory:
         return OfferedDirectory(attributes.get(f"local-sessionid:{name}", session), name, key)

@@ -15,7 +15,9 @@ _STDOUT, _STDERR = 1, 2
 
 
 class BuildProgress:
-    """`ref` is the id of the build. `clock` returns seconds since 1970."""
+    """Translates the progress of a build into BuildKit's messages.
+
+    `ref` is the id of the build. `clock` returns seconds since 1970."""
 
     def __init__(self, ref: str, clock: Callable[[], float] = time.time) -> None:
         self._ref, self._clock = ref, clock

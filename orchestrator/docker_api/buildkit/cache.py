@@ -15,7 +15,7 @@ PRUNE_TIMEOUT = 300.0  # seconds
 
 
 async def usage(node: LocalDaemon, request: DiskUsageRequest) -> list[UsageRecord]:
-    """Raises SwarmError."""
+    """Lists the entries of the build cache that pass the filters. Raises SwarmError."""
     filters = filters_of(request.filter)
     found = await node.images.ListBuildCache(ListBuildCacheRequest())
     return [_record(each) for each in chosen(found.records, filters)]

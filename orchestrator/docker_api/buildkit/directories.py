@@ -87,7 +87,7 @@ class Listing:
             )
 
     async def first_of(self, names: Sequence[Sequence[str]], max_bytes: int) -> list[bytes | None]:
-        """For each group of names, the content of the first file that exists. The list must have the targets of links."""
+        """Reads the first existing file of each group of names. The list must have the targets of links."""
         entries = [entry async for batch in self.entries() for entry in batch.entries]
         chosen = [next((at for name in group if (at := _find(entries, name)) is not None), None) for group in names]
         found = {position: bytearray() for position in chosen if position is not None}

@@ -23,7 +23,9 @@ Member = tuple[Stat, tarfile.TarInfo]
 
 
 async def send_archive(call: Any, archive: AsyncIterator[bytes]) -> None:
-    """`call` is a `FileSend.DiffCopy` with `BytesMessage`s. Raises SwarmError and AioRpcError."""
+    """Sends an archive to the client as one file.
+
+    `call` is a `FileSend.DiffCopy` with `BytesMessage`s. Raises SwarmError and AioRpcError."""
     async for part in archive:
         for start in range(0, len(part), PIECE):
             await _write(call, BytesMessage(data=part[start : start + PIECE]))
@@ -32,7 +34,9 @@ async def send_archive(call: Any, archive: AsyncIterator[bytes]) -> None:
 
 
 async def send_directory(call: Any, archive: AsyncIterator[bytes]) -> None:
-    """`call` is a `FileSend.DiffCopy`. Raises SwarmError and AioRpcError.
+    """Sends the files of an archive to the client's directory.
+
+    `call` is a `FileSend.DiffCopy`. Raises SwarmError and AioRpcError.
 
     The client wants a sorted list first and then chooses the order of the contents, so the archive is kept in a file."""
     try:

@@ -75,7 +75,7 @@ class BuildKitConnection:
         return self._builds.setdefault(ref, Build())
 
     async def solve(self, build: Build, attributes: dict[str, str], kind: str) -> None:
-        """Raises SwarmError."""
+        """Runs a build. Raises SwarmError."""
         if kind != frontend.FRONTEND:
             raise FailedPrecondition(
                 "this host reads Dockerfiles itself; build without the argument BUILDKIT_SYNTAX" if kind else _NO_LLB

@@ -44,7 +44,9 @@ class BuildSession:
 
     @contextmanager
     def listing(self, directory: str, *, only: Sequence[str], without: Sequence[str] = ()) -> Iterator[Listing]:
-        """`only` has patterns as in COPY; none stands for all files. `without` has patterns as in a `.dockerignore`."""
+        """Asks the client for the files of a directory.
+
+        `only` has patterns as in COPY; none stands for all files. `without` has patterns as in a `.dockerignore`."""
         choice = {"dir-name": [directory], "followpaths": only, "exclude-patterns": without}
         with _ending(FileSyncStub(self._channel).DiffCopy(metadata=_metadata(choice))) as call:
             yield Listing(call)
@@ -100,7 +102,7 @@ class BuildSession:
         return LoginSpec(name=registry, username=found.Username or IDENTITY_TOKEN, password=found.Secret)
 
     async def secret(self, name: str) -> bytes | None:
-        """None if the client did not get it with `--secret`. Raises SwarmError."""
+        """Asks the client for a secret. None if the client did not get it with `--secret`. Raises SwarmError."""
         try:
             return (await SecretsStub(self._channel).GetSecret(GetSecretRequest(ID=name), timeout=CALL_TIMEOUT)).data
         except grpc.aio.AioRpcError as error:

@@ -20,7 +20,9 @@ from orchestrator.docker_api.swarm.networks import repeated_warnings
 
 
 async def of_networks(call: Call, spec: containers.LocalContainerSpec) -> list[str]:
-    """For a container that was just created. It raises nothing, because the client must get the container's id."""
+    """The warnings about the networks of a new container.
+
+    It raises nothing, because the client must get the container's id."""
     names = dict.fromkeys((spec.network_mode, *(one.network for one in spec.endpoints)))
     found = []
     for name in names:
@@ -39,7 +41,7 @@ async def _of_network(call: Call, reference: str) -> list[str]:
 
 
 def of_endpoints(found: Iterable[containers.LocalContainer]) -> list[str]:
-    """For `docker info`, which prints the lines as they are."""
+    """The warnings about the containers' endpoints, for `docker info`, which prints the lines as they are."""
     return [
         f"WARNING: container {each.name}: {warning}"
         for each in found

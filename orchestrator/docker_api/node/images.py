@@ -132,7 +132,7 @@ async def check_platform(call: Call, name: str) -> None:
 
 
 def refuse_other_platform(call: Call) -> None:
-    """For requests that make an image. Raises InvalidArgument."""
+    """Raises InvalidArgument if a request would make an image for another platform."""
     if _wants_other_platform(call):
         raise InvalidArgument(
             f"this host makes images for its own platform only, not for {call.query['platform'][:80]}"

@@ -21,7 +21,7 @@ async def container(call: Call, *, sizes: bool = False) -> LocalContainer:
 
 
 async def running_container(call: Call) -> LocalContainer:
-    """Raises NotFound, and FailedPrecondition if the container does not run."""
+    """The request's container. Raises NotFound, and FailedPrecondition if the container does not run."""
     found = await container(call)
     if not is_up(found):
         raise FailedPrecondition(f"container {found.id} is not running")

@@ -31,7 +31,7 @@ class Pipe:
         self._writing.close()
 
     async def read(self) -> bytes:
-        """Empty at the end. The other process must have opened the pipe."""
+        """Reads the next bytes. Empty at the end. The other process must have opened the pipe."""
         self._writing.close()
         loop = asyncio.get_running_loop()
         await _ready(self._reading, loop.add_reader, loop.remove_reader)

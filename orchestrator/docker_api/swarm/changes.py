@@ -38,7 +38,9 @@ async def in_sequence(change: Awaitable[T]) -> T:
 async def retry_while_removing(
     change: Callable[[], Awaitable[T]], is_being_removed: Callable[[], Awaitable[bool]]
 ) -> T:
-    """In Docker, a removed service releases its name and networks at once. Here its tasks must stop first, so this retries."""
+    """Repeats a change while a removed service still has its name or networks.
+
+    Docker releases them at once, but here the tasks must stop first."""
     for wait in REMOVAL.delays(random.Random()):
         try:
             return await change()

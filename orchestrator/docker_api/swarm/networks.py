@@ -47,7 +47,7 @@ def _warnings(spec: types.NetworkSpec) -> list[str]:
 
 
 async def repeated_warnings(call: Call, references: Iterable[str], known: Iterable[types.Network] = ()) -> list[str]:
-    """`docker network create` drops its warnings, so containers and services get those of their networks.
+    """The warnings about these networks, for containers and services, because `docker network create` drops them.
 
     The `known` networks need no call. Empty if no manager responds: the request itself has succeeded."""
     found = []

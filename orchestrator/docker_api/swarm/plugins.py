@@ -50,7 +50,7 @@ async def privileges(call: Call) -> object:
 
 @routes.add("GET", "/plugins/{image}/json")
 async def inspect(call: Call) -> Json:
-    """`docker inspect` asks here for any name, and continues only after a 404."""
+    """Shows a plugin. `docker inspect` asks here for any name, and continues only after a 404."""
     try:
         return shown_plugin(
             (await call.managers.control.GetPlugin(plugins.GetPluginRequest(reference=call.name))).plugin

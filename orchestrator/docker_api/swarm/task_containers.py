@@ -58,7 +58,9 @@ async def inspect(call: Call) -> Json:
 @routes.add("GET", "/images/{image}/json")
 @routes.add("GET", "/volumes/{name}")
 async def not_here(call: Call) -> Json:
-    """`docker inspect` asks for these too, and tries services and networks only if there are none."""
+    """Responds with 404 for any image or volume.
+
+    `docker inspect` asks for these too, and tries services and networks only if there are none."""
     raise NotFound(
         f"No such image or volume: {call.name}; `swarmctl image` and `swarmctl volume` show those of the swarm"
     )

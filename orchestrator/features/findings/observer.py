@@ -51,7 +51,9 @@ MAX_EXAMINED = 10  # silent nodes in one round
 
 
 class Observer:
-    """`undelivered` says why notifications do not arrive. The notifier sets it. `stale_records` says the same for
+    """Computes the findings of this manager.
+
+    `undelivered` says why notifications do not arrive. The notifier sets it. `stale_records` says the same for
     the DNS records of proxies, and `unscraped` for the metrics of services."""
 
     def __init__(
@@ -139,7 +141,9 @@ class Observer:
                 await watch.next_within(DATES_IDLE)
 
     async def update_dates(self) -> None:
-        """Without a leader, or just after its start, a manager cannot tell that a problem is over."""
+        """Forgets the dates of findings that are over.
+
+        Without a leader, or just after its start, a manager cannot tell that a problem is over."""
         is_informed = bool(self._consensus.leadership().leader_id) and not self._has_just_started
         found = await self.findings()
         if is_informed:

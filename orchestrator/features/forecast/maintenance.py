@@ -33,7 +33,7 @@ from orchestrator.features.forecast.report import loss_of
 
 
 def maintenance_of(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now: float) -> Maintenance:
-    """`now` is the wall-clock time."""
+    """What the swarm lacks now, and what holds back the maintenance of a node. `now` is the wall-clock time."""
     copies, images = list(_missing_copies(snapshot, node)), list(_missing_images(snapshot, node))
     last_ones = [each.problem for each in (*copies, *images) if each.involves_node]
     return Maintenance(

@@ -27,7 +27,7 @@ from orchestrator.features.forecast.volumes import MORE_MANAGERS, data_effects
 
 
 def service_effects(play: Play, services: Sequence[types.Service], data: Sequence[NodeData]) -> list[Effect]:
-    """Those of the services, and of the lost `data` that they need."""
+    """The effects on the services, and on the lost `data` that they need."""
     before, after = TaskCounts(play.before), TaskCounts(play.after)
     effects: dict[str, Effect] = {}
     volumes: dict[str, Effect] = {}

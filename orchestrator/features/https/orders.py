@@ -74,7 +74,9 @@ class Due:
 
 
 def due(snapshot: Snapshot, checked: Mapping[str, float], busy: Collection[str], now: float) -> Due:
-    """`checked` says when this leader last began to check each domain. `busy` are the domains with a running order."""
+    """The domains that are due for a check or an order.
+
+    `checked` says when this leader last began to check each domain. `busy` are the domains with a running order."""
     if is_on_standby(snapshot.cluster):
         return Due([], [])  # orders would use up the rate limits of the original, and change its DNS records
     checks, orders = [], []
@@ -202,7 +204,9 @@ def serving(snapshot: Snapshot, domain: str) -> SiteCertificate | None:
 
 
 def renew_now(snapshot: Snapshot, domain: str, now: float) -> list[Change]:
-    """Raises FailedPrecondition, NotFound, and ResourceExhausted while a rate limit applies."""
+    """Asks for a new certificate for the domain.
+
+    Raises FailedPrecondition, NotFound, and ResourceExhausted while a rate limit applies."""
     if is_on_standby(snapshot.cluster):
         raise FailedPrecondition(f"{domain} cannot be renewed: {ON_STANDBY}")
     stored = serving(snapshot, domain)

@@ -35,13 +35,15 @@ Results = Mapping[str, Sequence[bool]]  # of the last checks, by address
 
 
 def dns_names(snapshot: Snapshot) -> Sequence[str]:
-    """None on standby, because the records may lead to the original swarm."""
+    """The names whose DNS records the swarm keeps. None on standby, because the records may lead to the original swarm."""
     cluster = snapshot.cluster
     return () if cluster is None or is_on_standby(cluster) else cluster.spec.proxy.dns_names
 
 
 def records_of(names: Sequence[str], results: Results, known: Collection[str]) -> ProxyRecords:
-    """`results` has all proxies, and `known` all addresses of nodes. The record of an undecided proxy stays as it is."""
+    """Decides which addresses the DNS records should have.
+
+    `results` has all proxies, and `known` all addresses of nodes. The record of an undecided proxy stays as it is."""
     healthy = [address for address, last in results.items() if last.count(True) >= AGREEING]
     failed = [address for address, last in results.items() if last.count(False) >= AGREEING]
     others = [address for address in known if address not in results]

@@ -13,7 +13,9 @@ from orchestrator.features.https.keeper import Client, new_job, run_client
 
 
 async def try_order(snapshot: Snapshot, domain: str, directory: str, client: Client = run_client) -> SiteProblem:
-    """Empty if the authority signed. Of Let's Encrypt it asks the staging service, which has limits of its own.
+    """Tries an order, and returns its problem, if any.
+
+    Of Let's Encrypt it asks the staging service, which has limits of its own.
 
     Raises SwarmError."""
     if is_on_standby(snapshot.cluster):

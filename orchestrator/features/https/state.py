@@ -35,7 +35,7 @@ class CertificateState:
 
 
 def certificate_state(snapshot: Snapshot, route: Route, now: float) -> CertificateState:
-    """`route` is the one that chooses the certificate of its domain."""
+    """The state of a domain's certificate. `route` is the one that chooses the certificate of its domain."""
     if route.certificate.name:
         return _of_secret(snapshot, route.domain, route.certificate, now)
     certificate = serving(snapshot, route.domain)

@@ -91,7 +91,7 @@ def wanted_issuers(snapshot: Snapshot, directory: str, now: float) -> dict[str, 
 
 
 def deciding_routes(snapshot: Snapshot) -> dict[str, Route]:
-    """For each domain, the route that chooses its certificate."""
+    """The route that chooses the certificate, for each domain."""
     routes = (route for service in all_routed(snapshot) for route in service.spec.routes)
     return {
         route.domain: route for route in sorted(routes, key=lambda route: bool(route.certificate.name or route.issuer))

@@ -60,7 +60,9 @@ class _Receiver:
 
 @dataclass(eq=False)
 class Notifier:
-    """`post` sends a body to a URL. It raises SwarmError if the receiver does not accept it."""
+    """Notifies the receiver of new and ended problems.
+
+    `post` sends a body to a URL. It raises SwarmError if the receiver does not accept it."""
 
     store: Store
     transactions: Transactions

@@ -36,7 +36,9 @@ class Debouncer:
     _since: dict[Key, float] = field(default_factory=dict)
 
     def changes(self, found: Mapping[Key, Finding], known: Mapping[Key, Notice], now: float) -> SettledChanges:
-        """`now` is a monotonic time. Newer differences are batched with the first one that has lasted long enough."""
+        """The problems that have appeared or ended for long enough.
+
+        `now` is a monotonic time. Newer differences are batched with the first one that has lasted long enough."""
         loops = {key for key, finding in found.items() if finding.kind == "crashing"}  # these have lasted already
         self._since = {
             key: self._since.get(key, now - DEBOUNCE_DELAY / 2 if key in loops else now)

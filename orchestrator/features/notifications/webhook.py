@@ -16,7 +16,7 @@ MAX_URL = 2000  # characters
 
 
 def check_url(url: str) -> None:
-    """Raises InvalidArgument, which does not repeat the URL."""
+    """Raises InvalidArgument unless notifications can be sent to the URL. The message does not repeat it."""
     wrong = InvalidArgument("the URL for notifications must be http://HOST[:PORT]/PATH or https://…")
     try:
         parts = urlsplit(url)
@@ -38,7 +38,7 @@ def receiver(url: str) -> str:
 
 
 async def post(url: str, body: bytes, timeout: float = TIMEOUT) -> None:
-    """Raises Unavailable unless the receiver accepts the message."""
+    """Sends a message. Raises Unavailable unless the receiver accepts the message."""
     from swarm.http import client as http  # only managers that send need it
 
     check_url(url)

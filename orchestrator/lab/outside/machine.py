@@ -54,7 +54,7 @@ class Machine:
 
     @property
     def proxies(self) -> list[OutsideServer]:
-        """Those that are given by an address, or as `localhost`."""
+        """The machine's proxies that are given by an address, or as `localhost`."""
         return list(dict.fromkeys(filter(None, map(proxy_server, proxy_urls(self.proxy or {}).values()))))
 
     def address_pools(self) -> list[str]:
@@ -94,7 +94,7 @@ def proxy_urls(variables: Mapping[str, str]) -> dict[str, SplitResult]:
 
 
 def proxy_server(url: SplitResult) -> OutsideServer | None:
-    """None if the URL has a host name, or is invalid."""
+    """The address and port in a proxy's URL. None if it has a host name, or is invalid."""
     with suppress(ValueError):
         address = ip_address("127.0.0.1" if url.hostname == "localhost" else url.hostname or "")
         return OutsideServer(address, url.port or _DEFAULT_PORTS.get(url.scheme, _SOCKS_PORT))

@@ -36,7 +36,9 @@ async def keep_valid(keys: ManagerKeys, of_agent: CertificateStore, store: Store
 
 
 def needs_earlier_date(files: CertificateStore, cluster: Cluster, now: float) -> bool:
-    """Not if this clock is before the swarm's creation, or if this manager's store has another CA."""
+    """Whether this manager's certificate must be replaced, because it is not valid yet.
+
+    Not if this clock is before the swarm's creation, or if this manager's store has another CA."""
     tls = files.read()
     is_plausible = not is_ahead(seconds_of(cluster.meta.created_at), now)
     return tls.peer.is_premature(now) and is_plausible and tls.ca == cluster.ca.certificate_pem

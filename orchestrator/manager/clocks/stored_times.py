@@ -45,7 +45,9 @@ _GAP = 1e-5  # seconds between two events that were moved
 
 
 def corrections(snapshot: Snapshot, now: float) -> list[Update]:
-    """`now` is the wall-clock time. If that is before the swarm was created, this clock is the wrong one."""
+    """Corrects the stored times that lie in the future.
+
+    `now` is the wall-clock time. If that is before the swarm was created, this clock is the wrong one."""
     cluster = snapshot.cluster
     if cluster is None or is_ahead(seconds_of(cluster.meta.created_at), now):
         return []

@@ -32,7 +32,9 @@ def add_defaults(spec: ClusterSpec, *, has_teams: bool) -> None:
 
 
 def migrate_cluster(snapshot: Snapshot, now: float) -> list[Change]:
-    """`now` is the wall-clock time. A delay begins again if it ran out while the swarm was back on the previous release."""
+    """Brings the cluster's settings to the oldest supported level.
+
+    `now` is the wall-clock time. A delay begins again if it ran out while the swarm was back on the previous release."""
     cluster = copy_of(require_cluster(snapshot))
     cluster.feature_level = max(OLDEST, cluster.feature_level)
     remember_names(cluster, snapshot.nodes)

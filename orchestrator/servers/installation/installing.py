@@ -115,7 +115,9 @@ def _version_directory(path: Path) -> Path:
 
 
 def places() -> Places:
-    """As the unit starts `swarmd`. Its other options are not checked, because they may be why it does not start."""
+    """The directories with which the unit starts `swarmd`.
+
+    Its other options are not checked, because they may be why it does not start."""
     files = [layout.OWN_UNIT if layout.OWN_UNIT.is_file() else layout.UNIT, *sorted(layout.DROP_INS.glob("*.conf"))]
     parser = argparse.ArgumentParser(add_help=False, exit_on_error=False)
     parser.add_argument("--state-dir", default=STATE_DIRECTORY)

@@ -71,7 +71,7 @@ class Reboots:
     force: bool = False
 
     def run(self, nodes: Sequence[ListedNode]) -> None:
-        """Raises SwarmError at the first host that may not stop or does not return."""
+        """Reboots the hosts one after another. Raises SwarmError at the first host that may not stop or does not return."""
         for node in nodes:
             was_up, has_rebooted = self.state(node.id).is_up, is_done(self.found[node.id])
             if not has_rebooted and not self.force:

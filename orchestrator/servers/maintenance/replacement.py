@@ -73,7 +73,7 @@ def find_joined(nodes: Sequence[Node], host: str, old: str) -> Node | None:
 
 
 def find_old(nodes: Sequence[Node], reference: str, new: Node) -> Node | None:
-    """None if an earlier run has removed it. Raises NotFound, InvalidArgument."""
+    """The node to replace. None if an earlier run has removed it. Raises NotFound, InvalidArgument."""
     if old := only_node([node for node in _named(nodes, reference) if node.id != new.id], reference):
         return old
     if reference in (new.spec.labels.get(OLD_ID), new.spec.labels.get(OLD_NAME)):
@@ -129,7 +129,9 @@ def tolerated(old: Node | None, state: Maintenance) -> list[Shortage]:
 
 
 def next_step(old: Node, new: Node, state: Maintenance, *, is_given_up: bool) -> ReplacementStep:
-    """`state` is that of the old node. `is_given_up`: the user has agreed to remove it although it is down.
+    """The next step in the replacement of a node.
+
+    `state` is that of the old node. `is_given_up`: the user has agreed to remove it although it is down.
 
     Raises FailedPrecondition if it has data that cannot move."""
     if new.status.state != NODE_STATE_READY:

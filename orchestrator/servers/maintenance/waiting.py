@@ -21,7 +21,9 @@ class Waiter:
     sleep: Callable[[float], None] = time.sleep
 
     def until_done(self, name: str, attempt: Callable[[], str], lasting: float = 0.0) -> None:
-        """`attempt` returns what is left to do. It must return "" for `lasting` seconds. Raises DeadlineExceeded."""
+        """Repeats an attempt until nothing is left to do.
+
+        `attempt` returns what is left to do. It must return "" for `lasting` seconds. Raises DeadlineExceeded."""
         began = last_busy = self.now()
         shown = ""
         while True:

@@ -67,7 +67,7 @@ def build_of(package_version: str) -> str:
 
 
 def describe(path: Path) -> Package:
-    """Raises InvalidArgument if the file is no package of ours, and OSError."""
+    """Reads the fields of a package. Raises InvalidArgument if the file is no package of ours, and OSError."""
     try:
         with path.open("rb") as stream:
             fields = deb.read_fields(stream)

@@ -42,7 +42,7 @@ class Packages:
         return ""
 
     def check(self, targets: Iterable[PackageTarget]) -> None:
-        """For a dry run: fails if a wheel is missing. The downloads stay in the cache."""
+        """Checks for a dry run that no wheel is missing. The downloads stay in the cache."""
         for target in set(targets) - self._files.keys():
             contents.dependencies(target)
 

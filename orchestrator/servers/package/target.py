@@ -13,7 +13,7 @@ GLIBC_MINOR = 36  # that of Debian 12
 
 @dataclass(frozen=True)
 class PackageTarget:
-    """Raises InvalidArgument if there can be no package for it."""
+    """The Python and the architecture that a package is for. Raises InvalidArgument if there can be no package for it."""
 
     python: str
     architecture: str

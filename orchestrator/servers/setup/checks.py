@@ -38,7 +38,7 @@ class JoinedSwarm:
     networks: Sequence[types.Network] = ()
 
     def role_of(self, node_id: str) -> str:
-        """As the managers have it. Empty if there is no such node."""
+        """A node's role as the managers have it. Empty if there is no such node."""
         roles = (node.spec.desired_role for node in self.nodes if node.id == node_id)
         return next((MANAGER if role == types.NODE_ROLE_MANAGER else WORKER for role in roles), "")
 

@@ -34,7 +34,7 @@ class SetupPlan:
 
     @property
     def flags(self) -> list[str]:
-        """For `swarm init` and `swarm join` on the host."""
+        """The flags for `swarm init` and `swarm join` on the host."""
         availability = self.wish.availability or "active"
         flags = [
             f"--advertise-addr={self.address}",

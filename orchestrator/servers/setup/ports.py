@@ -85,7 +85,7 @@ def needed(plan: SetupPlan, swarm: JoinedSwarm) -> dict[str, str]:
 
 
 def senders(plans: Mapping[Server, SetupPlan], swarm: JoinedSwarm) -> dict[Server, Server]:
-    """For each joining host, the one that tries its ports. They form a ring; `doctor` later tries the other pairs."""
+    """Chooses for each joining host the one that tries its ports. They form a ring; `doctor` later tries the other pairs."""
     nat_nodes = {node.id for node in swarm.nodes if node.behind_nat}
     ring = [
         server

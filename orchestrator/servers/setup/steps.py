@@ -55,7 +55,7 @@ def add_to_group(server: Server) -> None:
 
 
 def create(server: Server, plan: SetupPlan, flags: Sequence[str]) -> None:
-    """`flags` are the settings of the swarm."""
+    """Creates the swarm on a server. `flags` are the settings of the swarm."""
     server.run([*hosts.SWARMCTL.split(), "swarm", "init", *flags, *plan.flags], timeout=MEMBERSHIP_TIMEOUT)
 
 

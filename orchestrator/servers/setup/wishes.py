@@ -31,7 +31,7 @@ class Wish(NamedTuple):
 
 
 def parse_wish(text: str, defaults: Wish) -> Wish:
-    """`defaults` has the values of the command's flags. Raises InvalidArgument."""
+    """Parses a host with its settings. `defaults` has the values of the command's flags. Raises InvalidArgument."""
     destination, *settings = (part.strip() for part in text.split(","))
     keys = {field.replace("_", "-"): field for field in Wish._fields[1:]}
     given = {}

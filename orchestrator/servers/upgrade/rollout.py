@@ -33,7 +33,7 @@ Then run the same command again, or `swarmctl swarm upgrade --rollback`. If no m
 
 
 class UpgradeManagers(Protocol):
-    """Both raise SwarmError."""
+    """What an upgrade needs from the managers. Both methods raise SwarmError."""
 
     def read(self) -> ListedSwarm: ...
 
@@ -96,7 +96,9 @@ def reach(
 
 @dataclass(frozen=True)
 class Rollout:
-    """`switch` restarts one host in the version of its step. `say` shows a text about a node."""
+    """Changes the version of hosts, batch by batch.
+
+    `switch` restarts one host in the version of its step. `say` shows a text about a node."""
 
     managers: UpgradeManagers
     servers: Mapping[str, Server]  # by node id
@@ -109,7 +111,9 @@ class Rollout:
     sleep: Callable[[float], None] = time.sleep
 
     def run(self, plan: UpgradePlan, version: str) -> None:
-        """`version` is that of the upgrade, also on the way back. Raises SwarmError at the first batch that fails."""
+        """Carries out the plan.
+
+        `version` is that of the upgrade, also on the way back. Raises SwarmError at the first batch that fails."""
         try:
             if plan.batches:
                 self.managers.change(lambda spec: settings.begin(spec, version))

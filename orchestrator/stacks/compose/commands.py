@@ -16,7 +16,7 @@ _PATTERN_OR_COMMENT = re.compile(r"\*|(?<!\S)#")
 
 
 def split(text: str) -> list[str]:
-    """Raises InvalidArgument."""
+    """Splits a command into words, as a shell would. Raises InvalidArgument."""
     try:
         return shlex.split(text)
     except ValueError as error:

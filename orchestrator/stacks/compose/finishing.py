@@ -153,7 +153,7 @@ def no_service(key: str) -> str:
 
 
 def dependencies(services: Mapping[str, Node]) -> dict[str, set[str]]:
-    """For each service, those that it depends on. Leaves out those that are missing."""
+    """The services that each service depends on. Leaves out those that are missing."""
     return {
         name: {other for other in service.value.get("depends_on", Node({})).value if other in services}
         for name, service in services.items()

@@ -34,7 +34,7 @@ class _Template(NamedTuple):
 
 
 def printed(project: Project, workspace: Workspace, load: Load, problems: Problems) -> dict[str, Any]:
-    """`load` must give `project` for `workspace`. Pass the result to `escaped`."""
+    """The project as a document for printing. `load` must give `project` for `workspace`. Pass the result to `escaped`."""
     stand_in = _MARK * len(project.name)  # Kubernetes names are shortened to fit beside the stack's name
 
     def read_text(path: str) -> str | None:

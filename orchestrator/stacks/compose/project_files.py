@@ -81,7 +81,7 @@ class Deployed:
         return has_run_so and not self.mount(service, target).target
 
     def mount(self, service: str, target: str) -> types.Mount:
-        """Empty if the service has none there."""
+        """The service's mount at this target, or an empty one."""
         mounts = (mount for spec in self.services if spec.name == service for mount in spec.task.container.mounts)
         return next((mount for mount in mounts if Path(mount.target) == Path(target)), types.Mount())
 
@@ -146,7 +146,7 @@ class ProjectFiles:
     )  # by service: the targets of writable mounts that it lacks
 
     def labels(self, service: str) -> dict[str, str]:
-        """Those that the service gets for its mounts."""
+        """The labels that the service gets for its mounts."""
         return {PROJECT_PATHS_LABEL: ":".join(sorted(self.dropped[service]))} if service in self.dropped else {}
 
     def has_volume(self, mount: Node, service: MountingService) -> bool:

@@ -30,7 +30,9 @@ _MODES: Mapping[str, Mapping[str, Any]] = {
 
 
 def single_ports(text: str) -> list[str]:
-    """`8000-8001:80-81` → `8000:80`, `8001:81`. Many published ports for one target are a choice, and stay together."""
+    """Splits a range: `8000-8001:80-81` → `8000:80`, `8001:81`.
+
+    Many published ports for one target are a choice, and stay together."""
     outside, colon, inside = text.rpartition(":")
     target, slash, protocol = inside.partition("/")
     ports = _range(target)
@@ -52,7 +54,7 @@ def _range(text: str) -> list[str]:
 
 
 def port(text: str) -> Mapping[str, Any]:
-    """`[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`."""
+    """Parses `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`."""
     match = _PORT.fullmatch(text)
     if match is None:
         raise InvalidArgument(f"{text!r} is not a port; write [[ADDRESS:]PUBLISHED:]TARGET[/udp]")
@@ -66,7 +68,7 @@ def port_key(node: Node) -> Any:
 
 
 def volume(text: str) -> Mapping[str, Any]:
-    """`[SOURCE:]TARGET[:OPTIONS]`."""
+    """Parses `[SOURCE:]TARGET[:OPTIONS]`."""
     parts = text.split(":")
     if len(parts) > 3:
         raise InvalidArgument(f"{text!r} has too many colons; write [SOURCE:]TARGET[:ro]")
@@ -125,7 +127,7 @@ class Declaration(Record):
 
 
 class Retention(Text):
-    """`daily=7,weekly=4`, or the same as a mapping."""
+    """How many backups stay: `daily=7,weekly=4`, or the same as a mapping."""
 
     def read(self, node: Node, context: ReadContext) -> Node:
         if isinstance(node.value, dict) and all(isinstance(child.value, str) for child in node.value.values()):
@@ -155,7 +157,7 @@ class Logging(Record):
 
 
 def from_base64(text: str) -> bytes:
-    """Raises InvalidArgument, which shows none of the text."""
+    """Decodes base64. Raises InvalidArgument, which shows none of the text."""
     try:
         return base64.b64decode("".join(text.split()), validate=True)
     except ValueError:
@@ -176,7 +178,7 @@ def file_mode(text: str, where: str) -> None:
 
 
 def joined(fields: Mapping[str, Any]) -> str:
-    """`a=1,b=2`, as flags take it. Leaves out fields that are not set."""
+    """Joins fields as flags take them: `a=1,b=2`. Leaves out fields that are not set."""
     line = io.StringIO()
     csv.writer(line, lineterminator="").writerow(
         [
@@ -213,7 +215,7 @@ def port_words(value: Sequence[Mapping[str, Any]], names: Names) -> list[str]:
 
 
 def file_words(kind: str, value: Sequence[Mapping[str, Any]], names: Names) -> list[str]:
-    """For secrets or configs."""
+    """The values of the flags for a service's secrets or configs."""
     found = []
     for one in value:
         target = one.get("target") or one["source"]
@@ -229,7 +231,7 @@ def filled_words(value: Sequence[str], names: Names) -> list[str]:
 
 
 def search_words(value: Sequence[str], names: Names) -> list[str]:
-    """Only empty entries mean no search domains, not even those of the host."""
+    """The search domains as flags take them. Only empty entries mean no search domains, not even those of the host."""
     return filled_words(value, names) or (["."] if value else [])
 
 

@@ -62,7 +62,9 @@ def leaves(value: Any, path: KeyPath = ()) -> Iterator[tuple[KeyPath, Any]]:
 
 
 def read(text: str, name: str) -> list[SopsFile]:
-    """Empty if SOPS has not encrypted the text. YAML files that were joined count as several. Raises InvalidArgument."""
+    """Parses a text that SOPS has encrypted.
+
+    Empty if SOPS has not encrypted the text. YAML files that were joined count as several. Raises InvalidArgument."""
     if MARK not in text:
         return []
     try:
@@ -183,7 +185,7 @@ def as_bytes(text: str) -> bytes:
 
 
 def dotenv_value(value: Any) -> str:
-    """As it stood in the file before it was encrypted."""
+    """A value as it stood in the `.env` file before that was encrypted."""
     return str(value).replace("\n", "\\n")
 
 

@@ -51,7 +51,9 @@ def shortened(record: AuditRecord) -> AuditRecord:
 
 
 class AuditQueue:
-    """`send` raises FailedPrecondition if there is no audit log. After other errors the records wait for the next batch."""
+    """Collects audit records, and sends them in batches.
+
+    `send` raises FailedPrecondition if there is no audit log. After other errors the records wait for the next batch."""
 
     def __init__(self, send: Callable[[Sequence[AuditRecord]], Awaitable[None]], clock: Clock) -> None:
         self._send, self._clock = send, clock

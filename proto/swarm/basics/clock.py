@@ -53,12 +53,12 @@ def duration(seconds: float) -> Duration:
 
 
 def rfc3339(seconds: int, nanos: int) -> str:
-    """`2026-01-31T12:00:00.5Z`; a whole second has no fraction."""
+    """Writes a time as `2026-01-31T12:00:00.5Z`. A whole second has no fraction."""
     whole, _, fraction = rfc3339_fixed(seconds, nanos)[:-1].partition(".")
     fraction = fraction.rstrip("0")
     return f"{whole}.{fraction}Z" if fraction else f"{whole}Z"
 
 
 def rfc3339_fixed(seconds: int, nanos: int) -> str:
-    """`2026-01-31T12:00:00.500000000Z`, for log lines: all are equally long and sort by time."""
+    """Writes a time as `2026-01-31T12:00:00.500000000Z`, so that log lines are equally long and sort by time."""
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{nanos:09d}Z"

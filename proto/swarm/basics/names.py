@@ -179,7 +179,7 @@ def bridge_mac(node_number: int) -> str:
 
 
 def task_name(service_name: str, slot: int, node_id: str) -> str:
-    """`web.1`; `web.<node id>` for global services."""
+    """The name of a task: `web.1`, or `web.<node id>` for global services."""
     return f"{service_name}.{slot or node_id}"
 
 
@@ -196,7 +196,7 @@ def task_labels(task: Task) -> dict[str, str]:
 
 
 def capability_name(word: str) -> str:
-    """`net_admin` → `CAP_NET_ADMIN`, and `all` → `CAP_ALL`."""
+    """The kernel's name of a capability: `net_admin` → `CAP_NET_ADMIN`, and `all` → `CAP_ALL`."""
     return f"CAP_{word.upper().removeprefix('CAP_')}"
 
 
@@ -211,7 +211,7 @@ def is_container_sysctl(name: str) -> bool:
 
 
 def some_of(names: Sequence[str], most: int = 10) -> str:
-    """For a sentence: `a, b and 3 more`. A swarm may have thousands."""
+    """Lists the first names for a sentence: `a, b and 3 more`. A swarm may have thousands."""
     return ", ".join(names[:most]) + and_more(names, most)
 
 

@@ -32,6 +32,6 @@ def serialized(entries: Iterable[FileEntry]) -> bytes:
 
 
 def fingerprint(listing: bytes) -> Fingerprint:
-    """Of the serialized entries of one directory."""
+    """The fingerprint of the serialized entries of one directory."""
     digest = hashlib.sha256(listing).digest()
     return Fingerprint(int.from_bytes(digest[:8]), digest[8:24])

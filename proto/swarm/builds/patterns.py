@@ -76,7 +76,9 @@ def _unescape(source: str) -> str:
 
 
 class PatternList:
-    """Raises InvalidArgument if a pattern is malformed. `origin` says where the patterns are from."""
+    """Patterns that select files, as in a `.dockerignore`.
+
+    Raises InvalidArgument if a pattern is malformed. `origin` says where the patterns are from."""
 
     def __init__(self, patterns: Sequence[str], origin: str) -> None:
         cleaned = [_clean_pattern(pattern) for pattern in patterns if pattern.strip()]
@@ -197,7 +199,7 @@ def follow(root: str, path: str, ignored: PatternList | None = None, visited: li
 
 
 def lstat(path: str) -> os.stat_result | None:
-    """None if the file does not exist."""
+    """The status of a file or link, or None if it does not exist."""
     try:
         return os.lstat(path)
     except (FileNotFoundError, NotADirectoryError):

@@ -46,7 +46,9 @@ class _Failures:
 
 
 class Supervisor:
-    """`program` is `swarmd` or `manager`. `changed` beats when a loop becomes a problem, and when that ends."""
+    """Runs a daemon's loops, and restarts those that fail.
+
+    `program` is `swarmd` or `manager`. `changed` beats when a loop becomes a problem, and when that ends."""
 
     def __init__(self, program: str, clock: Clock, rng: random.Random) -> None:
         self._program, self._clock, self._rng = program, clock, rng

@@ -29,7 +29,7 @@ _this_thread = threading.local()
 
 @contextmanager
 def forbidden_on_this_thread() -> Iterator[None]:
-    """For a daemon's event loop. The first sync on it is logged with its stack, and still done."""
+    """Marks this thread as a daemon's event loop. The first sync on it is logged with its stack, and still done."""
     _this_thread.warns = True
     try:
         yield

@@ -14,5 +14,5 @@ def proxy_settings(variables: Mapping[str, str]) -> dict[str, str]:
 
 
 def proxy_variables(variables: Mapping[str, str]) -> dict[str, str]:
-    """Those that are about a proxy, each in upper and lower case, because programs differ in what they read."""
+    """The variables about a proxy, each in upper and lower case, because programs differ in what they read."""
     return {spelling: value for name, value in proxy_settings(variables).items() for spelling in (name.upper(), name)}

@@ -9,7 +9,9 @@ _MISSING = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 
 def exists(path: Path) -> bool:
-    """Raises OSError if that is unknown. From Python 3.14 on, `Path.exists` says False then, so data could count as gone."""
+    """Whether the file exists.
+
+    Raises OSError if that is unknown. From Python 3.14 on, `Path.exists` says False then, so data could count as gone."""
     try:
         path.stat()
     except OSError as error:

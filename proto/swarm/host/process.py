@@ -64,7 +64,7 @@ def program_name(arguments: Sequence[str]) -> str:
 
 
 async def start_helper(*words: str | Path, **options: Any) -> asyncio.subprocess.Process:
-    """`asyncio.create_subprocess_exec` for a child that is no daemon, and so must not keep a daemon's OOM score."""
+    """Starts a child that is no daemon, and so must not keep a daemon's OOM score."""
     process = await asyncio.create_subprocess_exec(*words, **options)
     oom.unprotect(process.pid)
     return process

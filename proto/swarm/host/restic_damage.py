@@ -32,7 +32,7 @@ class Sign(NamedTuple):
 
 
 def signs_of_damage(errors: str) -> set[Sign]:
-    """`errors` is what the check wrote to stderr."""
+    """The damage that restic's check has reported. `errors` is what the check wrote to stderr."""
     return {
         Sign(damage, line.strip(), found.groupdict().get("pack"))
         for line in errors.splitlines()

@@ -43,7 +43,7 @@ class HttpListener:
         self._certificate_written = 0
 
     async def start(self) -> None:
-        """Raises InternalError if the address is taken."""
+        """Starts to serve. Raises InternalError if the address is taken."""
         context = None
         if self._tls is not None:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -85,7 +85,7 @@ class HttpListener:
 
 
 def listen(host: str, port: int) -> socket.socket:
-    """Raises InternalError if the address is taken."""
+    """Opens a listening socket. Raises InternalError if the address is taken."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         return socket.create_server((host, port), family=family, dualstack_ipv6=host == "::")

@@ -45,7 +45,9 @@ class HttpServer:
         self._server = await asyncio.start_server(self.serve, host, port, limit=PIECE)
 
     async def start_unix(self, path: Path) -> None:
-        """Only the user of this process can connect. Replaces a socket without a listener. Raises OSError."""
+        """Starts to serve on a Unix socket.
+
+        Only the user of this process can connect. Replaces a socket without a listener. Raises OSError."""
         if path.is_socket():
             with socket.socket(socket.AF_UNIX) as probe:
                 if probe.connect_ex(str(path)) == 0:

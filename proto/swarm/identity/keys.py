@@ -14,7 +14,7 @@ from swarm.basics.errors import InternalError, InvalidArgument
 
 @dataclass(frozen=True)
 class KeyAndRequest:
-    """Both in PEM. The key is unencrypted (PKCS 8)."""
+    """A private key and its certificate request, both in PEM. The key is unencrypted (PKCS 8)."""
 
     key_pem: bytes
     csr_pem: bytes

@@ -165,7 +165,7 @@ def check_rights_kept(admitted: Peer, current: Peer) -> None:
 
 
 def check_not_expired(peer: Peer, now: float) -> None:
-    """Raises Unauthenticated. TLS checks this only when a connection opens."""
+    """Raises Unauthenticated if the peer's certificate has expired. TLS checks this only when a connection opens."""
     if peer.expires_at <= now:
         raise (CertificateOutdated if peer.session else Unauthenticated)(
             f"the certificate of {peer.name!r} has expired"
@@ -270,7 +270,7 @@ class TlsFiles:
         return self.directory / current.readlink() if current.is_symlink() else self.directory
 
     def read(self) -> TlsMaterial:
-        """Raises FailedPrecondition if a file is missing or not readable."""
+        """Reads the key and the certificates. Raises FailedPrecondition if a file is missing or not readable."""
         place = self._generation()
         try:
             return TlsMaterial(

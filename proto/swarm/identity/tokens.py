@@ -22,7 +22,9 @@ _ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyz"
 
 @dataclass(frozen=True)
 class JoinToken:
-    """`digest` is the SHA-256 of the CA certificate in DER. The managers check `secret`."""
+    """The token with which a host joins a swarm.
+
+    `digest` is the SHA-256 of the CA certificate in DER. The managers check `secret`."""
 
     digest: bytes
     secret: str
@@ -35,7 +37,7 @@ class JoinToken:
 
 
 def parse_token(text: str) -> JoinToken:
-    """Raises InvalidArgument, with the reason, if `text` is malformed."""
+    """Parses a join token. Raises InvalidArgument, with the reason, if `text` is malformed."""
     parts = text.strip().split("-")
     if len(parts) != 4 or parts[0] != PREFIX:
         raise InvalidArgument(

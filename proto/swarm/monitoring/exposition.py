@@ -23,7 +23,7 @@ async def load() -> None:
 
 @dataclass(frozen=True)
 class Metric:
-    """`kind` is counter, gauge or histogram."""
+    """The description of a metric. `kind` is counter, gauge or histogram."""
 
     name: str
     kind: str

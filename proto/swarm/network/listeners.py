@@ -27,7 +27,7 @@ def accepts(listeners: Iterable[Listener], port: int, address: str = "") -> bool
 
 
 def address_on(task: Task, network_id: str) -> str:
-    """Empty if the task is not on that network."""
+    """The task's address on a network. Empty if it is not on that network."""
     return next((each.address.partition("/")[0] for each in task.attachments if each.network_id == network_id), "")
 
 

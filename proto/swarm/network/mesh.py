@@ -30,7 +30,9 @@ TUNNELS = "241.0.0.0/8"  # the ends of the VXLAN tunnels
 
 
 class MeshPhase(enum.IntEnum):
-    """`Mesh.step` passes these for each generation of keys. It rises when all live nodes have applied it."""
+    """The phases of a rotation of the mesh's keys.
+
+    `Mesh.step` passes these for each generation of keys. It rises when all live nodes have applied it."""
 
     STEADY = 0  # nodes have one key
     CREATE = 1  # they create the next key and report it

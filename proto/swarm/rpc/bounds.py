@@ -41,13 +41,15 @@ LONG_TEXTS = frozenset((
 
 
 async def check_request(caller: Peer, method: str, request: Message | bytes) -> None:
-    """Raises InvalidArgument. Managers have no bounds, because they send the swarm's own state."""
+    """Raises InvalidArgument if a request exceeds the bounds. Managers have none, because they send the swarm's own state."""
     if not allowed(caller, Action.ACT_AS_MANAGER) and (message := parsed_request(method, request)) is not None:
         await check_bounds(message)
 
 
 async def check_bounds(request: Message) -> None:
-    """Raises InvalidArgument. The number of values decides about the thread, because a chunk of data is large but quick."""
+    """Raises InvalidArgument if a request exceeds the bounds.
+
+    The number of values decides about the thread, because a chunk of data is large but quick."""
     steps = _check_values(request)
     if len(list(islice(steps, ON_LOOP))) == ON_LOOP:
         await off_loop(lambda: list(steps))

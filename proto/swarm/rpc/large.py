@@ -33,5 +33,5 @@ async def off_loop(work: Callable[[], T], threads: Executor = _CHECKERS) -> T:
 
 
 async def off_loop_if_large(message: Message | None, work: Callable[[], T], threads: Executor = _CHECKERS) -> T:
-    """For `work` whose time grows with the message."""
+    """Runs `work`, whose time grows with the message, on a thread if the message is large."""
     return await off_loop(work, threads) if is_large(message) else work()

@@ -28,6 +28,6 @@ class OpenCalls(grpc.aio.ServerInterceptor):
         return await continuation(handler_call_details)
 
     async def ended(self) -> None:
-        """Call this after the server has stopped."""
+        """Waits briefly for the handlers to clean up. Call this after the server has stopped."""
         if tasks := set(self._tasks):
             await asyncio.wait(tasks, timeout=CLEAN_UP_TIMEOUT)

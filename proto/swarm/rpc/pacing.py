@@ -9,14 +9,14 @@ BURST = 4  # rounds without a pause, after a quiet time
 
 
 class Pace:
-    """In the long run, the loop does one round for each `interval` seconds."""
+    """Limits a loop to one round for each `interval` seconds, in the long run."""
 
     def __init__(self, interval: float) -> None:
         self._interval = interval
         self._next_round = -math.inf
 
     async def pause(self) -> None:
-        """Call it after each round."""
+        """Waits until the next round is due. Call it after each round."""
         now = asyncio.get_running_loop().time()
         self._next_round = max(self._next_round, now - (BURST - 1) * self._interval) + self._interval
         await asyncio.sleep(max(0.0, self._next_round - now))

@@ -58,7 +58,7 @@ Examine = Callable[[str], Awaitable[SilenceCause]]  # `examine` with its clock
 
 
 async def examine(address: str, clock: Clock) -> SilenceCause:
-    """`address` is IP:PORT of a daemon's TLS port. Takes at most twice TIMEOUT."""
+    """Looks for the reason why a host is silent. `address` is IP:PORT of a daemon's TLS port. Takes at most twice TIMEOUT."""
     if (first := await _clock_ahead(address, clock)) is None:
         return SilenceCause()
     second, *large = await asyncio.gather(_clock_ahead(address, clock), _is_lost(address), _is_lost(address))

@@ -41,7 +41,7 @@ def last_compared(comparison: CopyComparison) -> str:
 
 
 def differing_files(comparison: CopyComparison) -> str:
-    """Those that differ now, or else those that were last found: `3 files, such as “base/1”`."""
+    """Describes the files that differ now, or else those that were last found: `3 files, such as “base/1”`."""
     count = file_count(comparison.differing or comparison.found)
     return f"{count}, such as {shown_path(comparison.example)}" if comparison.example else count
 

@@ -37,7 +37,9 @@ def has_name(filters: Mapping[str, Iterable[str]], *names: str) -> bool:
 
 
 def has_reference(filters: Mapping[str, Iterable[str]], names: Iterable[str]) -> bool:
-    """As `has_name`, for the filter `reference`. In its patterns, `*` and `?` stand for any characters but slashes."""
+    """Whether one of the names passes the filter `reference`.
+
+    In its patterns, `*` and `?` stand for any characters but slashes."""
     if not (patterns := tuple(filters.get("reference", ()))):
         return True
     return any(map(_one_of("reference", patterns).fullmatch, names))
@@ -59,7 +61,7 @@ def check_words(filters: Mapping[str, Iterable[str]], key: str, known: Sequence[
 
 
 def is_true(word: str) -> bool:
-    """Raises InvalidArgument."""
+    """Parses a filter's truth value. Raises InvalidArgument."""
     if word.lower() in ("1", "t", "true"):
         return True
     if word.lower() in ("0", "f", "false"):

@@ -28,7 +28,7 @@ def task_port(service: RoutedService, route: Route, revision_id: str) -> int:
 def routed_service(
     service: types.Service, revisions: Iterable[types.ServiceRevision], routes: Iterable[Route] | None = None
 ) -> RoutedService:
-    """`routes` replace those of its spec."""
+    """The service as the proxies get it. `routes` replace those of its spec."""
     routes = map(_for_proxies, service.spec.routes if routes is None else routes)
     routed = RoutedService(id=service.id, name=service.spec.name, routes=routes)
     routed.maintenance = service.spec.maintenance

@@ -56,7 +56,7 @@ def takes_calls(node: types.Node) -> bool:
 
 
 def why_unfit(node: types.Node) -> str:
-    """Empty if the node is fit."""
+    """The fault that makes the node unfit, in words. Empty if it is fit."""
     fault = node.status.unfit.fault
     return _FAULTS.get(fault.kind, "").format(fault.detail)
 

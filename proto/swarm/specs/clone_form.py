@@ -11,7 +11,7 @@ from swarm.v1.types_pb2 import ServiceSpec
 
 
 def check_clone_form(spec: ServiceSpec) -> None:
-    """Raises InvalidArgument."""
+    """Raises InvalidArgument if the service's settings for clones are invalid."""
     if spec.clone.HasField("replicas") and mode_name(spec) != "replicated":
         raise refuse("x-clone.replicas", f"is for replicated services, and this one is {mode_name(spec)}; leave it out")
     for entry in spec.clone.env:

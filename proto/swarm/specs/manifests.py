@@ -14,7 +14,7 @@ def is_of_manifest(spec: ServiceSpec) -> bool:
 
 
 def phases_of(spec: ServiceSpec) -> list[str]:
-    """Of a hook of Helm, such as `pre-upgrade`."""
+    """The phases of a service that is a hook of Helm, such as `pre-upgrade`."""
     return spec.labels[HOOK_LABEL].split(",") if HOOK_LABEL in spec.labels else []
 
 

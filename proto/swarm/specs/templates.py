@@ -67,7 +67,9 @@ SAMPLE = Values({name: _SAMPLE_TEXT for name in PLACEHOLDERS if name != ".Servic
 def values_of(
     task: types.Task, spec: types.ServiceSpec, node: types.NodeDescription, partner: types.Task | None = None
 ) -> Values:
-    """`spec` is the spec of the task's revision. `node` is the node that runs the task. A sidecar has the index and the
+    """The values of a task's placeholders.
+
+    `spec` is the spec of the task's revision. `node` is the node that runs the task. A sidecar has the index and the
     address of its `partner`, and may ask for its id."""
     peer = partner or task
     return Values(
@@ -240,7 +242,9 @@ def expanded_command(container: types.ContainerSpec, values: Values, lookup: Loo
 
 
 def expanded_host_name(template: str, values: Values) -> str:
-    """Empty if the template chooses no name. Raises InvalidArgument, also if the result is not a valid host name."""
+    """The host name that a template gives a task.
+
+    Empty if the template chooses no name. Raises InvalidArgument, also if the result is not a valid host name."""
     name = _evaluated(template, values, Budget(MAX_NAME_STEPS, MAX_NAME_CHARACTERS), "the host name")
     if name not in ("", template) and not is_host_name(name):
         reason = (

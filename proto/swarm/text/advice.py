@@ -96,7 +96,7 @@ class Origin(NamedTuple):
         return f"{swarmctl('source resume {}', self.stack)} && {sync}" if self.is_paused else sync
 
     def lasting(self, command: str) -> str:
-        """For a command that changes a setting now. In a stack, it adds how to keep the change."""
+        """Adds to a command that changes a setting of a stack how to keep that change."""
         if not self.stack or not command:
             return command
         how = "push the same change" if self.is_followed else "make the same change in the stack's files"

@@ -40,7 +40,7 @@ def as_text(name: str) -> str:
 
 
 def visible_in_json(document: str) -> str:
-    """As `visible`, for a JSON document: with JSON's own escapes, so that its values stay the same."""
+    """Escapes the control characters of a JSON document with JSON's own escapes, so that its values stay the same."""
     return _CONTROL_CHARACTERS.sub(lambda found: f"\\u{ord(found[0]):04x}", document)
 
 

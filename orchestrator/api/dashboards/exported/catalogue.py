@@ -89,7 +89,7 @@ def _distributions(names: Collection[str], metadata: Metadata) -> Iterator[Metri
 
 
 def matching(metrics: Iterable[Metric], search: str) -> list[Metric]:
-    """Those with all words in their names, and then those that need their help texts for it."""
+    """The metrics with all words in their names, and then those that need their help texts to match."""
     words = search.casefold().split()[:MAX_WORDS]
 
     def has_all(text: str) -> bool:

@@ -27,7 +27,7 @@ class MaintenanceFlags:
     ] = "15m"
 
     def timeout(self) -> float:
-        """In seconds. Raises InvalidArgument."""
+        """The value of --wait-timeout in seconds. Raises InvalidArgument."""
         return seconds_of(quantities.duration(self.wait_timeout, "--wait-timeout"))
 
     def is_confirmed(self) -> bool:

@@ -131,7 +131,7 @@ def access_logs(
 
 
 def show_logs(context: typer.Context, subject: control.ServiceLogsRequest, options: LogFlags) -> None:
-    """`subject` selects the services or the task."""
+    """Prints logs. `subject` selects the services or the task."""
     request = _request(options)
     request.MergeFrom(subject)
     printer = Printer(options, colour=output.is_terminal())

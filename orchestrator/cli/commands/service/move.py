@@ -48,7 +48,7 @@ class MoveFlags(WaitFlags):
     ] = "0"
 
     def bytes_per_second(self) -> int:
-        """Raises InvalidArgument."""
+        """The value of --rate. Raises InvalidArgument."""
         if 0 < (rate := byte_count(self.rate, "--rate")) < MIN_RATE:
             raise InvalidArgument(f"--rate {self.rate} is too slow; write at least 64k, or 0 for no limit")
         return rate

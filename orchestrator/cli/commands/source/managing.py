@@ -56,7 +56,7 @@ ls, inspect, rm = SOURCES.ls(), SOURCES.inspect(), SOURCES.rm()
 
 
 def source_named(managers: Managers, stack: str) -> Source:
-    """Empty if the stack has none."""
+    """The stack's source, or an empty one."""
     with suppress(NotFound):
         found: Source = SOURCES.get(managers, stack)
         if found.spec.name == stack:  # not the beginning of an id

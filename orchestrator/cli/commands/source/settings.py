@@ -30,7 +30,7 @@ class CredentialFlags:
 
 
 def credentials(options: CredentialFlags) -> SourceSpec:
-    """Has only those that are given. Raises InvalidArgument."""
+    """A spec with only the credentials that the flags give. Raises InvalidArgument."""
     spec = SourceSpec(
         username=options.username,
         password=read_password().strip() if options.password_stdin else "",

@@ -16,7 +16,7 @@ from orchestrator.stacks.model import Build
 
 
 def image_build(build: Build, *, push: bool) -> ImageBuild:
-    """Raises SwarmError."""
+    """Translates a service's `build` into the build of an image. Raises SwarmError."""
     options = BuildOptions(
         tags=[build.image, *build.tags],
         build_args=build.arguments,

@@ -142,7 +142,7 @@ def as_planned(
 
 
 def stored_stack(managers: Managers, name: str) -> stacks.Stack:
-    """Empty if there is none."""
+    """The stack as the managers store it, or an empty one."""
     with suppress(NotFound):
         return managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=name)).stack
     return stacks.Stack()

@@ -92,7 +92,9 @@ def _deploy_problems(directory: Path, name: str, stack: StackFiles) -> list[str]
 
 
 def read_swarm(host: str) -> DockerSwarm:
-    """Raises Unavailable, FailedPrecondition (no manager), InvalidArgument (the address)."""
+    """Reads the objects of a Docker swarm.
+
+    Raises Unavailable, FailedPrecondition (no manager), InvalidArgument (the address)."""
     found = DockerSwarm(*(_get(host, f"/{kind}") or [] for kind in ("services", "networks", "secrets", "configs")))
     used = {
         one["Target"] for service in found.services for one in service["Spec"]["TaskTemplate"].get("Networks") or ()

@@ -103,7 +103,7 @@ def submit(
 
 
 def git_commit(directory: str) -> str:
-    """As in `Release.commit`. Empty without Git or a repository."""
+    """The directory's commit, as in `Release.commit`. Empty without Git or a repository."""
     command = ["git", "-c", "core.fsmonitor=", "describe", "--always", "--dirty", "--abbrev=40", "--exclude=*"]
     try:
         done = subprocess.run(command, cwd=directory, capture_output=True, timeout=GIT_TIMEOUT, check=True)

@@ -60,7 +60,9 @@ def rotate_keys(
 
 
 def follow_change(managers: Managers, before: types.ClusterSpec) -> None:
-    """Call it after encryption was turned on or off, with the previous spec. Raises DeadlineExceeded."""
+    """Waits for the nodes to apply a change of encryption.
+
+    Call it after encryption was turned on or off, with the previous spec. Raises DeadlineExceeded."""
     if before.encryption.enabled:
         _say(
             f"{_PAUSE}. It then travels in clear text on UDP port {before.data_path_port or VXLAN_PORT}, "

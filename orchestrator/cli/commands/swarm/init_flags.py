@@ -43,7 +43,7 @@ class SwarmFlags(ClusterFlags):
     ] = False
 
     def spec(self) -> types.ClusterSpec:
-        """Raises InvalidArgument."""
+        """The spec of the new swarm. Raises InvalidArgument."""
         spec = types.ClusterSpec(address_pools=self.default_addr_pool or (), autolock=self.autolock)
         self.apply(spec)
         if self.default_addr_pool_mask_length is not None:

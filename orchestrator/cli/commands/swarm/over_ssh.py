@@ -49,7 +49,7 @@ UNFINISHED = "the setup is not complete; run the same command again to continue:
 
 
 def init(context: typer.Context, options: InitFlags) -> None:
-    """`swarm init --ssh`."""
+    """Runs `swarm init --ssh`."""
     root = context.find_root()
     for name in ("host", "tls", "lab", "node", "named"):
         if (source := root.get_parameter_source(name)) and source.name == "COMMANDLINE":
@@ -173,7 +173,7 @@ class Setup:
 
     @contextmanager
     def logged_in(self) -> Iterator[None]:
-        """Also reads the facts."""
+        """Logs in to all hosts for the duration of the block, and reads their facts."""
         output.note(f"Checking {words.plural(len(self.wishes), 'host')}…")
         with connected(list(self.wishes)) as unreachable, self.progress:
             read = partial(steps.first_facts, say=output.note)
@@ -289,7 +289,7 @@ class Setup:
         fail(each(list(self.plans), work)[1], UNFINISHED)
 
     def address_pools(self, founder: Server) -> list[str] | None:
-        """For a new swarm. None if the default will do."""
+        """The address pools for a new swarm. None if the default will do."""
         everywhere = [network for facts in self.facts.values() for network in facts.networks]
         if (pool := choose_pool(self.facts[founder].networks, everywhere)) is None:
             return None

@@ -321,7 +321,7 @@ def _finish(managers: ManagerCalls, swarm: plan.ListedSwarm, timeout: float, *, 
 
 
 def destinations(target: Target, swarm: plan.ListedSwarm) -> dict[str, str]:
-    """For each node, what the context remembers, or else the context's user at the node's address."""
+    """Where ssh reaches each node: what the context remembers, or else the context's user at the node's address."""
     known = contexts.read(target.context_name)
     first = (target.host or known.host).partition(",")[0]
     user = first.removeprefix("ssh://").rpartition("@")[0] if first.startswith("ssh://") else ""

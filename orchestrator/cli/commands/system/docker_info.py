@@ -26,7 +26,9 @@ _OF_MANAGERS = ("Warnings", *(f"Swarm.{name}" for name in ("Cluster", "RemoteMan
 
 
 def info(client: Session, state: LocalState | None, swarm: control.GetInfoResponse | SwarmError, form: str) -> Json:
-    """`state` is None if the client reaches no node daemon. The host is then that of the manager that responded."""
+    """The document of `docker info`.
+
+    `state` is None if the client reaches no node daemon. The host is then that of the manager that responded."""
     described: Json | SwarmError | None = None
     if isinstance(swarm, SwarmError):
         described = swarm

@@ -55,7 +55,7 @@ class FullFlags:
     timeout: Annotated[str | None, _option("--timeout", "DURATION", "For each step of --full; default 30s")] = None
 
     def parsed(self) -> Options | None:
-        """None without --full. Raises InvalidArgument."""
+        """The options of the full check, or None without --full. Raises InvalidArgument."""
         if not self.full:
             for name, value in asdict(self).items():
                 if name != "full" and value is not None:

@@ -34,7 +34,7 @@ def confirm_lockout(warnings: Sequence[str], *, yes: bool) -> None:
 
 
 class LoginCommands(ObjectCommands):
-    """For objects that let somebody log in, and so open the managers' firewall."""
+    """The commands for objects that let somebody log in, and so open the managers' firewall."""
 
     def new(self, context: typer.Context, name: str, options: NewFlags, spec: Any) -> Any:
         cluster = session(context).control().call(lambda stub: stub.GetCluster, GetClusterRequest()).cluster

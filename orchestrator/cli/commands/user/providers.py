@@ -26,7 +26,9 @@ from orchestrator.wording.users import TEAM, change_teams
 
 class ProviderCommands(LoginCommands):
     def new(self, context: typer.Context, name: str, options: NewFlags, spec: Any) -> Any:
-        """Only warns, because the provider may be a service that is not deployed yet."""
+        """Creates a provider, and checks it.
+
+        A failed check only warns, because the provider may be a service that is not deployed yet."""
         made = super().new(context, name, options, spec)
         with suppress(SwarmError):  # the provider is stored, so the command has done its work
             request = CheckProviderRequest(reference=made.id)

@@ -41,7 +41,7 @@ def if_moved(snapshot: Snapshot, node: Node) -> str:
 
 
 def to_find_managers(snapshot: Snapshot, own_address: str) -> str:
-    """For a manager that has moved to HOST:PORT, and reaches no majority."""
+    """The advice for a manager that has moved to HOST:PORT, and reaches no majority."""
     has_firewall = snapshot.cluster is not None and snapshot.cluster.spec.firewall
     own = split_address(own_address)[0]
     rejoin = swarmctl("swarm rejoin {} ADDRESS…", own)

@@ -19,7 +19,7 @@ _CHECK = "check the leader's clock. If it is right, "
 
 
 def future_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
-    """`now` is the wall-clock time."""
+    """Reports what waits for stored times that lie in the future. `now` is the wall-clock time."""
     for service in sorted(filter(is_scheduled, snapshot.services), key=lambda each: each.spec.name):
         if not service.removing and is_ahead(until := _skips_until(service, now), now):
             when = show_time(until, service.spec.schedule.time_zone)

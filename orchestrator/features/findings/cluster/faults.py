@@ -30,7 +30,7 @@ def fault_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Find
 
 
 def unchecked_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Finding]:
-    """For the faults in the computation of findings."""
+    """Reports the faults in the computation of findings."""
     for fault in faults:
         type_, name = _subject(snapshot, fault)
         start = "may have further problems" if name else "This list may be incomplete"

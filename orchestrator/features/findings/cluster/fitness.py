@@ -31,7 +31,7 @@ def fitness_findings(snapshot: Snapshot) -> Iterator[Finding]:
 
 
 def unfit_finding(snapshot: Snapshot, node: Node) -> Finding | None:
-    """None if the node is fit, or silent."""
+    """Reports an unfit node. None if it is fit, or silent."""
     if not node.status.HasField("unfit") or not (node.status.state == NODE_STATE_READY or is_out_of_service(node)):
         return None
     unfit, name = node.status.unfit, node_name(node)

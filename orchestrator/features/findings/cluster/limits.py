@@ -41,7 +41,7 @@ class LimitUsage(NamedTuple):
 
 
 def limit_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
-    """`now` is the wall-clock time."""
+    """Reports the limits that are reached, or nearly so. `now` is the wall-clock time."""
     for usage in chain(_image_usages(snapshot, now), _usages(snapshot, now)):
         if usage.used >= usage.limit * NEAR:
             state = "reached" if usage.used >= usage.limit else "nearly reached"

@@ -106,7 +106,9 @@ def _tcp_ports(node: types.Node) -> set[int]:
 
 
 def path_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Finding]:
-    """`closed` has the error of each path. A path counts against that end which fails with more nodes."""
+    """Reports closed paths between nodes.
+
+    `closed` has the error of each path. A path counts against that end which fails with more nodes."""
     yield from _port_findings(snapshot, {path: error for path, error in closed.items() if path.use in _ADVICE})
     for use in _MESH_FINDINGS:
         yield from _mesh_findings(snapshot, use, [path for path in closed if path.use == use])

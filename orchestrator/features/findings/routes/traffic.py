@@ -37,7 +37,7 @@ def has_errors(traffic: Traffic) -> bool:
 
 
 def newest_sufficient(minute: Traffic, short: Traffic) -> Traffic:
-    """Has the short window for each service whose tasks got enough requests in it."""
+    """Each service's traffic in the short window if its tasks got enough requests there, or else that of the minute."""
     busy = {
         id_: each
         for id_, each in short.services.items()

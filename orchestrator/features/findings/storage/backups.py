@@ -26,7 +26,7 @@ LATE = 3600.0  # seconds after its planned time at which a backup counts as miss
 
 
 def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
-    """`now` is the wall-clock time."""
+    """Reports the problems of backups. `now` is the wall-clock time."""
     if is_on_standby(snapshot.cluster):
         return  # that has a finding of its own
     for subject in subjects(snapshot):

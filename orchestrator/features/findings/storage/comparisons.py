@@ -35,7 +35,7 @@ class _Result(NamedTuple):
 
 
 def comparison_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) -> Iterator[Finding]:
-    """`now` is the wall-clock time."""
+    """Reports what the comparisons of copies have found. `now` is the wall-clock time."""
     for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.spec.name):
         with faults.guard(STEP, kinds.VOLUME, volume.id):
             if not volume.home.node_id:

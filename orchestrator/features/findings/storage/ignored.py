@@ -21,7 +21,9 @@ from orchestrator.features.findings.finding import NOTE, finding
 
 
 def ignored_contents(snapshot: Snapshot) -> Iterator[Finding]:
-    """Only for volumes that a service uses. Others may just share their name with that of a standalone container."""
+    """Reports nodes whose contents of a volume the swarm ignores.
+
+    Only for volumes that a service uses. Others may just share their name with that of a standalone container."""
     for name in sorted({name for node in snapshot.nodes for name in reported_volumes(node)}):
         ignored = (snapshot.nodes[id_] for id_ in ignored_nodes(snapshot, name))
         nodes = [node for node in ignored if not all(each.is_empty for each in reported_by(node, name))]

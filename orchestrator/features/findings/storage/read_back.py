@@ -20,7 +20,7 @@ from orchestrator.features.findings.storage.backups import LATE
 
 
 def read_back_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
-    """`now` is the wall-clock time."""
+    """Reports the problems of reading backups back. `now` is the wall-clock time."""
     if is_on_standby(snapshot.cluster):
         return  # it makes no backups
     for subject in subjects(snapshot):

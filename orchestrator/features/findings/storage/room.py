@@ -20,7 +20,9 @@ from orchestrator.features.findings.finding import NOTE, finding
 
 
 def lack_of_room(snapshot: Snapshot, volume: Volume, spec: VolumeSpec) -> Finding | None:
-    """`spec` has the volume's present settings, or those that a deployment brings."""
+    """Reports a volume whose backups or copies lack disk space.
+
+    `spec` has the volume's present settings, or those that a deployment brings."""
     primary = snapshot.nodes.get(volume.home.node_id)
     holders = [primary] if primary else list(nodes_with(snapshot, spec.name))
     if len(holders) != 1:
@@ -44,7 +46,7 @@ def lack_of_room(snapshot: Snapshot, volume: Volume, spec: VolumeSpec) -> Findin
 
 
 def room_warnings(snapshot: Snapshot, specs: Iterable[VolumeSpec]) -> Iterator[str]:
-    """For a deployment of these volumes."""
+    """Warns a deployment of these volumes that disk space is lacking."""
     for spec in specs:
         if lack := lack_of_room(snapshot, volume_named(snapshot, spec.name), spec):
             yield f'volume "{spec.name}" {lack.problem}; {lack.advice}'

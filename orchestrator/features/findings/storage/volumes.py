@@ -69,7 +69,7 @@ _NODES = f"{swarmctl('node ls')} shows which nodes are up"
 
 
 def volume_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) -> Iterator[Finding]:
-    """`now` is the wall-clock time."""
+    """Reports the problems of volumes. `now` is the wall-clock time."""
     for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.spec.name):
         with faults.guard(STEP, kinds.VOLUME, volume.id):
             yield from _of_volume(snapshot, volume, now)
@@ -128,7 +128,7 @@ def has_conflict(snapshot: Snapshot, volume: types.Volume) -> bool:
 
 
 def copy_that_takes_over(snapshot: Snapshot, volume: types.Volume) -> Copy | None:
-    """None unless the volume is lost, and will fail over by itself."""
+    """The copy to which a lost volume will fail over by itself, or None."""
     primary = snapshot.nodes.get(volume.home.node_id)
     fails_over = volume.spec.copies.HasField("failover") and (primary is None or report_of(primary, volume).leased)
     return successor_copy(snapshot, volume) if fails_over and is_lost(snapshot, volume) else None
@@ -211,7 +211,7 @@ def slow_copies(snapshot: Snapshot, volume: types.Volume, copies: types.VolumeCo
 
 
 def interval_warnings(snapshot: Snapshot, specs: Iterable[types.VolumeSpec]) -> Iterator[str]:
-    """For a deployment: the intervals that these volumes have not met so far."""
+    """Warns a deployment of the intervals that these volumes have not met so far."""
     for spec in specs:
         if slow := slow_copies(snapshot, volume_named(snapshot, spec.name), spec.copies):
             yield f'volume "{spec.name}" {slow.problem}; {slow.advice}'

@@ -22,7 +22,7 @@ _AGAIN = "build or push the image again, and update its services"
 
 
 def image_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
-    """`now` is the wall-clock time."""
+    """Reports the problems of the swarm's images that are needed. `now` is the wall-clock time."""
     needed = (each for each in catalog.table(snapshot) if each.used or catalog.derived_from(snapshot, each))
     for image in sorted(needed, key=lambda each: each.id):
         for variant in image.variants:

@@ -44,7 +44,7 @@ MOVED_FOR = 86400.0  # seconds for which data that stayed on another node is men
 
 
 def service_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) -> Iterator[Finding]:
-    """`now` is the wall-clock time."""
+    """Reports the problems of services. `now` is the wall-clock time."""
     counts = TaskCounts(snapshot)
     for service in sorted(snapshot.services, key=lambda service: service.spec.name):
         if not service.removing and not service.spec.task.HasField("one_off"):

@@ -59,7 +59,7 @@ class Document:
         return self.add(section, key, at, keys)
 
     def count(self, at: Field, characters: int) -> None:
-        """Call this for each value that a reference repeats. Raises InvalidArgument above the limits of Compose files."""
+        """Counts a value that a reference repeats. Raises InvalidArgument above the limits of Compose files."""
         self._values += 1
         self._characters += characters
         if self._values > MAX_NODES or self._characters > MAX_VALUES:

@@ -101,7 +101,9 @@ class Environment:
         return {name: self._container["env"].put(written(value)) for name, value in self._values.items()}
 
     def of_services(self) -> Node:
-        """Also if there are none, because the key marks the services of manifests."""
+        """The variables with the addresses of Services.
+
+        It is there even if empty, because the key marks the services of manifests."""
         pod = self._pod
         return self._container.put(
             pod.service_variables.given(pod.workload, self._container) if self._has_links else {}
@@ -117,7 +119,7 @@ class Environment:
         return {**{key: list(map(written, line)) for key, line in words.items()}, "x-templated-command": is_late}
 
     def probe(self, command: Field) -> list[str]:
-        """As in Kubernetes, the command of a probe gets only the values that are written in the files."""
+        """The expanded command of a probe. As in Kubernetes, it gets only the values that are written in the files."""
         return [_as_text(self._parts(word, late=False)) for word in command.entries()]
 
     def _set(self, name: str, value: Value | KeyEntry | None) -> None:

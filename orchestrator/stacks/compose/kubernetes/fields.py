@@ -47,7 +47,7 @@ class Field:
 
     @property
     def exists(self) -> bool:
-        """Also if it is empty."""
+        """Whether the manifest has the field, even if it is empty."""
         return self._node.value is not None
 
     def peek(self) -> Any:
@@ -112,7 +112,7 @@ class Field:
         return text
 
     def number(self, default: int = 0) -> int:
-        """As in Kubernetes, a leading 0 means octal."""
+        """The value as a whole number. As in Kubernetes, a leading 0 means octal."""
         text = self.text(str(default))
         if re.fullmatch(r"0o?[0-7]{1,11}|0|[1-9][0-9]{0,11}", text):
             return int(text, 8 if text.startswith("0") else 10)
@@ -127,7 +127,7 @@ class Field:
         return 0
 
     def size(self) -> int:
-        """In bytes. 0 for Docker's spelling of megabytes, which means something else here."""
+        """The value in bytes. 0 for Docker's spelling of megabytes, which means something else here."""
         if found := re.fullmatch("([1-9][0-9]{0,5})m", self.text()):
             self.warn(f"ignored: m means thousandths of a byte; write {found[1]}Mi")
             return 0
@@ -174,7 +174,7 @@ class Field:
     def gap(
         self, message: str, services: Collection[str] | None, opens: Callable[[Entrance], bool] | None = None
     ) -> None:
-        """Without the field, these services would lose a protection or data."""
+        """Records that these services would lose a protection or data without the field."""
         self.accept()
         self._problems.gaps.append(Gap(self.put(None), message, services, opens))
 

@@ -44,7 +44,7 @@ def internal_ingress(ingress: Object) -> Iterator[Field]:
 
 
 def internal_gateways(route: Object, objects: Objects) -> list[Field]:
-    """Empty if one of the route's gateways is public."""
+    """The route's references to internal gateways. Empty if one of the route's gateways is public."""
     parents = route.spec["parentRefs"].entries()
     for parent in parents:
         gateways = (each for each in objects.ignored("Gateway") if each.name == parent["name"].peek())

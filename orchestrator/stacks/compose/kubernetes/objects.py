@@ -74,7 +74,7 @@ class Object:
 
     @property
     def namespace(self) -> str:
-        """Empty if the manifest names none."""
+        """The object's namespace. Empty if the manifest names none."""
         named = self.root["metadata"]["namespace"]
         return named.name() if named else ""
 
@@ -90,7 +90,7 @@ class Object:
 
 
 class Objects:
-    """Those that are translated. A stack has one set of names, whatever their namespaces are."""
+    """The objects of the manifests that are translated. A stack has one set of names, whatever their namespaces are."""
 
     def __init__(self, documents: Iterable[Node], problems: Problems) -> None:
         self._by_name: dict[tuple[str, str], Object] = {}
@@ -110,7 +110,7 @@ class Objects:
         return [each for kind in kinds for each in self._by_name.values() if each.kind == kind]
 
     def ignored(self, *kinds: str) -> list[Object]:
-        """Those that are not translated."""
+        """The objects of these kinds that are not translated."""
         return [each for each in self._ignored if each.kind in kinds]
 
     def namespace_of(self, found: Object) -> str:

@@ -16,7 +16,7 @@ PROTOCOLS = {"TCP": "tcp", "UDP": "udp"}
 
 @dataclass(eq=False)
 class Pod:
-    """`service` is the Compose service of its main container, and `key` the name of that."""
+    """The pod of a workload. `service` is the Compose service of its main container, and `key` the name of that."""
 
     workload: Object
     key: str

@@ -99,7 +99,9 @@ class RouteTranslator:
         self._close(first, internal_gateways(route, self._objects))
 
     def check_exact_paths(self) -> None:
-        """Call this after all routes are added. A route also matches the paths below its own."""
+        """Reports exact paths that would open more than they did.
+
+        Call this after all routes are added. A route also matches the paths below its own."""
         for rule in self._rules:
             if rule.is_exact and not any(other.covers(rule) for other in self._rules):
                 rule.must_be_closed(

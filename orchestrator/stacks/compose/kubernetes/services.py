@@ -33,7 +33,7 @@ def selected(service: Object, pods: Sequence[Pod]) -> list[Pod]:
 
 
 def target_port(port: Field, pod: Pod) -> int:
-    """0 if the pod has no port of that name."""
+    """The pod's port to which a Service's port leads. 0 if the pod has no port of that name."""
     port["targetPort"].accept("0")
     return pod.port(port["port"].required() if port["targetPort"].peek() in (None, "", "0") else port["targetPort"])
 
@@ -46,7 +46,7 @@ def first_of(pods: Sequence[Pod], at: Field) -> Pod:
 
 
 def add_services(objects: Objects, pods: Sequence[Pod]) -> None:
-    """Call this after the routes are added."""
+    """Translates the Services. Call this after the routes are added."""
     host_aliases: dict[Pod, list[str]] = {}
     services = {}
     for service in objects.all("Service"):

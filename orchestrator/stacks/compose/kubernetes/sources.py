@@ -33,7 +33,9 @@ class KeyEntry:
 
 
 class KeySources:
-    """In the methods, `kind` is ConfigMap or Secret, and `reference` has the fields `name` or `secretName`, and `optional`."""
+    """Finds the keys of ConfigMaps and Secrets.
+
+    In the methods, `kind` is ConfigMap or Secret, and `reference` has the fields `name` or `secretName`, and `optional`."""
 
     def __init__(self, objects: Objects, document: Document) -> None:
         self._objects, self._document = objects, document

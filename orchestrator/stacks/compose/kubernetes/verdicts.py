@@ -34,7 +34,7 @@ class FieldSection(NamedTuple):
 
 
 class FieldVerdict(NamedTuple):
-    """For one field, which is named as in its row."""
+    """What follows from one field, which is named as in its row."""
 
     field: str
     word: str

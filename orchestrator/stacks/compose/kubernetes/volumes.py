@@ -31,7 +31,7 @@ class _File(NamedTuple):
 
 
 class ContainerMounts:
-    """Those of one container."""
+    """The mounts of one container."""
 
     def __init__(self, container: Field, pod: Pod) -> None:
         self._container, self._pod = container, pod

@@ -29,7 +29,7 @@ class Expander:
         return _Scanner(self, text, self.escape, quotes=True).until("")
 
     def document(self, text: str) -> str:
-        """In a here-document, quotes are ordinary characters."""
+        """Expands the variables in a here-document, in which quotes are ordinary characters."""
         return _Scanner(self, text, "\\", quotes=False).until("")
 
 

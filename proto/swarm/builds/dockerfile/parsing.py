@@ -70,7 +70,7 @@ class Dockerfile:
 
 
 def parse(data: bytes, file: str) -> Dockerfile:
-    """Raises InvalidArgument. `file` is the name for messages."""
+    """Parses a Dockerfile. Raises InvalidArgument. `file` is the name for messages."""
     reader = DockerfileReader(decode(data, file), file)
     if "syntax" in reader.directives:
         frontend, location = reader.directives["syntax"]

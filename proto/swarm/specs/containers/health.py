@@ -24,7 +24,7 @@ class CheckUrl(NamedTuple):
 
 
 def parse_check_url(text: str, where: str) -> CheckUrl:
-    """Raises InvalidArgument."""
+    """Parses the URL of a health or readiness check. Raises InvalidArgument."""
     check_text(where, text)
     if match := _URL.fullmatch(text):
         scheme, host, port, target = match.groups("")

@@ -9,7 +9,7 @@ NO, ALWAYS, ON_FAILURE, UNLESS_STOPPED = "no", "always", "on-failure", "unless-s
 
 
 def check_restart_rule(spec: LocalContainerSpec) -> None:
-    """Raises InvalidArgument with Docker's message."""
+    """Raises InvalidArgument with Docker's message if the restart policy is invalid."""
     rule = spec.restart
     if rule.name not in ("", NO, ALWAYS, ON_FAILURE, UNLESS_STOPPED):
         raise InvalidArgument(

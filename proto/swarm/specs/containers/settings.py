@@ -300,7 +300,9 @@ class Ulimits(Many):
 
 
 class Capabilities(Setting):
-    """If `--cap-add` names a dropped capability, it only cancels the drop. `--cap-drop` works the same way."""
+    """The capabilities that a container gains or loses.
+
+    If `--cap-add` names a dropped capability, it only cancels the drop. `--cap-drop` works the same way."""
 
     title = "Capabilities"
 

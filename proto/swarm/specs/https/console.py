@@ -50,5 +50,5 @@ def login_link(domain: str, token: str) -> str:
 
 
 def cookie_digest(cookie: str) -> str:
-    """As HAProxy's `sha2,hex` computes it."""
+    """The digest of a cookie, as HAProxy's `sha2,hex` computes it."""
     return hashlib.sha256(cookie.encode()).hexdigest().upper()

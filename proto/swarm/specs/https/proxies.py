@@ -53,7 +53,7 @@ def forgeable_constraints(cluster: Cluster) -> list[str]:
 
 
 def public_addresses(node: Node) -> list[str]:
-    """Empty if none is known, or if the label has a mistake."""
+    """The addresses at which visitors reach the node. Empty if none is known, or if the label has a mistake."""
     try:
         if ADDRESS_LABEL in node.spec.labels:
             return [

@@ -52,7 +52,7 @@ _SEGMENT = re.compile(r"[A-Za-z0-9._~@+-]+")
 
 
 def route_name(route: Route) -> str:
-    """`shop.example.com/api`. It is unique in the swarm."""
+    """The route's name, such as `shop.example.com/api`. It is unique in the swarm."""
     return route.domain + route.path
 
 
@@ -435,7 +435,9 @@ class Routes(Many):
         return routes
 
     def without(self, items: list[Any], word: str, context: SettingContext) -> list[Any]:
-        """`shop.example.com` removes all routes of this domain, and `shop.example.com/` only the one without a path."""
+        """The routes without those that `word` names.
+
+        `shop.example.com` removes all routes of this domain, and `shop.example.com/` only the one without a path."""
         named = parse_route(word, f"--{self.rm}")
         paths = (named.path,) if named.path or word.partition(",")[0].endswith("/") else None
         left = [route for route in items if route.domain != named.domain or (paths and route.path not in paths)]

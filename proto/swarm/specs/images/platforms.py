@@ -46,7 +46,9 @@ def _fits(image: str, node: str) -> bool:
 
 
 def is_platform(wanted: str, system: str, architecture: str) -> bool:
-    """`wanted` is like `linux/arm64/v8`, `linux` or `arm64`. Unknown parts always match."""
+    """Whether the system and the architecture match.
+
+    `wanted` is like `linux/arm64/v8`, `linux` or `arm64`. Unknown parts always match."""
     known = ("", system or "linux", architecture_of(architecture))
     return not architecture or all(architecture_of(word) in known for word in wanted.lower().split("/")[:2])
 
@@ -61,7 +63,7 @@ def check_image_platform(wanted: str, name: str, system: str, architecture: str)
 
 
 def show_platform(platform: Platform | NodeDescription) -> str:
-    """For example `linux/amd64`."""
+    """Writes a platform, for example as `linux/amd64`."""
     return f"{platform.os or 'linux'}/{platform.architecture or 'any'}"
 
 

@@ -36,7 +36,7 @@ class ImageReference:
 
 
 def parse_image_reference(text: str) -> ImageReference:
-    """Raises InvalidArgument, which says which part is malformed."""
+    """Parses the reference of an image. Raises InvalidArgument, which says which part is malformed."""
     if not text:
         raise InvalidArgument("an image is required, such as `nginx`, `registry:5000/team/web:1.2` or `web@sha256:…`")
     rest, at, digest = text.partition("@")

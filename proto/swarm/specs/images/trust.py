@@ -96,7 +96,9 @@ def violation(rule: TrustRuleSpec, image: str, verification: Verification) -> st
 
 
 def enforce(rule: TrustRuleSpec, image: str, verification: Verification) -> list[str]:
-    """Raises PermissionDenied if the image violates the rule, or returns a warning if the rule only warns."""
+    """Applies a rule to the result of a verification.
+
+    Raises PermissionDenied if the image violates the rule, or returns a warning if the rule only warns."""
     if is_signed(verification):
         return []
     if rule.warn:

@@ -24,7 +24,7 @@ class ImageConfiguration:
 
 
 def parse_configuration(config: bytes) -> ImageConfiguration:
-    """Raises InvalidArgument."""
+    """Parses the configuration document of an uploaded image. Raises InvalidArgument."""
     if len(config) > MAX_CONFIG_BYTES:
         raise InvalidArgument(f"the image's configuration is larger than {MAX_CONFIG_BYTES >> 20} MiB")
     try:

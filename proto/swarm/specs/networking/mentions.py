@@ -28,7 +28,7 @@ def host_names(spec: ServiceSpec) -> set[str]:
 
 
 def addresses_in_settings(container: ContainerSpec) -> Addresses:
-    """Those in the command and the variables."""
+    """The addresses that the container's command and variables mention."""
     return addresses_in("\n".join((*container.command, *container.args, *container.env)).encode())
 
 

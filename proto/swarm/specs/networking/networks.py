@@ -28,7 +28,7 @@ SHARED = "container:"  # the prefix for the network of another container
 
 
 def attachment_to(name: str, aliases: Iterable[str] = ()) -> NetworkAttachmentConfig:
-    """Raises InvalidArgument."""
+    """The attachment to a network, or to that of another container. Raises InvalidArgument."""
     if name == SHARED:
         raise InvalidArgument(f"the network {SHARED} lacks a container or a service; write {SHARED}NAME")
     if name.startswith(SHARED):
@@ -89,13 +89,13 @@ def partner_of(task: TaskSpec) -> str:
 
 
 def set_options(spec: NetworkSpec, options: Mapping[str, str]) -> None:
-    """Raises InvalidArgument."""
+    """Sets a network's driver options, and its MTU from them. Raises InvalidArgument."""
     spec.mtu = mtu_of(options)
     spec.options.update({key: value for key, value in options.items() if key not in MTU_OPTIONS})
 
 
 def mtu_of(options: Mapping[str, str]) -> int:
-    """0 if the options have none. Raises InvalidArgument."""
+    """The MTU in a network's options, or 0 if they have none. Raises InvalidArgument."""
     given = [quantities.count(value, f"option {key}", MAX_MTU) for key, value in options.items() if key in MTU_OPTIONS]
     return given[-1] if given else 0
 

@@ -61,7 +61,7 @@ def _address(text: str) -> str:
 
 
 def check_bridge_options(options: Mapping[str, str], *, internal: bool) -> None:
-    """Raises InvalidArgument."""
+    """Raises InvalidArgument if an option of a bridge network is invalid."""
     for key, value in options.items():
         if key in (ICC, MASQUERADE, INHIBIT_IPV4) and value.lower() not in (*_TRUE, *_FALSE):
             raise _invalid(key, value, "true or false")

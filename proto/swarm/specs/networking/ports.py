@@ -170,7 +170,7 @@ def _port(word: str, text: str, where: str) -> int:
 
 
 def describe(ports: Iterable[types.PortConfig]) -> str:
-    """`*:8080->80/tcp, 127.0.0.1:53->53/udp`. A `?` means that the swarm has not chosen the port yet."""
+    """Writes ports as `*:8080->80/tcp, 127.0.0.1:53->53/udp`. A `?` means that the swarm has not chosen the port yet."""
     return ", ".join(
         f"{bracketed(port.host_ip) or '*'}:{port.published_port or '?'}->{port.target_port}/{_protocol(port)}"
         for port in ports

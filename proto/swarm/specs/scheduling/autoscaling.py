@@ -37,7 +37,7 @@ class _Option(One):
 
 
 def check_autoscale(spec: ServiceSpec) -> None:
-    """Raises InvalidArgument."""
+    """Raises InvalidArgument if the service cannot autoscale with its settings."""
     if not spec.autoscale.ByteSize():
         return
     field, highest, lowest = "autoscale.max_replicas", spec.autoscale.max_replicas, spec.mode.replicated.replicas

@@ -25,7 +25,7 @@ _LABEL_PREFIXES = ("node.labels.", "engine.labels.")
 
 @dataclass(frozen=True)
 class Constraint:
-    """`key==value`, or `key!=value`."""
+    """A placement constraint: `key==value`, or `key!=value`."""
 
     key: str
     equal: bool
@@ -51,7 +51,7 @@ class Constraint:
 
 @lru_cache(maxsize=4096)
 def parse_constraint(text: str) -> Constraint:
-    """Raises InvalidArgument if `text` is not a valid constraint."""
+    """Parses a placement constraint. Raises InvalidArgument."""
     match = _EXPRESSION.fullmatch(text.strip())
     if match is None:
         raise InvalidArgument(f'constraint "{text}" is not of the form KEY==VALUE or KEY!=VALUE')

@@ -19,7 +19,9 @@ _FIELDS = {field.name.replace("_", "-"): field.name for field in ServiceMode.DES
 
 
 def mode_name(spec: ServiceSpec) -> str:
-    """`replicated`, `global`, `replicated-job` or `global-job`; empty if this version does not know the mode."""
+    """The service's mode: `replicated`, `global`, `replicated-job` or `global-job`.
+
+    Empty if this version does not know it."""
     return (spec.mode.WhichOneof("mode") or "").replace("_", "-")
 
 

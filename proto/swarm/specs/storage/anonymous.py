@@ -42,7 +42,9 @@ def set_aside_name(task: Task, target: str, at: float) -> str:
 
 
 def owner_of_anonymous(name: str) -> Owner | None:
-    """None unless the name is one of this module, or of its superseded contents."""
+    """The service and the slot that a volume's name points to.
+
+    None unless the name is one of this module, or of its superseded contents."""
     found = _NAME.fullmatch(name) if ".anonymous-" in name and is_volume_name(name) else None
     return Owner(found[2], int(found[1]), found[3] == _OF_IMAGE) if found else None
 

@@ -74,7 +74,7 @@ def sets_in(listed: Listed) -> list[Found]:
 
 
 def choose(listed: Listed, until: float = float("inf")) -> dict[str, Backup]:
-    """For each volume: its backup in the newest complete set up to this time, or else its newest backup up to then."""
+    """Chooses for each volume its backup in the newest complete set up to this time, or else its newest backup up to then."""
     sets = [each for each in sets_in(listed) if each.label.at.seconds <= until]
     sets.sort(key=lambda each: each.is_complete)
     return {name: backup for each in sets for name, backup in each.backups.items()}

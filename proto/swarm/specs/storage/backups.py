@@ -39,7 +39,9 @@ class Credentials(NamedTuple):
 
 
 def check_plan(plan: BackupPlan) -> None:
-    """Raises InvalidArgument. The message never repeats the target, because a wrong one may contain a password."""
+    """Raises InvalidArgument if a plan of backups is invalid.
+
+    The message never repeats the target, because a wrong one may contain a password."""
     check_text("backups.target", plan.target)
     if not (plan.target.startswith("/") or _S3.fullmatch(plan.target) or SFTP.fullmatch(plan.target)):
         raise refuse("backups.target", "write /DIRECTORY, s3:https://HOST/BUCKET or sftp://USER@HOST/DIRECTORY")
@@ -91,7 +93,7 @@ def credentials(plan: BackupPlan, secret: bytes) -> Credentials:
 
 
 def check_encoding(name: str, secret: bytes) -> None:
-    """For content that backups begin to use. Raises InvalidArgument if it has a password that users could not type again."""
+    """Raises InvalidArgument if a secret that backups begin to use has a password that users could not type again."""
     try:
         decoded(secret, f'secret "{name}"')
     except InvalidArgument as error:

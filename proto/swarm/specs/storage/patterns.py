@@ -27,13 +27,13 @@ def precision(pattern: str) -> tuple[int, str]:
 
 
 def check_pattern(name: str) -> None:
-    """Raises InvalidArgument."""
+    """Raises InvalidArgument unless the name is a pattern of volumes."""
     if not (is_pattern(name) and _PATTERN.fullmatch(name)):
         raise refuse("name", f"{name[:80]!r} is not a pattern; write the name of a volume, with * for any characters")
 
 
 def check_pattern_spec(spec: VolumeSpec) -> None:
-    """Raises InvalidArgument."""
+    """Raises InvalidArgument unless a pattern may have these settings."""
     if not is_directory(spec):
         raise refuse("options", "a pattern applies to volumes that exist, so it cannot choose their driver or options")
     check_volume_spec(spec)

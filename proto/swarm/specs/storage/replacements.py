@@ -52,7 +52,7 @@ def place_of(spec: ServiceSpec, mount: Mount) -> str:
 
 
 def volume_of(place: str) -> str:
-    """Empty for a path of the host."""
+    """The name of the volume in a place. Empty for a path of the host."""
     return place.partition("/")[0]
 
 
@@ -97,6 +97,6 @@ def _has_own_image(spec: ServiceSpec) -> bool:
 
 
 def emptying_refusal(emptied: Sequence[str]) -> FailedPrecondition:
-    """`emptied` has a sentence for each path that would get an empty volume."""
+    """The error for a change that would hide data. `emptied` has a sentence for each path that would get an empty volume."""
     named = "; ".join(emptied[:MAX_NAMED]) + and_more(emptied, MAX_NAMED)
     return FailedPrecondition(f"{named}. Nothing was changed; mount the data again, or add --yes to start empty")

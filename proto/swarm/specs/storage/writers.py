@@ -75,7 +75,7 @@ def keeps_data(task: TaskSpec) -> bool:
 
 
 def shared_mounts(mounts: Iterable[Mount]) -> list[Mount]:
-    """Those in which two tasks would write the same files, even if these are only logs. Those with data come first."""
+    """The mounts in which two tasks would write the same files, even if these are only logs. Those with data come first."""
     written = (each for each in mounts if each.source and not each.read_only)
     files = (each for each in written if each.type == MOUNT_TYPE_VOLUME or not each.source.endswith(".sock"))
     return sorted(files, key=holds_data, reverse=True)

@@ -19,7 +19,9 @@ _FRACTION = re.compile(r"(?<=:[0-9]{2})[.,]([0-9]+)")
 
 
 def parse_time(text: str, where: str, now: float, zone: tzinfo | None) -> Timestamp:
-    """`zone` is for a time without one; None is that of this machine. Raises InvalidArgument."""
+    """Parses a point in time that a user has given.
+
+    `zone` is for a time without one; None is that of this machine. Raises InvalidArgument."""
     nanos = _since_epoch(text)
     if nanos is None:
         nanos = _of_date(text, zone)

@@ -20,12 +20,12 @@ def memory(count: int) -> str:
 
 
 def cpus(nano: int) -> str:
-    """`1.5` from 1500000000."""
+    """Writes nano-CPUs as CPUs: `1.5` for 1500000000."""
     return f"{nano / 1e9:g}"
 
 
 def duration(seconds: float) -> str:
-    """`1h30m`, `10s` or `500ms`, as flags accept it."""
+    """Writes a duration as flags accept it: `1h30m`, `10s` or `500ms`."""
     milliseconds = round(seconds * 1000)
     if milliseconds <= 0:
         return f"{round(seconds * 1e6)}us" if seconds > 0 else "0s"

@@ -26,7 +26,7 @@ class EgressDestination(NamedTuple):
 
 
 def parse_subnet(text: str) -> IPv4Network:
-    """Raises InvalidArgument."""
+    """Parses an IPv4 address or subnet. Raises InvalidArgument."""
     try:
         return IPv4Network(text, strict=False)
     except ValueError:
@@ -46,7 +46,7 @@ def parse_destination(text: str) -> EgressDestination:
 
 
 def egress_of(team: TeamSpec, *, has_team_limits: bool) -> Egress | None:
-    """None if the team may connect anywhere."""
+    """The limits of the team's outgoing connections. None if it may connect anywhere."""
     egress = Egress(denied=team.denied)
     if has_team_limits:
         egress.denied.extend(METADATA)

@@ -52,7 +52,7 @@ def quota_of(cluster: Cluster | None, team: TeamSpec) -> Quota:
 
 
 def task_limits(cluster: Cluster | None, team: TeamSpec) -> TaskLimits:
-    """Empty if nodes have nothing to enforce."""
+    """The limits of a team's tasks. Empty if nodes have nothing to enforce."""
     limits = limits_of(cluster, team)
     egress = egress_of(team, has_team_limits=has_team_limits(cluster))
     if cluster is not None and egress is not None and egress.closes_private:

@@ -13,7 +13,7 @@ from swarm.v1.types_pb2 import Service, TaskSpec
 
 
 def at_least(size: int) -> str:
-    """Never rounds down, so that a quota or limit of this size is enough."""
+    """Writes a size without ever rounding down, so that a quota or limit of this size is enough."""
     text = wording.memory(size)
     return text if byte_count(text, "size") >= size else wording.memory(size + size // 1000 + 1)
 

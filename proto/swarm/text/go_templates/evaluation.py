@@ -36,7 +36,7 @@ class Template:
         self._nodes = parse(text, {*self._functions, *_LOGIC}, self._budget)
 
     def render(self, value: Any, shown: Callable[[str], str] = str, written: Callable[[str], str] = str) -> str:
-        """`shown` changes the text of each value, and `written` the template's own text."""
+        """The template's text for a value. `shown` changes the text of each value, and `written` the template's own text."""
         rendering = _Rendering(self._text, self._dialect, self._functions, self._budget, shown, written)
         rendering.run(self._nodes, ChainMap({".": value, "$": value}))
         return "".join(rendering.output)

@@ -12,7 +12,7 @@ MAX_SHOWN = 80  # characters of an action in an error
 
 
 class TemplateError(InvalidArgument):
-    """`action` cannot be parsed or evaluated. `problem` shows no value, because that may be a secret."""
+    """An action of a template cannot be parsed or evaluated. `problem` shows no value, because that may be a secret."""
 
     def __init__(self, template: str, start: int, end: int, problem: str, *, depends_on_values: bool = False) -> None:
         self.action = template[start:end][:MAX_SHOWN]
@@ -29,7 +29,7 @@ class Budget:
     characters: float = math.inf  # that functions read or return, and that the templates print
 
     def spend(self, steps: int = 1, characters: int = 0) -> None:
-        """Raises ValueError if the budget is used up."""
+        """Counts steps and characters. Raises ValueError if the budget is used up."""
         self.steps -= steps
         self.characters -= characters
         if self.steps < 0:

@@ -80,7 +80,7 @@ def sprintln(*values: Any) -> Iterator[str]:
 
 
 def sprintf(form: str, *values: Any) -> Iterator[str]:
-    """As in Go, a mistake is shown in the result: `%!d(string=a)`."""
+    """Formats values as Go's `Sprintf` does. A mistake is shown in the result: `%!d(string=a)`."""
     if not isinstance(form, str):
         raise TypeError
     position, is_reordered = 0, False

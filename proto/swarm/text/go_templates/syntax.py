@@ -85,7 +85,7 @@ Node = str | Pipeline | Block | Jump
 
 
 def parse(template: str, functions: Collection[str], budget: Budget) -> list[Node]:
-    """Raises TemplateError."""
+    """Parses a template. Raises TemplateError."""
     return _Parser(template, functions, budget).whole()
 
 

@@ -75,7 +75,7 @@ def completed(results: Sequence[CheckResult], planned: Iterable[tuple[Check, str
 
 
 def rows(results: Sequence[CheckResult]) -> Iterator[tuple[str, CheckOutcome, str]]:
-    """For each check: its worst outcome, and the nodes that have it."""
+    """One row for each check: its worst outcome, and the nodes that have it."""
     for check in dict.fromkeys(each.check for each in results):
         nodes: dict[CheckOutcome, list[str]] = {}
         for outcome in (CheckOutcome.FAILED, CheckOutcome.NOT_CHECKED, CheckOutcome.PASSED):

@@ -45,7 +45,7 @@ def make_plan(client: Session, references: Sequence[str], options: Options, cont
 
 
 def run_checks(client: Session, plan: CheckPlan, diagnosis: DiagnoseResponse, say: Say) -> CheckReport:
-    """`say` gets the progress."""
+    """Runs the planned checks. `say` gets the progress."""
     trial = Trial(client.async_managers(), plan)
     trial.results += _of_hosts(diagnosis)
     asyncio.run(_run(trial, say))

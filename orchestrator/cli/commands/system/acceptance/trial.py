@@ -151,7 +151,7 @@ class Trial:
         return printed.data.decode(errors="replace").strip()
 
     async def expect(self, task: types.Task, script: str, word: str, problem: str, advice: str = "") -> None:
-        """Raises the problem unless the script prints this word."""
+        """Runs a script in a task, and raises the problem unless it prints this word."""
         if word not in (await self.shell(task, script)).split():
             raise Problem(problem, advice)
 
