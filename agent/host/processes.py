@@ -290,6 +290,11 @@ def is_asleep(pid: int) -> bool:
     return _state(pid) == b"S"
 
 
+def is_runnable(pid: int) -> bool:
+    """Whether the process runs, or waits for a CPU."""
+    return _state(pid) == b"R"
+
+
 def _state(pid: int) -> bytes:
     return _stat(pid)[0]
 

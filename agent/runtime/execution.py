@@ -16,7 +16,7 @@ import json
 import logging
 import os
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from pathlib import Path
 
 from swarm.basics.errors import FailedPrecondition, NotFound, ResourceExhausted, SwarmError
@@ -33,6 +33,7 @@ MAX_OUTPUT = 64 * 1024  # bytes; only the end of the output is kept
 _DRAIN = 1.0  # seconds to read the remaining output; a background process may hold the pipe open
 _REAPING_STEPS = 30
 _REAPING_WAIT = 0.02  # seconds in which a parent reaps its killed children
+_HALTING_WAIT = 0.01  # seconds between two looks at a process that should stop
 _RUNTIME_FAILURE = 255  # exit code of the OCI runtime if it could not execute the command
 _RUNTIME_ERRORS = (b"exec failed", b"executable file ", b"cannot exec", b"open executable: ")
 
@@ -104,8 +105,7 @@ async def _clean_up(
         if interrupted and pid_file and (command := processes.read_pid(pid_file)) and belongs(command):
             roots.add(command)
         left = await _kill_children_first(roots, belongs)
-        for pid in left | ({runtime.pid} if runtime.returncode is None else set()):
-            _kill_at_once(pid, belongs)
+        await _kill_at_once(left | ({runtime.pid} if runtime.returncode is None else set()), belongs)
     except SwarmError as error:
         log.warning("what was executed in container %s may still run there: %s", container_id, error)
     if pid_file:
@@ -123,21 +123,38 @@ async def _kill_children_first(roots: set[int], belongs: Callable[[int], bool]) 
         roots = {pid for pid in roots if not processes.is_zombie(pid)}
         if not roots:
             break
-        for pid in [pid for pid in roots if not processes.descendants(pid)]:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
+        await _halt(childless := [pid for pid in roots if not processes.descendants(pid)])
+        for pid in childless:
+            _signal(pid, signal.SIGCONT if processes.descendants(pid) else signal.SIGKILL)
         await asyncio.sleep(_REAPING_WAIT)
     return set(filter(belongs, roots))
 
 
-def _kill_at_once(parent: int, belongs: Callable[[int], bool]) -> None:
-    """Kills the process and its descendants, but only those that are in the container."""
+async def _kill_at_once(roots: set[int], belongs: Callable[[int], bool]) -> None:
+    """Kills the processes and their descendants, but only those that are in the container."""
+    halted: set[int] = set()
+    for _ in range(_REAPING_STEPS):
+        await _halt(roots)
+        halted |= roots
+        if not (roots := set(filter(belongs, set().union(*map(processes.descendants, halted)) - halted))):
+            break
+    for pid in filter(belongs, halted | roots):
+        _signal(pid, signal.SIGKILL)
+
+
+async def _halt(pids: Collection[int]) -> None:
+    """Stops the processes, so that their children are known. One that gets the signal during a fork completes that first."""
+    for pid in pids:
+        _signal(pid, signal.SIGSTOP)
+    for _ in range(_REAPING_STEPS):
+        if not any(map(processes.is_runnable, pids)):
+            return
+        await asyncio.sleep(_HALTING_WAIT)
+
+
+def _signal(pid: int, number: signal.Signals) -> None:
     with contextlib.suppress(ProcessLookupError):
-        os.kill(parent, signal.SIGSTOP)  # else it might start a child just now
-    for pid in (*processes.descendants(parent), parent):
-        if belongs(pid):
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
+        os.kill(pid, number)
 
 
 async def _read(stream: asyncio.StreamReader, kept: bytearray) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ from swarm.basics.errors import DeadlineExceeded, SwarmError
 from agent.host import processes
 from agent.runtime.execution import execute, new_pid_file
 from agent.runtime.interface import Program
+from tests.support.waiting import until
 
 
 async def test_a_check_that_no_thread_can_wait_for_is_one_failed_check(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -60,3 +62,28 @@ def test_a_full_file_system_gets_no_pid_file(tmp_path: Path, monkeypatch: pytest
     assert new_pid_file(tmp_path) != new_pid_file(tmp_path)
     monkeypatch.setattr(os, "statvfs", lambda _: os.statvfs_result((0,) * 10))
     assert new_pid_file(tmp_path) is None
+
+
+@pytest.mark.slow
+async def test_a_child_that_starts_just_before_the_signal_is_killed_too(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    script, gate = tmp_path / "runtime", tmp_path / "gate"
+    os.mkfifo(gate)
+    script.write_text(f"#!/bin/sh\nread line < {gate}\nsetsid sleep 30\ntrue\n")
+    script.chmod(0o755)
+    children: list[int] = []
+    kill = os.kill
+
+    def late_kill(pid: int, number: int) -> None:
+        if not children:
+            gate.write_text("\n")
+            while not (found := processes.descendants(pid)) or os.getsid(found[0]) != found[0]:
+                time.sleep(0.01)
+            children.extend(found)
+        kill(pid, number)
+
+    monkeypatch.setattr(os, "kill", late_kill)
+    with pytest.raises(DeadlineExceeded):
+        await execute(Program((str(script),), {"args": ["check"]}, "t1"), belongs=lambda _: True, timeout=0.3)
+    await until(lambda: processes.is_zombie(children[0]))
