@@ -22,7 +22,7 @@ from agent.host.disk import tree_sizes
 from agent.images.changes import Change, ChangeKind
 from agent.images.interface import ImageDetails, RootSize
 from agent.images.storage.directory import Storage
-from agent.images.storage.importing import add_image
+from agent.images.storage.importing import ImageParts, add_image
 from agent.images.storage.rootfs import archive_of
 
 COMPARISON_TIMEOUT = 600.0
@@ -116,7 +116,7 @@ class ContainerFiles:
             layer = await self._compared(container_id, "layer", archive=str(archive))
             digest = f"sha256:{layer['digest']}"
             document = image_document(details, config, digest, author=author, message=message, now=datetime.now(UTC))
-            return await add_image(self._storage, json.dumps(document).encode(), {digest: archive}, names)
+            return await add_image(self._storage, ImageParts(json.dumps(document).encode(), {digest: archive}), names)
 
 
 def image_document(

@@ -25,7 +25,7 @@ from agent.images.reference import Reference
 from agent.images.registry.sources import restricts_images
 from agent.images.storage.buildah import PULL_TIMEOUT
 from agent.images.storage.directory import Storage
-from agent.images.storage.importing import store_image
+from agent.images.storage.importing import ImageParts, store_image
 from agent.images.storage.layers import Record
 from agent.images.storage.placing import Unpacked, place_images
 from agent.images.storage.spans import Span
@@ -113,8 +113,9 @@ async def _store(storage: Storage, archive: Path, images: Sequence[Listed], dire
             arrivals[config] = await _taken_out(missing, directory / str(number), may_unpack=layers.driver == "overlay")
     await run_shielded(asyncio.to_thread(place_images, layers, {key: one.unpacked for key, one in arrivals.items()}))
     for config, (unpacked, files) in arrivals.items():  # buildah stores what is left
-        async with storage.image_lock(sha256(config).hexdigest()):
-            await store_image(storage, config, files, on_top=list(unpacked.values()), meets_policy=True)
+        parts = ImageParts(config, files, list(unpacked.values()), meets_policy=True)
+        async with storage.image_lock(parts.id):
+            await store_image(storage, parts)
     return [sha256(config).hexdigest() for config in configs]
 
 

@@ -15,7 +15,7 @@ from agent.host import disk
 from agent.images.interface import Result
 from agent.images.storage.buildah import PULL_TIMEOUT, RETRY_OPTIONS
 from agent.images.storage.directory import Storage
-from agent.images.storage.importing import add_image
+from agent.images.storage.importing import ImageParts, add_image
 from agent.images.storage.layers import KEPT
 
 
@@ -66,7 +66,9 @@ class Outgoing:
                 config, archives = await flattening.flatten(layers, image_id, directory)
                 flat_id = digest_of(config).removeprefix("sha256:")
                 if not await self._reserve(user, flat_id):  # with this name, it goes when its last user does
-                    await add_image(self._storage, config, archives, [self._storage.reference(f"{KEPT}{flat_id}")])
+                    await add_image(
+                        self._storage, ImageParts(config, archives), [self._storage.reference(f"{KEPT}{flat_id}")]
+                    )
             yield flat_id
         finally:
             await run_shielded(self._discard(user))

@@ -21,7 +21,7 @@ from agent.images.build.configuration import timestamp
 from agent.images.build.dockerfile.changes import apply_changes
 from agent.images.registry.sources import restricts_images
 from agent.images.storage.directory import Storage, disk_error
-from agent.images.storage.importing import add_image
+from agent.images.storage.importing import ImageParts, add_image
 from agent.images.storage.placing import UnpackedLayer
 from agent.images.storage.spans import Span
 from agent.images.storage.unpacking import Unusual, unpack
@@ -52,7 +52,7 @@ async def import_root(
             "rootfs": {"type": "layers", "diff_ids": [digest for digest, _ in layers]},
         }
         try:
-            return await add_image(storage, json.dumps(document).encode(), dict(layers), names)
+            return await add_image(storage, ImageParts(json.dumps(document).encode(), dict(layers)), names)
         except InternalError as error:
             raise InvalidArgument(f"the root filesystem cannot be unpacked: {error}") from error
 

@@ -66,7 +66,7 @@ from agent.images.signatures.verifier import Verifier
 from agent.images.storage import lookup, pruning
 from agent.images.storage.buildah import LOGIN_TIMEOUT, PULL_TIMEOUT, RETRY_OPTIONS
 from agent.images.storage.directory import Storage
-from agent.images.storage.importing import add_image
+from agent.images.storage.importing import ImageParts, add_image
 from agent.images.storage.indexes import push_index
 from agent.images.storage.layer_archives import configuration, documents
 from agent.images.storage.layers import Layers, Record
@@ -172,7 +172,9 @@ class BuildahImages:
         async with self.holding():
             image = await self.ensure(reference, digest, own=True, on_progress=on_progress)
             if not wanted.digest:
-                await add_image(self.storage, configuration((await self.storage.open())[0], image.id), {}, [wanted])
+                await add_image(
+                    self.storage, ImageParts(configuration((await self.storage.open())[0], image.id)), [wanted]
+                )
 
     async def _get_outside(self, wanted: Reference, auth: str, on_stall: OnStall, *, team: str) -> None:
         """Peers help only with a digest, because only managers decide what a tag means."""
@@ -563,7 +565,7 @@ class BuildahImages:
     async def add(self, config: bytes, archives: Mapping[str, Path]) -> str:
         """See `ImageStore`."""
         async with self.storage.prune_lock.shared():
-            image_id = await add_image(self.storage, config, archives)
+            image_id = await add_image(self.storage, ImageParts(config, archives))
             layers, _ = await self.storage.open()
             layers.mark_deployed(image_id.removeprefix("sha256:"), (), by_deployment=True)
             layers.record_use(image_id.removeprefix("sha256:"))

@@ -13,7 +13,7 @@ import pytest
 from swarm.basics.errors import NotFound
 from swarm.images.documents import digest_of
 
-from agent.images.storage.importing import add_image
+from agent.images.storage.importing import ImageParts, add_image
 from agent.images.store import BuildahImages
 from tests.cluster.registry import Authority, Registry
 from tests.cluster.test_images import authority, lines, pytestmark, registry, store
@@ -50,7 +50,7 @@ async def add(images: BuildahImages, directory: Path, files: list[str], *names: 
     rootfs = {"type": "layers", "diff_ids": diff_ids}
     config = {"architecture": "amd64", "os": "linux", "config": SETTINGS, "rootfs": rootfs}
     references = [images.storage.reference(name) for name in names]
-    return await add_image(images.storage, json.dumps(config).encode(), archives, references)
+    return await add_image(images.storage, ImageParts(json.dumps(config).encode(), archives), references)
 
 
 async def test_images_keep_ids_and_names_on_the_way_through_docker(

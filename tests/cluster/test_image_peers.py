@@ -37,7 +37,7 @@ from agent.images.peers.acquisition import TooSlow
 from agent.images.peers.receiving import Download, Limits
 from agent.images.peers.sending import contents
 from agent.images.storage import layer_archives
-from agent.images.storage.importing import add_image
+from agent.images.storage.importing import ImageParts, add_image
 from agent.images.store import BuildahImages
 from agent.services.image_peers import MAX_UPLOADS_TO_ONE, ImagePeersService
 from orchestrator.api.forwarding.channels import PeerChannels, agent_address
@@ -111,7 +111,9 @@ class Swarm:
             archives[digest_of(data)].write_bytes(data)
         rootfs = {"type": "layers", "diff_ids": [digest_of(data) for data in layers]}
         config = {"architecture": NATIVE, "os": "linux", "config": {}, "rootfs": rootfs}
-        return await add_image(images.storage, json.dumps(config).encode(), archives, [images.storage.reference(name)])
+        return await add_image(
+            images.storage, ImageParts(json.dumps(config).encode(), archives), [images.storage.reference(name)]
+        )
 
     async def published(self, *holders: str) -> tuple[str, list[BuildahImages]]:
         stores = [await self.node(name) for name in holders]

@@ -15,7 +15,7 @@ import pytest
 from swarm.basics.errors import InUse
 
 from agent.images.reference import parse
-from agent.images.storage.importing import add_image
+from agent.images.storage.importing import ImageParts, add_image
 from agent.images.store import BuildahImages
 from orchestrator.lab.quickstart import BUSYBOX
 from tests.cluster.registry import Authority
@@ -208,7 +208,9 @@ async def add(images: BuildahImages, directory: Path, content: str, *names: str)
         tar.addfile(tarfile.TarInfo(content), io.BytesIO())
     diff_id = f"sha256:{sha256(archive.read_bytes()).hexdigest()}"
     config = {"os": "linux", "architecture": "amd64", "rootfs": {"type": "layers", "diff_ids": [diff_id]}}
-    return await add_image(images.storage, json.dumps(config).encode(), {diff_id: archive}, [*map(parse, names)])
+    return await add_image(
+        images.storage, ImageParts(json.dumps(config).encode(), {diff_id: archive}), [*map(parse, names)]
+    )
 
 
 async def test_no_clean_up_removes_a_held_image_even_right_after_a_restart(base: Path, authority: Authority) -> None:

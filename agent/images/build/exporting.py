@@ -19,7 +19,7 @@ from agent.images.build.progress import Progress
 from agent.images.build.snapshots import Snapshot, Workspace
 from agent.images.reference import Reference
 from agent.images.storage.directory import Storage
-from agent.images.storage.importing import add_image
+from agent.images.storage.importing import ImageParts, add_image
 from agent.images.storage.rootfs import archive_of
 
 _EARLY_SYNC_DELAY = 0.3  # seconds
@@ -56,7 +56,7 @@ async def export_image(
                 new.append(layer)
             added = [Layer(entry.layer, entry.created_at, is_patch) for _, entry, is_patch in steps]
             before = [record for name in names if (record := layers.by_name(name.pullable))]
-            image_id = await add_image(storage, image_config(plan, result.base, added), {}, names, on_top=new)
+            image_id = await add_image(storage, ImageParts(image_config(plan, result.base, added), on_top=new), names)
             layers.record_use(image_id.removeprefix("sha256:"))
             tags = [name.pullable for name in names]
             layers.mark_deployed(image_id.removeprefix("sha256:"), tags, by_deployment=for_deployment)

@@ -26,7 +26,7 @@ from agent.images.peers.tracker import TrackerClient
 from agent.images.pulls import OnStall
 from agent.images.reference import Reference
 from agent.images.storage.directory import Storage
-from agent.images.storage.importing import add_image
+from agent.images.storage.importing import ImageParts, add_image
 from agent.images.storage.layer_archives import configuration
 
 if TYPE_CHECKING:
@@ -159,7 +159,7 @@ class _Sources:
             raise NoVariant(f"image {self._wanted.familiar}: {error}") from error
         if layers.by_id(image_id.removeprefix("sha256:")) is None:
             return False
-        await add_image(self._storage, configuration(layers, image_id), {}, [self._wanted], [own.index])
+        await add_image(self._storage, ImageParts(configuration(layers, image_id)), [self._wanted], [own.index])
         return True
 
     async def pull(self, on_stall: OnStall) -> None:
@@ -179,7 +179,9 @@ class _Sources:
         assert self._download is not None
         *documents, config = self._documents
         # A killed buildah would leave layers behind that belong to no image.
-        await run_shielded(add_image(self._storage, config, self._download.layers, [self._wanted], documents))
+        await run_shielded(
+            add_image(self._storage, ImageParts(config, self._download.layers), [self._wanted], documents)
+        )
 
     async def _begin_download(self) -> Download:
         from agent.images.peers.receiving import Download  # loads zstd

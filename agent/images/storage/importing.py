@@ -9,6 +9,7 @@ import asyncio
 import json
 import secrets
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from hashlib import sha256
 from pathlib import Path
 
@@ -25,72 +26,57 @@ from agent.images.storage.layers import NAMELESS, Layers
 from agent.images.storage.placing import UnpackedLayer, add_names, place_images
 
 
-async def add_image(
-    storage: Storage,
-    config: bytes,
-    archives: Mapping[str, Path | UnpackedLayer],
-    names: Sequence[Reference] = (),
-    documents: Sequence[bytes] = (),
-    *,
-    on_top: Sequence[UnpackedLayer] = (),
-    meets_policy: bool = False,
-) -> str:
-    """Returns the image's id, `sha256:…`. `archives` has tar files or unpacked layers by their digests (diff ids).
+@dataclass(frozen=True)
+class ImageParts:
+    """An image's configuration, and the layers that the store may lack."""
 
-    `on_top` gives the image's last layers in their order instead, so two of them may have the same digest.
+    config: bytes
+    archives: Mapping[str, Path | UnpackedLayer] = field(default_factory=dict)  # tar files or unpacked, by diff id
+    on_top: Sequence[UnpackedLayer] = ()  # the last layers in their order instead, so two may have the same digest
+    meets_policy: bool = False  # the caller has applied the host's policy.json, which may reject all images from files
+
+    @property
+    def id(self) -> str:
+        return sha256(self.config).hexdigest()
+
+
+async def add_image(
+    storage: Storage, image: ImageParts, names: Sequence[Reference] = (), documents: Sequence[bytes] = ()
+) -> str:
+    """Returns the image's id, `sha256:…`.
 
     A name may have a digest. `documents` are the index and the manifest that lead from it to the configuration.
 
-    `meets_policy`: the caller has applied the host's policy.json, which may reject all images from files.
-
     Hold the prune lock from choosing the archives until this returns. Raises NotFound if a layer is neither stored nor given.
     """
-    image_id = sha256(config).hexdigest()
-    async with storage.image_lock(image_id):
-        is_new = await store_image(storage, config, archives, names, on_top=on_top, meets_policy=meets_policy)
+    async with storage.image_lock(image.id):
+        is_new = await store_image(storage, image, str(names[0]) if names else "")
         await storage.sync()
         try:
-            await _name(await storage.intact_layers(), image_id, names, documents, is_new=is_new)
+            await _name(await storage.intact_layers(), image.id, names, documents, is_new=is_new)
         except OSError as error:
             raise disk_error(error, storage.directory) from error
-    return f"sha256:{image_id}"
+    return f"sha256:{image.id}"
 
 
-async def store_image(
-    storage: Storage,
-    config: bytes,
-    archives: Mapping[str, Path | UnpackedLayer],
-    names: Sequence[Reference] = (),
-    *,
-    on_top: Sequence[UnpackedLayer] = (),
-    meets_policy: bool = False,
-) -> bool:
+async def store_image(storage: Storage, image: ImageParts, name: str = "") -> bool:
     """The first part of `add_image`: the caller holds the image's lock, and then syncs and names it. True if it is new."""
-    image_id, layers = sha256(config).hexdigest(), await storage.intact_layers()
-    name = str(names[0]) if names else image_id[:12]
+    name, layers = name or image.id[:12], await storage.intact_layers()
     try:
-        if is_new := layers.by_id(image_id) is None:
-            await _store(storage, config, archives, on_top, f"image {name}", meets_policy=meets_policy)
+        if is_new := layers.by_id(image.id) is None:
+            await _store(storage, image, f"image {name}")
     except OSError as error:
         raise disk_error(error, storage.directory) from error
-    if (record := layers.by_id(image_id)) is not None:  # buildah takes a diff id for the id of any stored layer
+    if (record := layers.by_id(image.id)) is not None:  # buildah takes a diff id for the id of any stored layer
         await (await storage.integrity()).require_genuine(record, name)
     return is_new
 
 
-async def _store(
-    storage: Storage,
-    config: bytes,
-    given: Mapping[str, Path | UnpackedLayer],
-    on_top: Sequence[UnpackedLayer],
-    subject: str,
-    *,
-    meets_policy: bool,
-) -> None:
-    layers = await storage.intact_layers()
+async def _store(storage: Storage, image: ImageParts, subject: str) -> None:
+    config, given, layers = image.config, image.archives, await storage.intact_layers()
     digests: list[str] = json.loads(config)["rootfs"].get("diff_ids") or []
     unpacked = {digests.index(one): layer for one in digests if isinstance(layer := given.get(one), UnpackedLayer)}
-    unpacked.update(enumerate(on_top, len(digests) - len(on_top)))
+    unpacked.update(enumerate(image.on_top, len(digests) - len(image.on_top)))
     if unpacked:
         is_placed = await run_shielded(asyncio.to_thread(place_images, layers, {config: unpacked}))
         if is_placed:
@@ -104,7 +90,7 @@ async def _store(
                 await run_shielded(asyncio.to_thread(_write_archive, each, archive))
         layout = Path(NAMELESS, secrets.token_hex(16))  # buildah names the image after this path
         _write_layout(scratch / layout, config, archives, stored)
-        words = ["pull", "--quiet", *storage.buildah.policy_options(meets_policy=meets_policy), f"oci:{layout}"]
+        words = ["pull", "--quiet", *storage.buildah.policy_options(meets_policy=image.meets_policy), f"oci:{layout}"]
         async for _ in storage.stream(words, subject, PULL_TIMEOUT, directory=scratch):
             pass
 

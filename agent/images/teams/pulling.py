@@ -27,7 +27,7 @@ from agent.images.registry.manifests import config_digest, layer_digests
 from agent.images.registry.sources import restricts_images
 from agent.images.storage.buildah import PULL_TIMEOUT
 from agent.images.storage.directory import Storage
-from agent.images.storage.importing import add_image
+from agent.images.storage.importing import ImageParts, add_image
 from agent.images.storage.spans import Span
 
 _RETRIES = Backoff(first=0.5, attempts=3)  # as for buildah
@@ -59,7 +59,9 @@ class TeamPull:
                 archives = await within_room(directory, self._layers(chain, directory))
                 *documents, config = chain.documents
                 names = [self.wanted, pinned]
-                await run_shielded(add_image(storage, config, archives, names, documents, meets_policy=True))
+                await run_shielded(
+                    add_image(storage, ImageParts(config, archives, meets_policy=True), names, documents)
+                )
         except TimeoutError:
             raise DeadlineExceeded(f"image {self.wanted} did not arrive within {PULL_TIMEOUT:g} s") from None
 
