@@ -10,7 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator
 from contextlib import contextmanager
+from typing import NamedTuple
 
+from swarm.v1.types_pb2 import GenericResource
+
+from orchestrator.core.queries.claims import Claim
 from orchestrator.core.queries.node_filters import Demand, Refusals
 from orchestrator.core.queries.tallies import NodeTally, tally
 from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree
@@ -21,6 +25,13 @@ from orchestrator.core.store.faults import STRICT, Faults
 MAX_TREES = 32  # a tree of 3,000 nodes takes 1 MiB
 SMALL = 1 / 8  # of all nodes; a service with tasks on more has a tree of its own
 STEP = "the scheduler"
+
+
+class Hold(NamedTuple):
+    """A claim that a tally counts, with the generic resources that it has got."""
+
+    claim: Claim
+    devices: list[GenericResource]
 
 
 class NodeCache:
@@ -98,6 +109,19 @@ class NodeCache:
             self._nodes_of.setdefault(service_id, set()).add(node_id)
         for _, outdated in self._trees.values():
             outdated.add(node_id)
+
+    def hold(self, claim: Claim) -> Hold | None:
+        """Counts a claim in its node's tally. None if the node is gone, or others have taken that room meanwhile."""
+        found = self.tallies.get(claim.task.node_id)
+        if found is None or (devices := found.hold(claim)) is None:
+            return None
+        self.changed(found.node.id)
+        return Hold(claim, devices)
+
+    def release(self, hold: Hold) -> None:
+        node_id = hold.claim.task.node_id
+        self.tallies[node_id].release(hold.claim, hold.devices)
+        self.changed(node_id)
 
     def put(self, found: NodeTally) -> None:
         """Ranks a changed node again in the tree that was used last."""

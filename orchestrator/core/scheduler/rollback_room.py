@@ -35,18 +35,13 @@ class RollbackRoom:
     def closed_to(self, revision: ServiceRevision, tasks: Sequence[Task]) -> Iterator[None]:
         """Counts that room in the tallies while these tasks are placed, unless they may take it."""
         needs_room = revision.spec.task.reservations.ByteSize() or any(task.host_ports for task in tasks)
-        held = []
-        for claim in self._claims_against(revision) if needs_room else ():
-            found = self.cache.tallies.get(claim.task.node_id)
-            if found is not None and (devices := found.hold(claim)) is not None:
-                held.append((found, claim, devices))
-                self.cache.changed(found.node.id)
+        claims = self._claims_against(revision) if needs_room else ()
+        held = list(filter(None, map(self.cache.hold, claims)))
         try:
             yield
         finally:
-            for found, claim, devices in held:
-                found.release(claim, devices)
-                self.cache.changed(found.node.id)
+            for hold in held:
+                self.cache.release(hold)
 
     def _claims_against(self, revision: ServiceRevision) -> Iterable[Claim]:
         if not self._given_up or self._change_of(revision.spec) in self._given_up:
@@ -56,12 +51,20 @@ class RollbackRoom:
     @cached_property
     def _given_up(self) -> dict[tuple[str, str], list[Claim]]:
         found: dict[tuple[str, str], list[Claim]] = {}
-        for service in self.snapshot.services:
-            if service.update_status.state:
-                with self.faults.guard(STEP, kinds.SERVICE, service.id):
-                    if self._may_be_undone(service) and (claims := list(given_up_by(self.snapshot, service))):
-                        found.setdefault(self._change_of(service.spec), []).extend(claims)
+        for service in self._unfinished():
+            with self.faults.guard(STEP, kinds.SERVICE, service.id):
+                if claims := list(given_up_by(self.snapshot, service)):
+                    found.setdefault(self._change_of(service.spec), []).extend(claims)
         return found
+
+    def _unfinished(self) -> Iterator[Service]:
+        """The services whose updates may still be undone."""
+        yield from self.snapshot.services.updating()
+        for stack, served in self._releasing.items():
+            for service in self.snapshot.services.in_stack(stack):
+                has_ended = service.update_status.state and service.update_status.state not in IN_PROGRESS
+                if has_ended and any(edit.release > served for edit in service.edits):
+                    yield service
 
     @cached_property
     def _releasing(self) -> dict[str, int]:
@@ -71,11 +74,6 @@ class RollbackRoom:
         return {
             name: max((each.number for each in releases.named(name) if has_run(each)), default=0) for name in stacks
         }
-
-    def _may_be_undone(self, service: Service) -> bool:
-        served = self._releasing.get(service.spec.labels.get(STACK_LABEL, ""))
-        is_released = served is not None and any(edit.release > served for edit in service.edits)
-        return is_released or service.update_status.state in IN_PROGRESS
 
     def _change_of(self, spec: ServiceSpec) -> tuple[str, str]:
         """Names what is undone together: a stack during its release, or else one service."""

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
-from swarm.v1.types_pb2 import GenericResource, ServiceRevision, Task
+from swarm.v1.types_pb2 import ServiceRevision, Task
 
 from orchestrator.core.queries.claims import Claim, claim_for, seniority
 from orchestrator.core.queries.node_filters import Refusals, whole_demand
-from orchestrator.core.scheduler.node_cache import STEP, NodeCache
+from orchestrator.core.scheduler.node_cache import STEP, Hold, NodeCache
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import Faults
 
@@ -26,7 +26,7 @@ class Successors:
 
     snapshot: Snapshot
     cache: NodeCache
-    held: dict[str, tuple[Claim, list[GenericResource]]] = field(default_factory=dict)  # by the id of the successor
+    held: dict[str, Hold] = field(default_factory=dict)  # by the id of the successor
 
     def hold_claims(self, groups: Groups, faults: Faults) -> Groups:
         """Counts the claims in the tallies, and returns the tasks with an early turn.
@@ -37,11 +37,9 @@ class Successors:
             with faults.guard(STEP, kinds.SERVICE, revision.service_id):
                 claims |= self._usable_claims(revision, tasks)
         for task_id, claim in sorted(claims.items(), key=lambda item: seniority(item[1])):
-            node_id = claim.task.node_id
-            if (devices := self.cache.tallies[node_id].hold(claim)) is not None:
-                self.held[task_id] = claim, devices
-                self.cache.changed(node_id)
-                self.cache.touch(node_id)  # the next step begins without it
+            if hold := self.cache.hold(claim):
+                self.held[task_id] = hold
+                self.cache.touch(claim.task.node_id)  # the next step begins without it
         if not self.held:
             return []
         return [(whole, [each for each in tasks if each.id in self.held or each.partner_id]) for whole, tasks in groups]
@@ -62,7 +60,5 @@ class Successors:
     def release_claims(self, tasks: Iterable[Task]) -> None:
         """Frees the room for the turn of these tasks. A pod cannot use its room before its old sidecars have stopped."""
         for task in tasks:
-            if task.id in self.held and self.held[task.id][0].is_whole:
-                claim, devices = self.held.pop(task.id)
-                self.cache.tallies[claim.task.node_id].release(claim, devices)
-                self.cache.changed(claim.task.node_id)
+            if task.id in self.held and self.held[task.id].claim.is_whole:
+                self.cache.release(self.held.pop(task.id))

@@ -25,6 +25,8 @@ from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     NODE_ROLE_MANAGER,
     PUBLISH_MODE_HOST,
+    UPDATE_STATE_ROLLBACK_STARTED,
+    UPDATE_STATE_UPDATING,
     Cluster,
     Image,
     Network,
@@ -340,6 +342,10 @@ class ServiceTable(Table[Service]):
     def being_removed(self) -> tuple[Service, ...]:
         return self._find("being removed", True)
 
+    def updating(self) -> tuple[Service, ...]:
+        """The services whose update or rollback is in progress."""
+        return self._find("updating", True)
+
     def in_stack(self, stack: str) -> tuple[Service, ...]:
         """The services of a stack, including those that are being removed."""
         return self._find("stack", stack)
@@ -407,6 +413,8 @@ class ServiceTable(Table[Service]):
         keys: list[IndexKey] = [("virtual ip", (vip.network_id, vip.address)) for vip in obj.virtual_ips]
         if stack := obj.spec.labels.get(STACK_LABEL):
             keys += _stack_keys(stack, obj.spec)
+        if obj.update_status.state in (UPDATE_STATE_UPDATING, UPDATE_STATE_ROLLBACK_STARTED):
+            keys.append(("updating", True))
         if obj.removing:
             return [*keys, ("removing", obj.spec.name), ("being removed", True)]
         keys += [("name", obj.spec.name), ("lower name", obj.spec.name.lower())]
