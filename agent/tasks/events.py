@@ -199,6 +199,7 @@ class Report:
     urgent: bool = False
     out_of_memory: bool = False
     cause: types.TaskCause.ValueType = types.TASK_CAUSE_UNSPECIFIED
+    route_problem: str = ""
 
 
 @dataclass(frozen=True)

@@ -236,13 +236,16 @@ class TaskMachine:
     def _on_ready(self, event: BecameReady) -> list[Command]:
         self.phase = Phase.RUNNING
         health = types.HEALTH_STATE_HEALTHY if self._has_health or event.is_checked else types.HEALTH_STATE_UNSPECIFIED
-        message, cause = self._running, types.TASK_CAUSE_UNSPECIFIED
+        message, cause, problem = self._running, types.TASK_CAUSE_UNSPECIFIED, ""
         if event.is_opening:
             message, cause = "; ".join(filter(None, (message, event.remark))), types.TASK_CAUSE_OPENING_PORTS
+        elif event.is_route_closed:
+            cause, problem = types.TASK_CAUSE_ROUTE_CLOSED, event.remark
         elif event.remark:
-            message += STARTED_ALTHOUGH + event.remark
-            cause = types.TASK_CAUSE_ROUTE_CLOSED if event.is_route_closed else types.TASK_CAUSE_PORT_CLOSED
-        return [Report(types.TASK_STATE_RUNNING, message, health=health, urgent=True, cause=cause)]
+            message, cause = message + STARTED_ALTHOUGH + event.remark, types.TASK_CAUSE_PORT_CLOSED
+        return [
+            Report(types.TASK_STATE_RUNNING, message, health=health, urgent=True, cause=cause, route_problem=problem)
+        ]
 
     def _on_not_ready(self, event: NotReady) -> list[Command]:
         is_running = self.phase is Phase.RUNNING

@@ -57,7 +57,7 @@ def next_status(before: types.TaskStatus, report: Report, now: float, container_
     status.state = report.state
     status.at.CopyFrom(timestamp(now))
     status.message, status.error = report.message, report.error
-    status.cause = report.cause or types.TASK_CAUSE_NONE
+    status.cause, status.route_problem = report.cause or types.TASK_CAUSE_NONE, report.route_problem
     if report.health or report.state == types.TASK_STATE_RUNNING:
         status.health = report.health
     if report.state >= types.TASK_STATE_STARTING or report.image_digest:

@@ -9,6 +9,7 @@ from functools import cache
 from typing import Any
 
 from swarm.basics.names import STACK_LABEL
+from swarm.rules.desired_states import desired_state, selected_states
 from swarm.specs.https.routes import route_labels
 from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.syntax.fields import label_matches
@@ -22,7 +23,7 @@ from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.controllers.progress import TaskCounts
 from orchestrator.core.controllers.service_view import ServiceState
 from orchestrator.core.controllers.stall_reason import reason_of
-from orchestrator.core.queries.closed_ports import drop_outdated_remark
+from orchestrator.core.queries.closed_ports import show_route_problem
 from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_ended, is_live, is_wanted
@@ -125,9 +126,11 @@ def list_networks(snapshot: Snapshot, request: control_pb2.ListRequest) -> contr
 
 
 def list_tasks(snapshot: Snapshot, request: control_pb2.ListTasksRequest, now: float) -> control_pb2.ListTasksResponse:
-    """Lists tasks by name, and the newest first within a slot. `now` is the wall-clock time.
+    """Lists tasks by name, and the newest first within a slot. `now` is the wall-clock time."""
+    selected = {each.value: selected_states(each.value) for each in request.filters if each.key == "desired-state"}
 
-    The filter `desired-state=running` also matches tasks whose desired state is READY."""
+    def is_desired(task: types_pb2.Task, value: str) -> bool:
+        return desired_state(task) in selected[value] or (request.with_exited and is_wanted(task))
 
     def of_service(task: types_pb2.Task, value: str) -> bool:
         service = snapshot.services.get(task.service_id)
@@ -144,7 +147,7 @@ def list_tasks(snapshot: Snapshot, request: control_pb2.ListTasksRequest, now: f
             "name": lambda task, value: name_of_task(task).startswith(value),
             "service": of_service,
             "node": on_node,
-            "desired-state": lambda task, value: _desired_word(task) == value,
+            "desired-state": is_desired,
             "current-state": lambda task, value: _state_word(task.status.state) == value.lower(),
             "slot": lambda task, value: str(task.slot) == value,
         },
@@ -159,7 +162,7 @@ def list_tasks(snapshot: Snapshot, request: control_pb2.ListTasksRequest, now: f
     is_kept = _kept_tasks(snapshot, now)
     for task in shown:  # the constructor would serialize and parse each one
         (copy := page.tasks.add()).CopyFrom(task)
-        drop_outdated_remark(snapshot.services.get(task.service_id), copy)
+        show_route_problem(snapshot.services.get(task.service_id), copy)
         names_of(snapshot, task, now, page.names.add()).is_kept = is_kept(task)
     if request.with_related:
         related.attach(page, related.of_tasks(snapshot, shown))
@@ -259,12 +262,6 @@ def tasks_on(snapshot: Snapshot, network: types_pb2.Network) -> list[types_pb2.T
 def _task_key(task: types_pb2.Task) -> tuple[str, str]:
     newest_first = (1 << 63) - task.meta.created_index
     return f"{task.service_name}.{task.slot:010}{task.node_id if not task.slot else ''}.{newest_first:020}", task.id
-
-
-def _desired_word(task: types_pb2.Task) -> str:
-    if is_wanted(task):
-        return "running"
-    return _state_word(task.desired_state)
 
 
 def _state_word(state: types_pb2.TaskState.ValueType) -> str:

@@ -12,7 +12,7 @@ from orchestrator.api.listing import fitting
 from orchestrator.core.controllers.own_progress import measure_own
 from orchestrator.core.controllers.progress import RolloutProgress, TaskCounts, measure, measure_canary
 from orchestrator.core.controllers.user_waits import awaits_user
-from orchestrator.core.queries.closed_ports import drop_outdated_remark
+from orchestrator.core.queries.closed_ports import show_route_problem
 from orchestrator.core.services.edits import change_at, change_by
 from orchestrator.core.store import Snapshot
 
@@ -73,7 +73,7 @@ def shown_progress(
         watching=None if progress.stable_in is None else duration(progress.stable_in),
     )
     for task in shown.tasks:
-        drop_outdated_remark(service, task)
+        show_route_problem(service, task)
     return shown
 
 

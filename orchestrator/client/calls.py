@@ -79,11 +79,13 @@ def listed(
     return pages(fetch)
 
 
-def task_pages(managers: Caller[ControlStub], filters: Sequence[Filter]) -> Iterator[ListTasksResponse]:
+def task_pages(
+    managers: Caller[ControlStub], filters: Sequence[Filter], *, with_exited: bool = False
+) -> Iterator[ListTasksResponse]:
     """Yields the pages of the matching tasks."""
 
     def fetch(token: str) -> ListTasksResponse:
-        request = ListTasksRequest(filters=filters, page_size=PAGE_SIZE, page_token=token)
+        request = ListTasksRequest(filters=filters, with_exited=with_exited, page_size=PAGE_SIZE, page_token=token)
         return managers.call(lambda stub: stub.ListTasks, request)
 
     return pages(fetch)

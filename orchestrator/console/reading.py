@@ -280,7 +280,7 @@ def read_services(managers: Caller[ControlStub], *filters: control.Filter) -> li
 
 
 def _tasks(managers: Caller[ControlStub], *filters: control.Filter) -> list[NamedTask]:
-    pages = task_pages(managers, filters)
+    pages = task_pages(managers, filters, with_exited=True)
     return [NamedTask(*pair) for page in pages for pair in zip(page.tasks, page.names, strict=True)]
 
 

@@ -6,6 +6,7 @@ import base64
 from collections.abc import Iterable, Mapping
 
 from swarm.basics.names import PREDEFINED_NETWORKS, VXLAN_PORT
+from swarm.rules.desired_states import desired_state
 from swarm.rules.task_causes import cause_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.syntax.wording import enum_word
@@ -13,7 +14,6 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker.authority import tls_info
-from orchestrator.docker.desired_states import desired_state
 from orchestrator.docker.info import MACHINES, drivers, joined_at
 from orchestrator.docker.parts import PORTS, Json, generic_resource, ignored
 from orchestrator.docker.service_spec import shown_spec, with_current_replicas

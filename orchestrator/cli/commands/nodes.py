@@ -149,7 +149,7 @@ def ps(
     wanted = filters(filter_)
     managers = reading(context, options.stale)
     found = [get_node(managers, resolve_self(managers, reference)) for reference in nodes or [SELF]]
-    print_tasks(managers, [control.Filter(key="node", value=node.id) for node in found], options, wanted)
+    print_tasks(managers, [*(control.Filter(key="node", value=node.id) for node in found), *wanted], options)
 
 
 @dataclass

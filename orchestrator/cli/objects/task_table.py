@@ -12,6 +12,7 @@ from typing import Annotated, Any
 import typer
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import NotFound
+from swarm.rules.desired_states import desired_state
 from swarm.specs.networking import ports
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -23,7 +24,6 @@ from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import Managers
 from orchestrator.cli.objects.like_docker import docker_objects, docker_rows
 from orchestrator.client.calls import read_ahead, task_pages
-from orchestrator.docker.desired_states import DesiredStates, desired_state
 from orchestrator.wording import words
 from orchestrator.wording.objects import problem_of
 
@@ -49,20 +49,13 @@ class Line:
     history: bool
 
 
-def print_tasks(
-    managers: Managers, scope: Iterable[control.Filter], options: TaskListOptions, chosen: Sequence[control.Filter] = ()
-) -> None:
-    """Fetches the matching tasks and prints them. `chosen` are the user's filters, which mean what Docker's mean."""
-    desired = DesiredStates(each.value for each in chosen if each.key == DesiredStates.KEY)
-    wanted = [*scope, *(each for each in chosen if each.key != DesiredStates.KEY)]
-    wanted += (control.Filter(key=DesiredStates.KEY, value=value) for value in desired.for_managers())
+def print_tasks(managers: Managers, wanted: Sequence[control.Filter], options: TaskListOptions) -> None:
+    """Fetches the matching tasks and prints them."""
     found: list[tuple[types.Task, control.TaskNames]] = []
     rows: dict[str, list[str | Cell]] = {}  # built while the next page loads; a task that should run is never history
     now = time.time()
     for page in read_ahead(task_pages(managers, wanted)):
         for task, given in zip(page.tasks, page.names, strict=True):
-            if not desired.selects(task):
-                continue
             names = _ids(task, given) if options.no_resolve else given
             found.append((task, names))
             if not options.quiet and _rank(task) != _GONE:

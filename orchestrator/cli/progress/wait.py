@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING
 
 from swarm.basics.errors import Conflict, DeadlineExceeded, NotFound, SwarmError, Unavailable
 from swarm.basics.names import STACK_LABEL
-from swarm.network.listeners import STARTED_ALTHOUGH
 from swarm.specs.scheduling.modes import is_job
 from swarm.text.advice import Origin, swarmctl
 from swarm.v1 import control_pb2 as control
@@ -69,7 +68,7 @@ class RouteClosed(NotConverged):
             if task.status.cause == types.TASK_CAUSE_ROUTE_CLOSED and task.meta.created_index >= version:
                 raise cls(
                     f"{task_label(task)} does not serve its domain at the start timeout: "
-                    f"{task.status.message.rpartition(STARTED_ALTHOUGH)[2]}; correct the route's port, or raise "
+                    f"{task.status.route_problem}; correct the route's port, or raise "
                     "x-start-timeout (--start-timeout) if the program starts slowly\nNothing was stopped or rolled back."
                 )
 

@@ -88,7 +88,7 @@ class Swarm:
         filters = [control.Filter(key="desired-state", value="running")]
         filters += [control.Filter(key="service", value=query.service)] if query.service else []
         filters += [control.Filter(key="node", value=query.node)] if query.node else []
-        request = control.ListTasksRequest(filters=filters, page_size=MAX_ROWS)
+        request = control.ListTasksRequest(filters=filters, with_exited=True, page_size=MAX_ROWS)
         response = self._control.call(lambda stub: stub.ListTasks, request, timeout=TIMEOUT)
         rows, now = [], time.time()
         for line in in_order(zip(response.tasks, response.names, strict=True)):

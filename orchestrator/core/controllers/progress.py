@@ -384,7 +384,7 @@ def closed_port(service: Service, tasks: Sequence[Task]) -> str:
     """Names a task that counts as running although the port of its route was closed."""
     for task in tasks:
         if has_closed_port(service, task):
-            problem = task.status.message.rpartition(STARTED_ALTHOUGH)[2]
+            problem = task.status.route_problem or task.status.message.rpartition(STARTED_ALTHOUGH)[2]
             return f"when {task_name(task.service_name, task.slot, task.node_id)} started: {problem}"
     return ""
 

@@ -14,11 +14,13 @@ def has_closed_port(service: Service, task: Task) -> bool:
     return started_with_closed_port(task.status) and not _is_corrected(service, task)
 
 
-def drop_outdated_remark(service: Service | None, shown: Task) -> None:
-    """Changes `shown`, which must be a copy."""
+def show_route_problem(service: Service | None, shown: Task) -> None:
+    """Adds the problem to the message of `shown`, or removes it if it is outdated. `shown` must be a copy."""
     if service is not None and _is_corrected(service, shown):
-        shown.status.message = shown.status.message.rpartition(STARTED_ALTHOUGH)[0]
         shown.status.ClearField("cause")
+        shown.status.ClearField("route_problem")
+    elif shown.status.route_problem:
+        shown.status.message += STARTED_ALTHOUGH + shown.status.route_problem
 
 
 def _is_corrected(service: Service, task: Task) -> bool:

@@ -17,7 +17,6 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker import swarm_objects
-from orchestrator.docker.desired_states import DesiredStates
 from orchestrator.docker.parts import Json
 from orchestrator.docker.swarm_objects import Networks
 from orchestrator.docker_api.remote import Managers
@@ -185,8 +184,6 @@ async def tasks(managers: Managers, filters: Filters) -> AsyncIterator[Task]:
     """The labels of tasks are those of their service."""
     filters = dict(filters)
     only_current = filters.pop("_up-to-date", ["false"]) == ["true"]  # Docker's client waits until enough of these run
-    desired = DesiredStates(filters.get(DesiredStates.KEY, ()))
-    filters[DesiredStates.KEY] = desired.for_managers()
     labels = list(filters.pop("label", ()))
     request = control.ListTasksRequest(with_related=True, service_labels=labels)
     async for page in pages(managers.control.ListTasks, filters, request=request):
@@ -195,7 +192,6 @@ async def tasks(managers: Managers, filters: Filters) -> AsyncIterator[Task]:
             (task, service)
             for task, names in zip(page.tasks, page.names, strict=True)
             if (service := known.get(task.service_id))
-            and desired.selects(task)
             and (not only_current or names.is_kept or task.revision_id == service.revision_id)
         ]
         changed = {service.id for task, service in wanted if task.revision_id != service.revision_id}

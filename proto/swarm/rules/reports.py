@@ -96,7 +96,7 @@ def fit_status(status: TaskStatus) -> TaskStatus:
         return status
     short = _copy(status)
     short.message, short.error = _cut(status.message), _cut(status.error)
-    short.snapshot_problem = _cut(status.snapshot_problem)
+    short.snapshot_problem, short.route_problem = _cut(status.snapshot_problem), _cut(status.route_problem)
     if status.HasField("container"):
         short.container.last_output = _cut(status.container.last_output)
     lists = (

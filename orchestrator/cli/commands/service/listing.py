@@ -76,7 +76,7 @@ def ps(context: typer.Context, services: Services, filter_: FilterFlag = None, *
         except NotFound as error:
             missing.append(error)
     if ids:
-        print_tasks(managers, [control.Filter(key="service", value=one) for one in ids], options, wanted)
+        print_tasks(managers, [*(control.Filter(key="service", value=one) for one in ids), *wanted], options)
     for notice in notices:
         output.note(f"Note: {notice}.")
     if missing:

@@ -83,7 +83,7 @@ def ps(context: typer.Context, name: StackName, filter_: FilterFlag = None, *, o
     wanted = filters(filter_)
     managers = reading(context, options.stale)
     found = _current_services(managers, name)
-    print_tasks(managers, [control.Filter(key="service", value=service.id) for service in found], options, wanted)
+    print_tasks(managers, [*(control.Filter(key="service", value=service.id) for service in found), *wanted], options)
 
 
 @takes(LogFlags)

@@ -217,7 +217,8 @@ async def test_a_first_task_says_whether_the_port_that_stayed_closed_is_routed(
         await program.start_agent()
         status = await program.status(lambda status: status.state == RUNNING and status.cause != OPENING)
         assert status.cause == cause and seconds_of(status.at) >= program.began + 60
-        assert f"port {80 if cause == ROUTE_CLOSED else 22} is closed" in status.message
+        port, text = (80, status.route_problem) if cause == ROUTE_CLOSED else (22, status.message)
+        assert f"port {port} is closed" in text
 
 
 async def test_a_new_agent_ends_the_wait_of_a_first_deployment_if_the_managers_missed_its_end(tmp_path: Path) -> None:

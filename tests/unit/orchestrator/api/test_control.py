@@ -27,7 +27,7 @@ from swarm.v1 import control_pb2, node_pb2, types_pb2
 from orchestrator.api.services.images import ImageLookup
 from orchestrator.core.consensus import Member, MemberStatus
 from orchestrator.core.objects.networks import remove_network
-from orchestrator.core.store import Change, Create, Result, Store, Update, copy_of
+from orchestrator.core.store import Change, Create, Result, SetTaskStatus, Store, Update, copy_of
 from tests.unit.orchestrator.api.support import CONTEXT, DIGEST, Api, first, web
 
 
@@ -855,6 +855,16 @@ async def test_tasks_are_listed_with_names_and_found_by_them(api: Api) -> None:
     found = await api.service.GetTask(control_pb2.GetRequest(reference="web.1"), CONTEXT)
     assert found.task.id == "t1"
     assert found.revision.number == 1
+
+    async def listed(state: str, **options: bool) -> list[str]:
+        request = control_pb2.ListTasksRequest(filters=[{"key": "desired-state", "value": state}], **options)
+        return [task.id for task in (await api.service.ListTasks(request, CONTEXT)).tasks]
+
+    await api.transactions.commit([SetTaskStatus("t1", types_pb2.TaskStatus(state=types_pb2.TASK_STATE_FAILED))])
+    assert (await listed("Running"), await listed("shutdown")) == (["t2"], ["t1", "t0"])
+    assert await listed("running", with_exited=True) == ["t1", "t2"]
+    with pytest.raises(InvalidArgument, match="no state 'runing'"):
+        await listed("runing")
 
 
 async def test_a_stale_read_needs_no_leader_and_says_of_which_state_it_is(api: Api) -> None:

@@ -73,7 +73,7 @@ def start_with_closed_port(swarm: Swarm, cause: types.TaskCause.ValueType) -> No
                 report.status.state == types.TASK_STATE_RUNNING
                 and swarm.api.snapshot.tasks[report.task_id].expected.is_first
             ):
-                report.status.cause, report.status.message = cause, "running; when it started: port 80 is closed"
+                report.status.cause, report.status.route_problem = cause, "port 80 is closed"
             yield report
 
     swarm._reports = with_cause

@@ -98,7 +98,7 @@ def test_all_slots_running_is_converged() -> None:
 def test_a_closed_port_is_named_only_until_the_route_is_corrected(port: int, is_named: bool) -> None:
     subject, running = service(1), task(1)
     subject.spec.routes.add(domain="shop.test", port=port)
-    running.status.message = "running; when it started: port 8080 is closed"
+    running.status.message, running.status.route_problem = "running; it drains", "port 8080 is closed"
     running.status.cause, running.status.open_ports[:] = types.TASK_CAUSE_ROUTE_CLOSED, [8000]
     found, state = measured(subject, running), snapshot(subject, running)
     [watched], [listed] = (
@@ -106,6 +106,7 @@ def test_a_closed_port_is_named_only_until_the_route_is_corrected(port: int, is_
         list_tasks(state, control.ListTasksRequest(), NOW).tasks,
     )
     assert ["8080" in text for text in (found.message, watched.status.message, listed.status.message)] == [is_named] * 3
+    assert listed.status.message.startswith("running; it drains")
 
 
 @pytest.mark.parametrize(

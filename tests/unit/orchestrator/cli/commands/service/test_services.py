@@ -388,26 +388,14 @@ def test_ps_shows_history_below_the_newest(script: Script, swarmctl: Run) -> Non
     assert script.only("ListTasks").filters[0] == control.Filter(key="service", value=ID)
 
 
-@pytest.mark.parametrize(
-    ("value", "shown", "asked"),
-    [("running", "Running", ["running"]), ("Running", "Running", ["running"]), ("shutdown", "Shutdown", [])],
-)
-def test_ps_counts_an_exited_task_as_shut_down_like_docker(
-    script: Script, swarmctl: Run, value: str, shown: str, asked: list[str]
-) -> None:
-    tasks = [task(1), task(2, types.TASK_STATE_FAILED)]
-    assert tasks[1].desired_state == types.TASK_STATE_RUNNING
+def test_ps_counts_an_exited_task_as_shut_down_like_docker(script: Script, swarmctl: Run) -> None:
+    failed = task(2, types.TASK_STATE_FAILED)
+    assert failed.desired_state == types.TASK_STATE_RUNNING
     script.answers["GetService"] = control.GetServiceResponse(summary=summary())
-    script.answers["ListTasks"] = control.ListTasksResponse(tasks=tasks, names=[control.TaskNames()] * 2)
-    _, row = swarmctl("service", "ps", "--filter", f"desired-state={value}", "web").lines
-    assert shown in row and ("Failed" in row) == (shown == "Shutdown")
-    assert [each.value for each in script.only("ListTasks").filters if each.key == "desired-state"] == asked
-
-
-def test_ps_refuses_an_unknown_desired_state(script: Script, swarmctl: Run) -> None:
-    script.answers["GetService"] = control.GetServiceResponse(summary=summary())
-    result = swarmctl("service", "ps", "--filter", "desired-state=runing", "web")
-    assert result.code == 2 and "no state 'runing'" in result.err
+    script.answers["ListTasks"] = control.ListTasksResponse(tasks=[failed], names=[control.TaskNames()])
+    _, row = swarmctl("service", "ps", "--filter", "desired-state=shutdown", "web").lines
+    assert "Shutdown" in row and "Failed" in row
+    assert control.Filter(key="desired-state", value="shutdown") in script.only("ListTasks").filters
 
 
 def test_ps_shows_ids_instead_of_names_on_request(script: Script, swarmctl: Run) -> None:
