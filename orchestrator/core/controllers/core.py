@@ -37,6 +37,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core import allocator, scheduler
 from orchestrator.core.controllers.agenda import Agenda
+from orchestrator.core.controllers.dependencies import awaited_service
 from orchestrator.core.controllers.leases import TaskLeases
 from orchestrator.core.controllers.losses import ReplacementBudget
 from orchestrator.core.controllers.mesh import keep_mesh, mesh_traits
@@ -105,7 +106,7 @@ class ControlCore:
     _volumes_at: float | None = 0.0  # when to look at the primary nodes of volumes
     _mesh_at: float | None = 0.0  # when to look at the mesh
     _waiting: set[str] = field(default_factory=set)  # services that lack a port or a virtual IP
-    _dependent: set[str] = field(default_factory=set)  # services that wait for other services
+    _dependent: dict[str, str] = field(default_factory=dict)  # waiting service → the first service that it awaits
     _pods: Mapping[str, Pod] = field(default_factory=dict)  # as in the last round
     _rebalance_at: float | None = None  # when to check whether tasks should move
     _service_wakes: dict[str, float] = field(default_factory=dict)
@@ -252,7 +253,9 @@ class ControlCore:
         commit fails."""
         if renewed := self._renew_limits(snapshot):  # alone, because the other steps change the same tasks
             return Decision(renewed, now)
-        services = self._with_related(snapshot, self._services | self._dependent | _due(self._service_wakes, now))
+        services = self._with_related(snapshot, self._services | _due(self._service_wakes, now))
+        if dependent := {waiting for waiting, awaited in self._dependent.items() if awaited in services}:
+            services |= self._with_related(snapshot, dependent)
         nodes = self._nodes | _due(self._node_wakes, now)
         networks, versions = self._networks, self._versions
         self._undecided = (services | self._waiting, nodes, networks, versions)
@@ -451,7 +454,9 @@ class ControlCore:
         _remember(self._service_wakes, service_id, decision.wake_at)
         if service is not None and (service.removing or self._skips_idle_slots(service)):
             self._agendas[service_id] = agenda
-        (self._dependent.add if service is not None and service.waiting else self._dependent.discard)(service_id)
+        self._dependent.pop(service_id, None)
+        if service is not None and (awaited := awaited_service(snapshot, service, now)):
+            self._dependent[service_id] = awaited.id
         return decision.changes
 
     def _is_large(self, snapshot: Snapshot, service_id: str) -> bool:

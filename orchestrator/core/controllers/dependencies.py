@@ -66,6 +66,12 @@ def unmet_dependency(snapshot: Snapshot, service: Service, now: float) -> Servic
     return None
 
 
+def awaited_service(snapshot: Snapshot, service: Service, now: float) -> Service | None:
+    """The service that must change before this one can stop waiting. None if it waits for none."""
+    dependency = unmet_dependency(snapshot, service, now) if service.waiting and not service.removing else None
+    return snapshot.services.by_name(dependency.service) if dependency else None
+
+
 def follows_workloads(service: Service) -> bool:
     """Whether it is a hook of Helm that runs after them. Its wait can end without an event."""
     return any(phase.startswith("post-") for phase in phases_of(service.spec))

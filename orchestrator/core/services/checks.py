@@ -42,7 +42,9 @@ def check_dependencies(snapshot: Snapshot, spec: ServiceSpec, *, known: ServiceS
             raise NotFound(
                 f'service "{spec.name}" depends on service "{each.service}", which does not exist; create it first'
             )
-    chains = [[spec.name, each.service] for each in spec.depends_on]
+    added = [each.service for each in spec.depends_on if each.service not in earlier]
+    may_close_cycle = spec.name in added or snapshot.services.is_awaited(spec.name)
+    chains = [[spec.name, name] for name in added] if may_close_cycle else []
     seen: set[str] = set()
     while chains:
         chain = chains.pop()

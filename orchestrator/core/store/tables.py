@@ -287,6 +287,12 @@ class VolumeTable(Table[Volume]):
     def in_set(self, copy_set: str) -> tuple[Volume, ...]:
         return self._find("set", copy_set)
 
+    def ids_in_set(self, copy_set: str) -> tuple[str, ...]:
+        return self._index.get(("set", copy_set), ())
+
+    def ids_with_copy_on(self, node_id: str) -> tuple[str, ...]:
+        return self._index.get(("copy", node_id), ())
+
     def namesakes(self, name: str) -> tuple[Volume, ...]:
         return self._find("namesake", name)
 
@@ -354,6 +360,10 @@ class ServiceTable(Table[Service]):
         """The stack's services that wait for the service of this name."""
         return self._find("dependency", (stack, name))
 
+    def is_awaited(self, name: str) -> bool:
+        """Whether any service depends on the service of this name."""
+        return ("awaited", name) in self._index
+
     def with_host_name(self, stack: str, name: str) -> tuple[Service, ...]:
         """The stack's services to which this name leads."""
         return self._find("host name", (stack, name))
@@ -413,6 +423,7 @@ class ServiceTable(Table[Service]):
         keys: list[IndexKey] = [("virtual ip", (vip.network_id, vip.address)) for vip in obj.virtual_ips]
         if stack := obj.spec.labels.get(STACK_LABEL):
             keys += _stack_keys(stack, obj.spec)
+        keys += [("awaited", each.service) for each in obj.spec.depends_on]
         if obj.update_status.state in (UPDATE_STATE_UPDATING, UPDATE_STATE_ROLLBACK_STARTED):
             keys.append(("updating", True))
         if obj.removing:

@@ -18,7 +18,7 @@ from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_READY, Node, Servi
 from orchestrator.core.queries.node_filters import Demand, Refusals, whole_demand
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import zone_of
-from orchestrator.core.volumes.homes import copies_of, others_in_set, possible_users, users_of, volume_sets
+from orchestrator.core.volumes.homes import copies_of, possible_users, users_of, volume_sets
 
 DOWN_GRACE_PERIOD = 600.0  # seconds that a node with a copy may be down before another node gets one
 
@@ -29,11 +29,15 @@ class Chosen(NamedTuple):
 
 
 class Demands:
-    """Remembers what the tasks of volumes demand. Keep it for one round, in which the volumes of a set ask for each other."""
+    """Remembers what the tasks of volumes demand. Keep it for one round, in which the volumes of a set ask for each other.
+
+    A set may have a thousand volumes, so each is read once, and questions about the others use only their ids."""
 
     def __init__(self) -> None:
         self._of_service: dict[str, Demand] = {}  # by id
-        self._unfit: dict[str, set[str]] = {}  # by the volume's id
+        self._together: dict[str, list[set[str]]] = {}  # the `volume_sets` by the id of the service
+        self._unfit: dict[str, frozenset[str]] = {}  # by the volume's id
+        self._precedence: dict[str, tuple[int, str]] = {}  # likewise
 
     def on(self, snapshot: Snapshot, volume: Volume) -> Sequence[Demand]:
         """The demands of all services that use the volume."""
@@ -41,13 +45,37 @@ class Demands:
         known |= {each.id: demand_on(snapshot, each) for each in users if each.id not in known}
         return [known[each.id] for each in users]
 
-    def unfit_nodes(self, snapshot: Snapshot, volumes: Sequence[Volume]) -> set[str]:
-        """The ids of the nodes that cannot run the tasks of all these volumes."""
-        for volume in volumes:
-            if volume.id not in self._unfit:
-                demands = self.on(snapshot, volume)
-                self._unfit[volume.id] = {node.id for node in snapshot.nodes if not can_run(node, demands)}
-        return {node_id for volume in volumes for node_id in self._unfit[volume.id]}
+    def unfit_for_set(self, snapshot: Snapshot, volume: Volume) -> set[str]:
+        """The ids of the nodes that cannot run the tasks of all other volumes of the set."""
+        others = _ids_of_others(snapshot, volume)
+        for id_ in others.difference(self._unfit):
+            demands = self.on(snapshot, snapshot.volumes[id_])
+            self._unfit[id_] = frozenset(node.id for node in snapshot.nodes if not can_run(node, demands))
+        return set().union(*set(map(self._unfit.__getitem__, others)))
+
+    def followed(self, snapshot: Snapshot, volume: Volume) -> set[str]:
+        """The nodes with copies of the first volume of the set, which has the most. Empty for that volume."""
+        others = _ids_of_others(snapshot, volume)
+        self._precedence |= {id_: _precedence(snapshot.volumes[id_]) for id_ in others.difference(self._precedence)}
+        _, first = min([_precedence(volume), *map(self._precedence.__getitem__, others)])
+        return set() if first == volume.id else {copy.node_id for copy in snapshot.volumes[first].copies}
+
+    def sibling_ids(self, snapshot: Snapshot, volume: Volume) -> set[str]:
+        """The other volumes of the services that use this one."""
+        found: set[str] = set()
+        for service in possible_users(snapshot, volume.spec.name):
+            if service.id not in self._together:
+                self._together[service.id] = [{one.id for one in each} for each in volume_sets(snapshot, service)]
+            found.update(*(ids for ids in self._together[service.id] if volume.id in ids))
+        return found - {volume.id}
+
+
+def _ids_of_others(snapshot: Snapshot, volume: Volume) -> set[str]:
+    return set(snapshot.volumes.ids_in_set(volume.copy_set)) - {volume.id}
+
+
+def _precedence(volume: Volume) -> tuple[int, str]:
+    return -volume.spec.copies.count, volume.id
 
 
 def choose_copies(snapshot: Snapshot, volume: Volume, now: float, known: Demands | None = None) -> Chosen:
@@ -66,7 +94,7 @@ def choose_copies(snapshot: Snapshot, volume: Volume, now: float, known: Demands
     known = known or Demands()
     demands = known.on(snapshot, volume) if wanted else ()
     unfit = [id_ for id_ in good if returns_by[id_] == float("inf") and not can_run(snapshot.nodes[id_], demands)]
-    followed = _followed(snapshot, volume)
+    followed = known.followed(snapshot, volume)
     good.sort(key=lambda node_id: (node_id in unfit, node_id not in followed))
     good = good[:wanted]
     if good and (good[-1] in unfit or (followed and good[-1] not in followed)):
@@ -88,33 +116,21 @@ def choose_copies(snapshot: Snapshot, volume: Volume, now: float, known: Demands
     return Chosen(sorted(good), min(waits, default=None))
 
 
-def _followed(snapshot: Snapshot, volume: Volume) -> set[str]:
-    """The nodes with copies of the first volume of the set, which has the most. Empty for that volume."""
-    first = min([volume, *others_in_set(snapshot, volume)], key=lambda each: (-each.spec.copies.count, each.id))
-    return set() if first is volume else {copy.node_id for copy in first.copies}
-
-
 def rank(snapshot: Snapshot, volume: Volume, without: Collection[str], known: Demands | None = None) -> list[Node]:
     """The nodes that can receive the volume, best first.
 
     These can run its tasks and those of its set, hold copies of the tasks' other volumes, and have the fewest copies."""
     known = known or Demands()
-    demands, unfit_for_set = known.on(snapshot, volume), known.unfit_nodes(snapshot, others_in_set(snapshot, volume))
-    beside = {copy.node_id for other in siblings(snapshot, volume) for copy in other.copies}
+    demands, unfit_for_set = known.on(snapshot, volume), known.unfit_for_set(snapshot, volume)
+    together, copies_on = known.sibling_ids(snapshot, volume), snapshot.volumes.ids_with_copy_on
     nodes = [node for node in snapshot.nodes if node.id not in without and can_receive(node)]
-    nodes.sort(key=lambda node: (node.id not in beside, len(snapshot.volumes.with_copy_on(node.id)), node.id))
+    nodes.sort(key=lambda node: (together.isdisjoint(copies_on(node.id)), len(copies_on(node.id)), node.id))
     return sorted(nodes, key=lambda node: (not can_run(node, demands), node.id in unfit_for_set))
 
 
 def siblings(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
     """The other volumes of the services that use this one. A task needs them all on one node."""
-    found: dict[str, Volume] = {}
-    for service in possible_users(snapshot, volume.spec.name):
-        for together in volume_sets(snapshot, service):
-            used = {each.id: each for each in together}
-            if used.pop(volume.id, None) is not None:
-                found |= used
-    return list(found.values())
+    return [snapshot.volumes[id_] for id_ in sorted(Demands().sibling_ids(snapshot, volume))]
 
 
 def can_receive(node: Node | None) -> bool:

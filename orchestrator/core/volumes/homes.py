@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from copy import deepcopy
 from dataclasses import dataclass
+from typing import NamedTuple
+from weakref import WeakKeyDictionary
 
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.basics.clock import seconds_of, timestamp
@@ -36,6 +38,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
+from orchestrator.core.store.tables import ServiceTable
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import (
     Candidate,
@@ -47,10 +50,19 @@ from orchestrator.core.volumes.contents import (
     reported_by,
     terms_of,
 )
-from orchestrator.core.volumes.writers import volume_names
 
 RECENT = 300.0  # seconds
 MISSING = "is missing on"  # between a volume and a node that is up
+
+
+class _Sources(NamedTuple):
+    """The names of the volumes that a service mounts."""
+
+    plain: set[str]
+    templates: set[str]
+
+
+_SOURCES: WeakKeyDictionary[ServiceTable, dict[str, _Sources]] = WeakKeyDictionary()  # by the id of the service
 
 
 @dataclass(frozen=True)
@@ -100,13 +112,25 @@ def volume_sets(snapshot: Snapshot, service: Service) -> Iterator[list[Volume]]:
 
 
 def uses(snapshot: Snapshot, service: Service, volume: Volume) -> bool:
-    """Whether a slot of the service mounts the volume. It need not be declared."""
+    """Whether a slot of the stored service mounts the volume. It need not be declared."""
     spec, name = service.spec, volume.spec.name
     if volume.HasField("namesake"):
         return spec.name in volume.namesake.services
     if (owner := owner_of_anonymous(name)) and name in _anonymous_names(snapshot, spec.name, owner.slot):
         return True
-    return any(name in volume_names(spec.task, spec.name, slot) for slot in slots_of(snapshot, service))
+    plain, templates = _volume_sources(snapshot, service)
+    slots = slots_of(snapshot, service) if templates else ()
+    return name in plain or any(name == in_slot(each, spec.name, slot) for each in templates for slot in slots)
+
+
+def _volume_sources(snapshot: Snapshot, service: Service) -> _Sources:
+    """Remembers the answer, because a round may ask for each volume of the service."""
+    known = _SOURCES.setdefault(snapshot.services, {})
+    if service.id not in known:
+        sources = {mount.source for mount in volume_mounts(service.spec.task)}
+        templates = {each for each in sources if "{{" in each}
+        known[service.id] = _Sources(sources - templates, templates)
+    return known[service.id]
 
 
 def slots_of(snapshot: Snapshot, service: Service) -> list[int]:

@@ -200,8 +200,10 @@ def _may_have_written(snapshot: Snapshot, node: Node, name: str, since: float) -
 def has_single_slot(service: Service, name: str) -> bool:
     """Whether the service uses the volume of this name in a single slot."""
     mounts = service.spec.task.container.mounts
-    is_per_slot = any(is_for_slot(each.source) for each in mounts) and all(each.source != name for each in mounts)
-    return service.spec.mode.HasField("replicated") and (is_per_slot or most_replicas(service.spec) <= 1)
+    return service.spec.mode.HasField("replicated") and (
+        most_replicas(service.spec) <= 1
+        or (any(is_for_slot(each.source) for each in mounts) and all(each.source != name for each in mounts))
+    )
 
 
 def primaries_of(snapshot: Snapshot, service: Service, name: str) -> set[str]:

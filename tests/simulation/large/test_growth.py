@@ -53,13 +53,18 @@ def pair(spec: types.ServiceSpec, number: int) -> None:
         spec.depends_on.add(service=f"shop_{number - 1}")
 
 
+def chain(spec: types.ServiceSpec, number: int) -> None:
+    if number:
+        spec.depends_on.add(service=f"shop_{number - 1}")
+
+
 def sharer(spec: types.ServiceSpec, number: int) -> None:
     spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="shop_shared", target="/shared")
     spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=f"shop_data{number}", target="/data")
 
 
 def copied(spec: types.ServiceSpec, number: int) -> None:
-    spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=f"{COPIED}{number}", target="/data")
+    spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=f"{COPIED}{number}", target=f"/{number}")
 
 
 def own_network(spec: types.ServiceSpec, number: int) -> None:
@@ -78,10 +83,11 @@ def guarded_site(spec: types.ServiceSpec, number: int) -> None:
 
 def reader(spec: types.ServiceSpec, number: int) -> None:
     spec.task.container.configs.add(name=f"shop_settings{number}")
+    spec.task.container.secrets.add(name=f"shop_key{number}")
 
 
 def stack_of(size: int, shape: Shape, version: str = "") -> Stack:
-    """The stack also declares the networks, configs and volumes with copies that the services name."""
+    """The stack also declares the networks, configs, secrets and volumes with copies that the services name."""
     stack = Stack("shop")
     for number in range(size):
         spec = types.ServiceSpec(name=f"shop_{number}", labels=OWN, mode={"replicated": {"replicas": 1}})
@@ -94,6 +100,8 @@ def stack_of(size: int, shape: Shape, version: str = "") -> Stack:
         stack.networks.append(types.NetworkSpec(name=name, labels=OWN))
     for name in (each.name for task in tasks for each in task.container.configs):
         stack.configs.append(types.FileSpec(name=name, labels=OWN, data=f"{name}:80 {version}".encode()))
+    for name in (each.name for task in tasks for each in task.container.secrets):
+        stack.secrets.append(types.FileSpec(name=name, labels=OWN, data=f"{name} {version}".encode()))
     for name in (each.source for task in tasks for each in task.container.mounts if each.source.startswith(COPIED)):
         stack.volumes.append(types.VolumeSpec(name=name, labels=OWN, copies={"count": 1}))
     return stack
@@ -128,7 +136,7 @@ class CountedLeader:
 
     def release(self, stack: Stack) -> None:
         self.submit(stack)
-        for _ in range(100):
+        for _ in range(100 + 10 * len(stack.services)):
             if has_served(release := self.snapshot.releases.of_stack("shop")[-1]):
                 return
             decided = self.commit(self.counted("rounds", self.core.decide, self.now, self.now).changes)
@@ -167,7 +175,7 @@ def assert_in_proportion(small: Counter[str], large: Counter[str], factor: int) 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "shape", [listener, site, writer, pair, sharer, copied, own_network, sidecar, guarded_site, reader]
+    "shape", [listener, site, writer, pair, chain, sharer, copied, own_network, sidecar, guarded_site, reader]
 )
 def test_the_cost_grows_with_the_services(shape: Shape) -> None:
     assert_in_proportion(calls_for(18, shape), calls_for(90, shape), 5)
@@ -183,6 +191,25 @@ def test_the_cost_grows_with_the_lists_of_a_service() -> None:
         spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=f"shop_v{number}", target=f"/data{number}")
 
     assert_in_proportion(calls_for(2, lists(30)), calls_for(2, lists(150)), 5)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("part", [copied, reader])
+def test_the_cost_grows_with_the_objects_of_a_service(part: Shape) -> None:
+    def parts(size: int) -> Shape:
+        return lambda spec, _: [part(spec, number) for number in range(size)]
+
+    assert_in_proportion(calls_for(1, parts(40)), calls_for(1, parts(200)), 5)
+
+
+@pytest.mark.slow
+def test_the_cost_grows_with_the_dependencies_of_a_service() -> None:
+    def last_awaits(size: int) -> Shape:
+        return lambda spec, number: [
+            spec.depends_on.add(service=f"shop_{each}") for each in range(size) if number == size
+        ]
+
+    assert_in_proportion(calls_for(19, last_awaits(18)), calls_for(91, last_awaits(90)), 5)
 
 
 @pytest.mark.slow
