@@ -20,13 +20,13 @@ from swarm.concurrency.pulse import Pulse
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from agent.network.interface import DataPlane
-from agent.session.gates import Gate
 from agent.session.interest import InterestReporter
 from agent.session.mirror import Mirror, Self
 from agent.session.mirror_file import MirrorFile
 from agent.session.networks import NetworkApplier
 from agent.session.objects import NamedObjects
 from agent.session.proxy import ApplySnapshot, ProxyApplier, routed_large_services
+from agent.session.watermark import Watermark
 
 log = logging.getLogger(__name__)
 
@@ -71,7 +71,7 @@ class Assigned:
         )
         self.interest = InterestReporter(data_plane)
         self.objects = NamedObjects()
-        self.watermark = Gate()
+        self.watermark = Watermark()
         self.ready = asyncio.Event()  # a manager sent assignments and their networks are applied
         self._me = me
         self._apply_tasks = apply_tasks
@@ -106,6 +106,7 @@ class Assigned:
             self.networks.restart()
             self.watermark.restart()
         self._source = Source.SESSION
+        self.watermark.set_session(is_open=True)
         was_behind = self._file.behind
         try:
             await self._write(parts)
@@ -128,6 +129,7 @@ class Assigned:
         if self._source is Source.SESSION:
             self._source = Source.EARLIER_SESSION
         self._acknowledge(0)
+        self.watermark.set_session(is_open=False)
         self.mirror.drop_parts()
 
     async def _write(self, parts: Sequence[dispatcher.Assignments]) -> None:

@@ -15,8 +15,8 @@ from swarm.v1 import types_pb2 as types
 from agent.containers.backends import Backends
 from agent.containers.engine import Engine
 from agent.network.interface import DataPlane
-from agent.session.gates import Gate
 from agent.session.objects import NamedObjects
+from agent.session.watermark import Watermark
 from agent.tasks.records import TaskRecords
 from agent.tasks.route_checks import Ask
 
@@ -79,7 +79,7 @@ class TaskHost:
     objects: NamedObjects
     records: TaskRecords
     sink: StatusSink
-    watermark: Gate
+    watermark: Watermark
     starts: asyncio.Semaphore  # limits concurrent starts, but not image pulls
     node: Callable[[], types.NodeDescription]  # the node's description, as the managers know it
     is_unfit: Callable[[], bool]  # whether the managers have taken the node out of service

@@ -62,7 +62,6 @@ from agent.volumes import guard
 
 log = logging.getLogger(__name__)
 
-WITHDRAWAL_TIMEOUT = 2.0  # seconds that a stop waits until all nodes have removed the task from DNS and virtual IPs
 LEASE_EXPIRED = "killed because the lease of its volume expired: the node did not reach the managers in time"
 OWN_LEASE_EXPIRED = "killed because its lease expired: the node did not reach the managers in time"
 SIDECAR_MARGIN = 5.0  # seconds that a stopped task keeps its network after the grace period of its sidecars
@@ -525,8 +524,8 @@ class TaskWorker:
     async def _drain(self) -> None:
         """Waits until all nodes have removed the task from DNS and virtual IPs, and no connection is in use."""
         if self.task.attachments:
-            withdrawn = await self._host.watermark.reached(self._stop_index, WITHDRAWAL_TIMEOUT)
-            if not withdrawn:
+            is_announced = not is_final(self.task.status.state)  # the managers take an orphaned task for stopped
+            if not await self._host.watermark.reached(self._stop_index, is_announced=is_announced):
                 log.warning("task %s is stopped although not all nodes confirmed its withdrawal", self.task_id)
             await self._pre_stop()  # first, because it may be what makes the clients leave
             await drain_connections(self.task_id, self._host, self.grace_period, self._rng, self._show_drain)

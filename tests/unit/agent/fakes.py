@@ -58,9 +58,9 @@ from agent.runtime.interface import (
     ExecSettings,
     Program,
 )
-from agent.session.gates import Gate
 from agent.session.mirror import Mirror
 from agent.session.objects import NamedObjects
+from agent.session.watermark import Watermark
 from agent.tasks.host import TaskCounters, TaskHost
 from agent.tasks.records import TaskRecords
 from agent.tasks.supervisor import TaskSupervisor
@@ -519,7 +519,7 @@ class FakeHost:
         self.sink = Sink()
         self.counters = TaskCounters()
         self.objects = NamedObjects()
-        self.watermark = Gate()
+        self.watermark = Watermark()
         self.is_unfit = False
         self.leases = FakeLeases()
         self.slept: list[float] = []

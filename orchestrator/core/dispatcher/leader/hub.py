@@ -239,6 +239,7 @@ class LeaderSide:
             return
         self._liveness.heard(node_id, self._hub.clock.monotonic(), via)
         self._fitness.heard(node_id, self._hub.clock.monotonic())
+        self._acknowledgements.heard(node_id)
         if node_id in self._down:  # the node was only slow
             self._down.discard(node_id)
             self._acknowledgements.expect(node_id, self._hub.mirrors.index)
@@ -319,6 +320,7 @@ class LeaderSide:
             for node_id in [node_id for node_id, until in self._expected.items() if until <= now]:
                 del self._expected[node_id]
                 self._acknowledgements.drop(node_id)
+            self._acknowledgements.tick(alive=self._slow_nodes.answering)
             self._judge(now)
             if now >= next_beat:
                 next_beat = now + LEADER_BEAT - TICK / 2

@@ -22,6 +22,11 @@ class SlowNodes:
         self._results: dict[str, tuple[float, bool]] = {}  # node → time of the result, and whether the agent is alive
         self.gone: set[str] = set()  # the nodes of the last call whose hosts do not answer at all
 
+    @property
+    def answering(self) -> list[str]:
+        """The nodes of the last call whose agents have passed a probe."""
+        return [node_id for node_id, (at, lives) in self._results.items() if lives and at > -math.inf]
+
     def among(self, silent: Iterable[types.Node], now: float = 0.0, period: float = 1.0) -> set[str]:
         """The ids of the silent nodes whose agents are alive or restart, as far as we know. Call it repeatedly.
 

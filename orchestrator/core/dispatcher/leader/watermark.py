@@ -4,7 +4,11 @@ If a task's endpoint was withdrawn at index i, the task gets no new connections 
 only acknowledges changes that affect it, and the leader finds these nodes from its own mirrors. A node that has
 acknowledged its last change counts as up to date with the current index.
 
-Pure: the leader passes in changes, acknowledgements and live nodes.
+Stopping tasks wait for the watermark, so it waits for a busy node, and not for a dead one. It passes over a node that is behind
+and has shown no sign of life for 2 s. It also passes over one that has made no progress for 20 s, because that one cannot
+program its networks. These times are counted in ticks, so they stand still while the leader does.
+
+Pure: the leader passes in changes, acknowledgements, signs of life and ticks.
 """
 
 from __future__ import annotations
@@ -13,11 +17,22 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from orchestrator.core.dispatcher.liveness import TICK
+
+SILENT_TICKS = round(2.0 / TICK)
+STUCK_TICKS = round(20.0 / TICK)
+
 
 @dataclass
 class _NodeAcks:
     acknowledged: int
     concerned: int  # the last index that changed something for this node
+    silent: int = 0  # ticks in which it was behind, since its last sign of life
+    stuck: int = 0  # the same since its last progress
+
+    @property
+    def is_awaited(self) -> bool:
+        return self.silent < SILENT_TICKS and self.stuck < STUCK_TICKS
 
 
 @dataclass
@@ -26,7 +41,7 @@ class AcknowledgementTable:
 
     _nodes: dict[str, _NodeAcks] = field(default_factory=dict)
     _pending: set[str] = field(default_factory=set)
-    _held: Counter[int] = field(default_factory=Counter)  # acknowledged index → number of pending nodes
+    _held: Counter[int] = field(default_factory=Counter)  # acknowledged index → number of awaited pending nodes
     _announced: int = 0
 
     def expect(self, node_id: str, index: int) -> None:
@@ -57,21 +72,39 @@ class AcknowledgementTable:
         if progress is None:
             return
         self._release(node_id)
-        progress.acknowledged = max(progress.acknowledged, index)
+        if index > progress.acknowledged:
+            progress.acknowledged, progress.silent, progress.stuck = index, 0, 0
         if progress.acknowledged < progress.concerned:
             self._hold(node_id)
 
+    def heard(self, node_id: str) -> None:
+        """Records a sign of life."""
+        if node_id in self._pending:
+            self._release(node_id)
+            self._nodes[node_id].silent = 0
+            self._hold(node_id)
+
+    def tick(self, alive: Iterable[str] = ()) -> None:
+        """Call it once in each TICK. `alive` are silent nodes that are known to be only slow."""
+        for node_id in list(self._pending):
+            self._release(node_id)
+            self._nodes[node_id].silent += 1
+            self._nodes[node_id].stuck += 1
+            self._hold(node_id)
+        for node_id in alive:
+            self.heard(node_id)
+
     def _hold(self, node_id: str) -> None:
         self._pending.add(node_id)
-        self._held[self._nodes[node_id].acknowledged] += 1
+        if (progress := self._nodes[node_id]).is_awaited:
+            self._held[progress.acknowledged] += 1
 
     def _release(self, node_id: str) -> None:
-        if node_id in self._pending:
-            self._pending.remove(node_id)
-            index = self._nodes[node_id].acknowledged
-            self._held[index] -= 1
-            if not self._held[index]:
-                del self._held[index]
+        if node_id in self._pending and (progress := self._nodes[node_id]).is_awaited:
+            self._held[progress.acknowledged] -= 1
+            if not self._held[progress.acknowledged]:
+                del self._held[progress.acknowledged]
+        self._pending.discard(node_id)
 
     def watermark(self, index: int) -> int:
         """The highest index that every live node has programmed. `index` is the store's current index. Never decreases."""

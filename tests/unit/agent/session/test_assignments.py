@@ -17,7 +17,6 @@ from swarm.v1 import types_pb2 as types
 
 from agent.network.view import NetworkView, OverlayView
 from agent.session.assigned import Assigned
-from agent.session.gates import Gate
 from agent.session.mirror import Mirror, Self, StaleAssignments
 from agent.session.mirror_file import MirrorFile
 from agent.session.networks import NetworkApplier
@@ -304,14 +303,6 @@ async def test_a_view_of_the_history_before_does_not_count_in_the_new_one() -> N
     resume.set()
     assert await applied.get() == 7
     running.cancel()
-
-
-async def test_a_gate_restarts_at_zero() -> None:
-    gate = Gate(900)
-    gate.restart()
-    assert not await gate.reached(7, 0.0)
-    gate.advance(7)
-    assert await gate.reached(7, 0.0)
 
 
 async def test_what_fails_is_tried_again_and_not_acknowledged_before() -> None:

@@ -134,7 +134,7 @@ async def test_a_sidecar_serves_while_its_partner_drains_and_keeps_the_network_u
     pod.apply()
     await pod.serves()
     withdrawn, runtime = asyncio.Event(), pod.host.runtime
-    pod.host.watermark.reached = lambda *_: withdrawn.wait()
+    pod.host.watermark.reached = lambda *_, **__: withdrawn.wait()
     runtime.obeys = False
     pod.main.desired_state = pod.side.desired_state = SHUTDOWN
     pod.apply()

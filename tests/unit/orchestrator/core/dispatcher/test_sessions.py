@@ -19,6 +19,7 @@ from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayStub
 from orchestrator.core.dispatcher import session_service
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.leader.fitness import Fitness
+from orchestrator.core.dispatcher.leader.watermark import SILENT_TICKS, AcknowledgementTable
 from orchestrator.core.dispatcher.session_service import NodeRates
 from orchestrator.core.store import Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
 from orchestrator.core.store.tables import NodeTable
@@ -151,6 +152,26 @@ async def test_the_watermark_waits_for_every_node_on_the_network() -> None:
             assert agent.watermark < result.index
             slow.say(dispatcher.AgentMessage(network_ack=dispatcher.NetworkAck(index=result.index)))
             await until(lambda: agent.watermark >= result.index)
+
+
+@pytest.mark.slow
+async def test_the_watermark_waits_for_a_node_only_while_it_sends_heartbeats() -> None:
+    world = await initialized()
+    async with (
+        swarm_of(world.store, "m1", "m2") as swarm,
+        Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent,
+        Agent(swarm, "n2").connected(swarm.managers["m2"]) as slow,
+    ):
+        await until(lambda: state_of(swarm, "n1") == state_of(swarm, "n2") == types.NODE_STATE_READY)
+        await swarm.transactions.commit([Create(task("t1", "n1", BACK)), Create(task("t2", "n2", BACK, address=6))])
+        await until(lambda: slow.mirror.names(TASK) == {"t2"})
+        slow.acknowledging = False
+        with patch.object(AcknowledgementTable, "tick", autospec=True, side_effect=AcknowledgementTable.tick) as tick:
+            result = await swarm.transactions.commit([SetDesiredState("t1", types.TASK_STATE_SHUTDOWN)])
+            await until(lambda: tick.call_count > SILENT_TICKS + 3)
+        assert agent.watermark < result.index
+        slow.settings = None  # it beats no more
+        await until(lambda: agent.watermark >= result.index)
 
 
 async def test_a_change_of_leadership_disturbs_no_session_and_loses_no_status() -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from orchestrator.core.dispatcher.leader.watermark import AcknowledgementTable
+from orchestrator.core.dispatcher.leader.watermark import SILENT_TICKS, STUCK_TICKS, AcknowledgementTable
 
 
 def table(*node_ids: str) -> AcknowledgementTable:
@@ -80,3 +80,33 @@ def test_a_batch_of_entries_holds_the_watermark_before_its_first() -> None:
     acks.acknowledged("n1", 10)
     acks.changed(["n1"], 20, entries=3)
     assert acks.watermark(20) == 17
+
+
+def test_the_watermark_waits_for_a_busy_node_and_not_for_a_silent_one() -> None:
+    acks = table("heard", "probed", "dead")
+    acks.changed(["dead"], 11)
+    acks.changed(["heard"], 12)
+    acks.changed(["probed"], 13)
+    for tick in range(3 * SILENT_TICKS):
+        assert acks.watermark(13) == (10 if tick < SILENT_TICKS else 11)
+        acks.heard("heard")
+        acks.tick(alive=["probed"])
+    acks.acknowledged("heard", 12)
+    assert acks.watermark(13) == 12
+    acks.heard("dead")  # it was only cut off
+    acks.acknowledged("probed", 13)
+    assert acks.watermark(13) == 12
+
+
+def test_a_node_that_is_stuck_holds_the_watermark_only_once() -> None:
+    acks = table("n1")
+    acks.changed(["n1"], 11)
+    for _ in range(STUCK_TICKS):
+        assert acks.watermark(11) == 10
+        acks.acknowledged("n1", 10)
+        acks.tick(alive=["n1"])
+    acks.changed(["n1"], 12)
+    assert acks.watermark(12) == 12
+    acks.acknowledged("n1", 12)
+    acks.changed(["n1"], 13)
+    assert acks.watermark(13) == 12
