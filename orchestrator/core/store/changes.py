@@ -15,6 +15,7 @@ from swarm.v1 import store_pb2
 from swarm.v1.types_pb2 import Task, TaskState, TaskStatus
 
 from orchestrator.core.store import kinds
+from orchestrator.core.store.collector import acyclic
 from orchestrator.core.store.encoding import unwrap_key, wrap, wrap_key, wrapped
 from orchestrator.core.store.kinds import Key, Kind, key_of
 from orchestrator.core.store.levels import NewerVersion
@@ -23,6 +24,7 @@ from orchestrator.core.store.objects import StoreObject, copy_of
 _FRAMING = 16  # bytes of tags and lengths around a change, at most
 
 
+@acyclic
 @dataclass(frozen=True, slots=True)
 class Create:
     """Adds an object. Fails if its id or its unique name exists already."""
@@ -30,6 +32,7 @@ class Create:
     object: StoreObject
 
 
+@acyclic
 @dataclass(frozen=True, slots=True)
 class Update:
     """Replaces the object with the same id. Fails if the stored version differs from `object.meta.version`."""
@@ -46,6 +49,7 @@ class Remove:
     version: int = 0
 
 
+@acyclic
 @dataclass(frozen=True, slots=True)
 class SetTaskStatus:
     """Sets the observed status of a task. Ignored if it would move the state back, or if the task is gone or has ended."""
@@ -54,6 +58,7 @@ class SetTaskStatus:
     status: TaskStatus
 
 
+@acyclic
 @dataclass(frozen=True, slots=True)
 class SetDesiredState:
     """Sets the desired state of a task: READY → RUNNING → SHUTDOWN → REMOVE. Ignored if it would move back."""

@@ -17,7 +17,8 @@ from collections.abc import Iterator
 from itertools import chain, compress
 from typing import TypeVar
 
-from swarm.v1.types_pb2 import Node, Task
+from swarm.v1.stacks_pb2 import ReleasedService
+from swarm.v1.types_pb2 import Node, Service, ServiceRevision, ServiceSpec, Task, TaskStatus
 
 T = TypeVar("T", bound=type)
 
@@ -25,11 +26,12 @@ THRESHOLDS = (20_000, 1 << 30, 1 << 30)  # only young objects; `footprint.keep_s
 WRITES_BETWEEN = 1_000  # objects that a store writes between two young collections, at most
 
 _untrack = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
-_exempt: set[type] = {Task, Node}  # the collector never sees the tries of `rpds`
+# The collector never sees the tries of `rpds`.
+_exempt: set[type] = {Task, TaskStatus, Node, Service, ServiceRevision, ServiceSpec, ReleasedService}
 
 
 def acyclic(kind: T) -> T:
-    """Marks a class with an object for each task, which is never part of a cycle."""
+    """Marks a class with an object for each task or service, which is never part of a cycle."""
     _exempt.add(kind)
     return kind
 

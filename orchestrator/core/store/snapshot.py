@@ -31,6 +31,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.store import kinds
 from orchestrator.core.store.changes import Change, Create, Remove, SetTaskStatus, Update
+from orchestrator.core.store.collector import acyclic
 from orchestrator.core.store.kinds import Key, Kind, key_of, kind_of
 from orchestrator.core.store.objects import ObjectT, StoreObject, copy_of
 from orchestrator.core.store.releases import ReleaseTable
@@ -133,6 +134,7 @@ class Snapshot:
         return apply_changes(self, changes, None)[0]
 
 
+@acyclic
 class ObjectChange(NamedTuple):
     """One object before and after a change. `old` is None if it was created, `new` is None if it was removed."""
 

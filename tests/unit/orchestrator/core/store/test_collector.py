@@ -9,7 +9,7 @@ import weakref
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from swarm.v1.types_pb2 import Task
+from swarm.v1.types_pb2 import Service, Task
 
 from orchestrator.core.store import Create, Snapshot
 from orchestrator.core.store.collector import exempt_store, paused
@@ -36,6 +36,16 @@ def test_the_work_of_the_collector_does_not_grow_with_the_store() -> None:
     gc.collect()
     gc.collect()
     assert len(gc.get_objects()) < len(snapshot.tasks) / 10
+
+
+@pytest.mark.slow
+def test_the_work_of_the_collector_does_not_grow_with_services_or_their_changes() -> None:
+    exempt_store()
+    changes = [Create(Service(id=f"s{number}", spec={"name": f"s{number}"})) for number in range(4_000)]
+    snapshot = Snapshot().with_changes(changes)
+    gc.collect()
+    gc.collect()
+    assert len(gc.get_objects()) < len(snapshot.services) / 4
 
 
 @pytest.mark.slow
