@@ -337,7 +337,7 @@ class TaskSupervisor:
     def sidecars(self, task: types.Task) -> list[TaskWorker]:
         return [worker for worker in self.workers.values() if worker.task.partner_id == task.id]
 
-    def has_run(self, pod: str) -> bool:
+    def has_pod_started(self, pod: str) -> bool:
         """Whether a task of the pod has come past its steps on this node."""
         statuses = (worker.status for worker in self.workers.values() if pod in (worker.task_id, worker.task.pod_id))
         return any(status.HasField("running_since") or status.container.exit_code for status in statuses)

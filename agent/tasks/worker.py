@@ -81,7 +81,7 @@ class OtherTasks(Protocol):
 
     def sidecars(self, task: types.Task) -> list[TaskWorker]: ...
 
-    def has_run(self, pod: str) -> bool: ...
+    def has_pod_started(self, pod: str) -> bool: ...
 
     async def wait_for_old_writers(self, task: types.Task) -> None: ...
 
@@ -310,7 +310,7 @@ class TaskWorker:
         if await launch.create_plugin_volumes() or specs or task.partner_id:
             steps = Steps(self.container, self._post, partial(self._before_step, launch), self._last_line)
             launches = [StepLaunch(task, spec, self._host, self._post, find_partner) for spec in specs]
-            if task.pod_id and self._others.has_run(task.pod_id):
+            if task.pod_id and self._others.has_pod_started(task.pod_id):
                 launches = [step for step in launches if not step.finds_its_volumes()]
             await steps.run(launches, launch, self._may_start)
         await self.container.create(launch)

@@ -41,7 +41,7 @@ from orchestrator.core.store import Change, Snapshot, kinds
 from orchestrator.core.store.hidden import without_hidden
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.teams.sight import hide_private
-from orchestrator.core.volumes.given import give
+from orchestrator.core.volumes.given_volumes import give_volumes
 from orchestrator.core.volumes.patterns import pattern_for
 from orchestrator.validation.clusters import check_node_spec
 from orchestrator.validation.networks import check_network_spec
@@ -346,4 +346,4 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
 
 def _restored(snapshot: Snapshot, report: control_pb2.ReportRestoreRequest) -> list[Change]:
     rewound = backups.rewound(snapshot, report.volume, report.rewind) if report.HasField("rewind") else []
-    return [*give(snapshot, report.node_id, [report.volume]), *rewound]
+    return [*give_volumes(snapshot, report.node_id, [report.volume]), *rewound]

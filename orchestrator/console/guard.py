@@ -20,7 +20,7 @@ from http.cookies import CookieError, SimpleCookie
 from swarm.http.messages import Document, Request, plain
 
 from orchestrator.console.layout import finished
-from orchestrator.console.site import Site
+from orchestrator.console.site import UserSite
 
 HOSTS = ("127.0.0.1", "localhost", "[::1]")
 OPEN = "open"
@@ -39,7 +39,7 @@ class Guard:
         """Opens the dashboard, once."""
         return f"http://127.0.0.1:{port}{self._front}{OPEN}?token={self._link_token}"
 
-    async def handle(self, site: Site, request: Request) -> Document:
+    async def handle(self, site: UserSite, request: Request) -> Document:
         """Passes the request to the site, if it is allowed."""
         response = self._refusal(request) or await site.handle(request, request.path.removeprefix(self._front))
         return finished(response, request)

@@ -57,7 +57,7 @@ _STATUSES = (
 )
 
 
-class Site:
+class UserSite:
     """The pages of one user. It caches what this user may see, so two users must never share one.
 
     `connect` opens a session with the user's certificate, in any thread. `user` is the name of a user who can log out."""

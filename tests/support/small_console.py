@@ -27,7 +27,7 @@ from agent.services.logs import NodeAgentService
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.console.layout import finished
-from orchestrator.console.site import Site
+from orchestrator.console.site import UserSite
 from orchestrator.core.store import Create
 from tests.unit.orchestrator.api.support import ServedApi, web
 
@@ -84,7 +84,7 @@ class SmallConsole:
         self._directory = directory
         self.hosts: dict[str, Host] = {}
         self.served = ServedApi(directory / "control.sock", self._channel)
-        self.site = Site(lambda: Session(Target(host=self.served.host).find(), failover_timeout=1))
+        self.site = UserSite(lambda: Session(Target(host=self.served.host).find(), failover_timeout=1))
         self.server, self.port = HttpServer(self._handle, Limits()), 0
         self._connections: set[asyncio.Task[Any]] = set()
 

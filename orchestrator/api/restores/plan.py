@@ -108,11 +108,11 @@ def _choose_nodes(snapshot: Snapshot, volumes: Sequence[Volume], wanted: str) ->
     if wanted and not homeless:
         move = swarmctl("service move SERVICE NODE")
         raise InvalidArgument(f"--node is for lost volumes, and none is lost; `{move}` moves the others")
-    for (former, seat), together in homeless.items():
+    for (former, member), together in homeless.items():
         nodes = [find_node(snapshot, wanted)] if wanted else _candidates(snapshot, former, together)
-        if seat is not None:
+        if member is not None:
             placed = {(other, chosen[name].id) for name, other in seats.items() if other and name in chosen}
-            crowd = Counter(node_id for other, node_id in placed if other.group == seat.group)
+            crowd = Counter(node_id for other, node_id in placed if other.group == member.group)
             nodes = sorted(nodes, key=lambda node: crowd[node.id])
         chosen |= dict.fromkeys((each.spec.name for each in together), _first_fit(snapshot, nodes, together))
     return chosen

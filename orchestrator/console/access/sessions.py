@@ -25,7 +25,7 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Endpoints
 from orchestrator.console.access.browsers import SESSION_COOKIE, Attempts, address_of, cookie_of
 from orchestrator.console.access.managers import CALL_TIMEOUT, ManagerEndpoints
-from orchestrator.console.site import Site
+from orchestrator.console.site import UserSite
 
 CHECK_PERIOD = 2.0  # seconds
 CHECK_TIMEOUT = 5.0  # seconds
@@ -42,7 +42,7 @@ class BrowserSession:
     ) -> None:
         self.token, self.identity = token, identity
         self.caller = AsyncCaller(lambda: managers.endpoints(tls))
-        self._site = Site(self._connect, user=identity.name)
+        self._site = UserSite(self._connect, user=identity.name)
         self._clock, self._expires_at = clock, tls.peer.expires_at
         self._managers, self._ca_pem = managers, managers.settings.ca_pem
         self.used_at = clock.monotonic()

@@ -68,7 +68,7 @@ from orchestrator.core.store.states import is_serving
 from orchestrator.core.store.task_table import SlotKey, slot_key
 from orchestrator.core.volumes.contents import may_conflict
 from orchestrator.core.volumes.discarding import discard_volumes
-from orchestrator.core.volumes.given import before_forgetting
+from orchestrator.core.volumes.given_volumes import before_forgetting
 from orchestrator.core.volumes.homes import possible_users
 from orchestrator.core.volumes.left_directories import remember_directories
 

@@ -110,7 +110,7 @@ class Disruptions:
     idle: Collection[SlotKey] = ()
     empties_node: bool = False  # the caller will stop all tasks of the node
     reboots_node: bool = False  # and it cannot stop them in turn
-    _standings: list[MemberHealth] | None = field(default=None, init=False)
+    _member_health: list[MemberHealth] | None = field(default=None, init=False)
 
     def take(self, task: Task) -> bool:
         """Whether the task may stop now. If so, its slot counts from now on."""
@@ -118,7 +118,7 @@ class Disruptions:
             return False
         if self._has_peers and serves(self.state, task):
             self.state.stopping.add(slot_key(task))
-            self._standings = None
+            self._member_health = None
         if self._protects(task):
             self._gaps.append(Gap(task, task.node_id))
         return True
@@ -134,13 +134,13 @@ class Disruptions:
 
     def next_at(self) -> float | None:
         """When a member or a peer stops holding the others, even if nothing changes."""
-        standings = self.standings() if self._has_peers else ()
-        return earliest(each.settles_at for each in standings if each.settles_at > self.state.now)
+        member_health = self.member_health() if self._has_peers else ()
+        return earliest(each.settles_at for each in member_health if each.settles_at > self.state.now)
 
-    def standings(self) -> list[MemberHealth]:
-        if self._standings is None:
-            self._standings = health_of_members(self.state)
-        return self._standings
+    def member_health(self) -> list[MemberHealth]:
+        if self._member_health is None:
+            self._member_health = health_of_members(self.state)
+        return self._member_health
 
     @cached_property
     def _is_member(self) -> bool:
@@ -157,28 +157,28 @@ class Disruptions:
         )
 
     def _holding_members(self, task: Task) -> list[BlockingSlot]:
-        state, standings = self.state, self.standings()
+        state, member_health = self.state, self.member_health()
         if not serves(state, task) or task.canary:
             return []
         if state.is_shutting_down(task):
-            others = (each for each in standings if each.member.node_id != task.node_id)
+            others = (each for each in member_health if each.member.node_id != task.node_id)
             return [
                 BlockingSlot(each.member.name, False) for each in others if each.is_changing and not each.is_healthy
             ]
         stopping = {member_id(task)}
         if self.reboots_node:
-            stopping.update(each.member.id for each in standings if each.member.node_id == task.node_id)
-        is_lasting = is_short(standings, stopping)
+            stopping.update(each.member.id for each in member_health if each.member.node_id == task.node_id)
+        is_lasting = is_short(member_health, stopping)
         return [
             BlockingSlot(each.member.name, is_lasting and not each.is_changing, each.is_healthy)
-            for each in needed_members(standings, stopping)
+            for each in needed_members(member_health, stopping)
         ]
 
     def _holding_peers(self, task: Task) -> list[BlockingSlot]:
         state = self.state
         if not (self._has_peers and self._protects(task)) or state.is_shutting_down(task):
             return []
-        others = [each for each in self.standings() if each.is_changing and each.member.id != member_id(task)]
+        others = [each for each in self.member_health() if each.is_changing and each.member.id != member_id(task)]
         if len(others) < (config_of(state.service).parallelism or 1) or not _is_drained(state.snapshot, task):
             return []
         return [BlockingSlot(each.member.name, False, each.is_healthy) for each in others]

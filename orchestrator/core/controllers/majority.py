@@ -38,27 +38,27 @@ class MemberHealth(NamedTuple):
     settles_at: float = 0.0  # wall-clock time; until then it is changing in any case
 
 
-def needed_members(standings: Sequence[MemberHealth], stopping: Collection[MemberId]) -> list[MemberHealth]:
+def needed_members(member_health: Sequence[MemberHealth], stopping: Collection[MemberId]) -> list[MemberHealth]:
     """The members that keep those in `stopping` from stopping now. Empty if they may.
 
     If they are too many even for a healthy quorum, they hold each other."""
-    going = [each for each in standings if each.member.id in stopping and each.is_healthy]
-    others = [each for each in standings if each.member.id not in stopping]
+    going = [each for each in member_health if each.member.id in stopping and each.is_healthy]
+    others = [each for each in member_health if each.member.id not in stopping]
     if not going:
         return []
-    if not keeps_majority(len(standings), sum(each.is_healthy for each in others)):
+    if not keeps_majority(len(member_health), sum(each.is_healthy for each in others)):
         return [each for each in others if not each.is_healthy] or going
     return [each for each in others if each.is_changing]
 
 
-def is_short(standings: Sequence[MemberHealth], stopping: Collection[MemberId]) -> bool:
+def is_short(member_health: Sequence[MemberHealth], stopping: Collection[MemberId]) -> bool:
     """Whether they could not stop even if all changes ended well."""
-    hoped = [MemberHealth(each.member, each.is_healthy or each.is_changing, False) for each in standings]
+    hoped = [MemberHealth(each.member, each.is_healthy or each.is_changing, False) for each in member_health]
     return bool(needed_members(hoped, stopping))
 
 
 def health_of_members(state: ServiceState) -> list[MemberHealth]:
-    """The standings of the service's slots and of their peers. Empty unless its tasks are or may be members."""
+    """The health of the service's slots and of their peers. Empty unless its tasks are or may be members."""
     found: list[MemberHealth] = []
     for service in peers_of(state.snapshot, state.service):
         revision = state.snapshot.revisions[service.revision_id]

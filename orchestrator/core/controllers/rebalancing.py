@@ -76,37 +76,53 @@ def plan_moves(
 
     `with_volumes`: the ids of the services whose slots may also move with their volumes, to get away from their peers."""
     services = list(services)
-    tallies = {node.id: tally(snapshot, node) for node in snapshot.nodes}
-    for service in snapshot.services:
-        for _, tasks in snapshot.tasks.slots(service.id):
-            if len(tasks) <= 1:
-                continue
-            for task in [task for task in tasks if is_live(task)][:-1]:
-                _leave(tallies, task)  # count only its successor
+    tallies = _settled_tallies(snapshot)
     plan = MovePlan()
     movable = [found for service in services if (found := _Movable.of(snapshot, service, tallies, now)) is not None]
     plan.under_way = any(found.under_way for found in movable)
     for own in (True, False):  # first spread each service, which often spreads the total load too
-        moved = True
-        while moved:
-            moved = False
-            for found in movable:
-                move = found.best(own=own)
-                if move is not None:
-                    found.apply(move)
-                    (plan.begin if found.room > 0 else plan.later).append(move)
-                    found.room -= 1
-                    moved = True
+        while _plan_round(movable, plan, own=own):
+            pass
     waiting = {move.task.service_id for move in plan.later} - {move.task.service_id for move in plan.begin}
     plan.holds = [found.hold(snapshot) for found in movable if found.missing and found.service.id in waiting]
+    for group in _groups_to_separate(snapshot, services, with_volumes):
+        _separate(snapshot, group, with_volumes, plan, now)
+    return plan
+
+
+def _settled_tallies(snapshot: Snapshot) -> dict[str, NodeTally]:
+    """What each node runs once the running replacements are over: of several tasks in a slot, only the newest counts."""
+    tallies = {node.id: tally(snapshot, node) for node in snapshot.nodes}
+    for service in snapshot.services:
+        for _, tasks in snapshot.tasks.slots(service.id):
+            if len(tasks) > 1:
+                for task in list(filter(is_live, tasks))[:-1]:
+                    _leave(tallies, task)
+    return tallies
+
+
+def _plan_round(movable: Iterable[_Movable], plan: MovePlan, *, own: bool) -> bool:
+    """Adds the best move of each service to the plan. Returns whether there was any."""
+    moved = False
+    for found in movable:
+        if (move := found.best(own=own)) is not None:
+            found.apply(move)
+            (plan.begin if found.room > 0 else plan.later).append(move)
+            found.room -= 1
+            moved = True
+    return moved
+
+
+def _groups_to_separate(
+    snapshot: Snapshot, services: Iterable[Service], with_volumes: Collection[str]
+) -> Iterable[list[Service]]:
+    """The idle services that may move to get away from their peers, grouped by these peers."""
     groups: dict[str, list[Service]] = {}
     for service in services:
         peers = peers_of(snapshot, service)
         if peers and (forms_quorum(snapshot, service) or service.id in with_volumes) and _is_idle(service):
             groups.setdefault(peers[0].id, []).append(service)
-    for group in groups.values():
-        _separate(snapshot, group, with_volumes, plan, now)
-    return plan
+    return groups.values()
 
 
 def _is_idle(service: Service) -> bool:
@@ -118,14 +134,14 @@ def _separate(
 ) -> None:
     """Adds the moves of some services that are peers."""
     state = ServiceState(snapshot, group[0], snapshot.revisions[group[0].revision_id], now)
-    standings = health_of_members(state)
-    members = [each.member for each in standings]
+    member_health = health_of_members(state)
+    members = [each.member for each in member_health]
     allowed = {each.id for each in group if each.id in with_volumes or not keeps_data(each.spec.task)}
     is_moving = any(each.is_healthy and destination_of(snapshot, each) != each.node_id for each in members)
     plan.under_way |= is_moving
     movable = [each for each in members if each.service.id in allowed]
     for number, found in enumerate(separations(snapshot, members, movable, now)):
-        needed = needed_members(standings, [found.member.id])
+        needed = needed_members(member_health, [found.member.id])
         may_begin = not (number or is_moving or needed)
         (plan.begin if may_begin else plan.later).append(Move(found.task, found.node_id, found.has_volumes))
         if not number and (missing := [each.member.name for each in needed if not each.is_changing]):

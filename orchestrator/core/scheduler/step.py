@@ -24,7 +24,7 @@ next step. A loose sidecar goes to a node with a task of its partner. These are 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
@@ -311,25 +311,22 @@ class _Group:
         return self._wait(task, waits_for_primary(self.snapshot, task, self.revision.spec.task, volumes[0], why))
 
     def _place_all(self, tasks: Sequence[Task]) -> Iterable[Change]:
-        bound = [task for task in tasks if task.node_id]  # global services and rebalancing choose the node themselves
+        for task in tasks:
+            if task.node_id:  # global services and rebalancing choose the node themselves
+                yield from self._place_bound(task)
         free = [task for task in tasks if not task.node_id]
-        yield from (change for task in bound for change in self._place_bound(task))
-        heirs = {task.id: changes for task in free if (changes := self._return_to_anonymous(task)) is not None}
-        yield from (change for changes in heirs.values() for change in changes)
-        free = [task for task in free if task.id not in heirs]
+        free = yield from _place_some(free, self._return_to_anonymous)
         if leaves_files(self.revision.spec.task):
-            primaries = {task.id: changes for task in free if (changes := self._return_to_primary(task)) is not None}
-            yield from (change for changes in primaries.values() for change in changes)
-            free = [task for task in free if task.id not in primaries]
-        partner = self.snapshot.services.by_name(partner_of(self.revision.spec.task))
-        if partner is not None:
-            yield from (change for task in free for change in self._place_beside(task, partner))
-            return
-        if self.sharing.linked.ids:
-            yield from (change for task in free for change in self._place_linked(task))
-            return
-        for ports, alike in groupby(free, key=lambda task: tuple(map(port_key, task.host_ports))):
-            yield from self._place_free(list(alike), ports)
+            free = yield from _place_some(free, self._return_to_primary)
+        if (partner := self.snapshot.services.by_name(partner_of(self.revision.spec.task))) is not None:
+            for task in free:
+                yield from self._place_beside(task, partner)
+        elif self.sharing.linked.ids:
+            for task in free:
+                yield from self._place_linked(task)
+        else:
+            for ports, alike in groupby(free, key=lambda task: tuple(map(port_key, task.host_ports))):
+                yield from self._place_free(list(alike), ports)
 
     def _linked_nodes(self) -> list[NodeTally]:
         """The nodes of the linked services, as far as the revision's constraints allow them."""
@@ -574,3 +571,13 @@ class _Group:
         found.take(assigned, self.demand.resources, self.demand.avoid)
         self.cache.changed(assigned.node_id, assigned.service_id)
         return Update(assigned)
+
+
+def _place_some(
+    tasks: Sequence[Task], place: Callable[[Task], Iterable[Change] | None]
+) -> Generator[Change, None, list[Task]]:
+    """Yields the changes for the tasks that `place` takes. Returns the others."""
+    placed = {task.id: changes for task in tasks if (changes := place(task)) is not None}
+    for changes in placed.values():
+        yield from changes
+    return [task for task in tasks if task.id not in placed]

@@ -28,7 +28,7 @@ from orchestrator.core.queries.advice import origin_of, reference
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.directories import directories_of, directories_of_service
+from orchestrator.core.volumes.directories import Directory, directories_of, directories_of_service
 from orchestrator.core.volumes.homes import copies_of, to_allow, volumes_with_primary
 from orchestrator.core.volumes.members import caution, quorum_using
 from orchestrator.core.volumes.remedies import remedy_commands, to_move, to_unpin, volume_named, waits_for_move
@@ -85,17 +85,8 @@ def waits_beside(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node, why
 def _waits(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData, problem: str) -> Waiting:
     service, node = snapshot.services.get(task.service_id) or Service(), snapshot.nodes.get(data.node_id)
     directories = [each for each in directories_of(snapshot, task) if each.data.node_id == data.node_id]
-    plain = [each.name for each in volumes_of(snapshot, task, spec) if each.node_id == data.node_id]
-    names = [name for name in plain if not volume_named(snapshot, name).home.node_id]
-    if data.kind == SlotData.KIND_VOLUME and data.name not in names:
-        names.append(in_slot(data.name, task.service_name, task.slot))
-    of_directories = []
-    for each in directories:
-        places = [
-            DataPlace(*other) for other in directories_of_service(snapshot, each.service) if str(other) == str(each)
-        ]
-        slot = f".{task.slot}" if _is_ambiguous(snapshot, places, data.node_id) else ""
-        of_directories.append(f"{each.service.spec.name}{slot}:{each.data.name}")
+    names = _volumes_beside(snapshot, task, spec, data)
+    of_directories = [_directory_reference(snapshot, task, each) for each in directories]
     empty = _to_release([*_named(snapshot, task, service, sorted(names)), *of_directories])
     if node is not None and node.status.state == NODE_STATE_READY:
         may_move = not directories and all(has_one_place(snapshot, volume_named(snapshot, name)) for name in names)
@@ -107,18 +98,34 @@ def _waits(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData, probl
         ways.append(f"{without}{'; ' if warning else ': '}{warning}{release}")
         return awaits_data(problem, Way.CONTINUE, ", or ".join(ways))
     unpin = to_unpin(snapshot, [service], data.node_id, data.hostname)
-    restores = (swarmctl("volume restore --restart --node NODE {} < ARCHIVE", name) for name in sorted(names))
+    commands = caution(snapshot, service.spec) + unpin
     if quorum_of(service.spec):
-        commands = f"{caution(snapshot, service.spec)}{unpin}{empty}"
+        commands += empty
     elif directories:
-        commands = f"{caution(snapshot, service.spec)}{unpin}{empty} (starts without its data)"
+        commands += f"{empty} (starts without its data)"
     else:
-        commands = (
-            f"{caution(snapshot, service.spec)}{unpin}{' && '.join(restores)}, or without a backup: {unpin}{empty}"
-        )
+        restores = (swarmctl("volume restore --restart --node NODE {} < ARCHIVE", name) for name in sorted(names))
+        commands += f"{' && '.join(restores)}, or without a backup: {unpin}{empty}"
     cause = Remedy.CAUSE_REMOVED_NODE if node is None else Remedy.CAUSE_UNSPECIFIED
     lasting = origin_of(snapshot, service.spec.labels).lasting(commands) if unpin else commands
     return awaits_data(problem, Way.CONTINUE_ELSEWHERE, lasting, cause=cause)
+
+
+def _volumes_beside(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData) -> list[str]:
+    """The names of the slot's volumes without a primary node on the node of `data`, and of `data` if that is a volume."""
+    plain = [each.name for each in volumes_of(snapshot, task, spec) if each.node_id == data.node_id]
+    names = [name for name in plain if not volume_named(snapshot, name).home.node_id]
+    if data.kind == SlotData.KIND_VOLUME and data.name not in names:
+        names.append(in_slot(data.name, task.service_name, task.slot))
+    return names
+
+
+def _directory_reference(snapshot: Snapshot, task: Task, directory: Directory) -> str:
+    """How a command names the directory: `web:/srv`, or `web.2:/srv` if that could mean several slots."""
+    alike = (other for other in directories_of_service(snapshot, directory.service) if str(other) == str(directory))
+    is_ambiguous = _is_ambiguous(snapshot, [DataPlace(*other) for other in alike], directory.data.node_id)
+    slot = f".{task.slot}" if is_ambiguous else ""
+    return f"{directory.service.spec.name}{slot}:{directory.data.name}"
 
 
 def _to_release(references: Sequence[str]) -> str:

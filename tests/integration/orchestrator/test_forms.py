@@ -25,7 +25,7 @@ from orchestrator.console.access.__main__ import LIMITS
 from orchestrator.console.access.gate import Gate
 from orchestrator.console.access.managers import ManagerEndpoints
 from orchestrator.console.guard import Guard
-from orchestrator.console.site import Site
+from orchestrator.console.site import UserSite
 from tests.integration.orchestrator.users.conftest import Swarm as RealSwarm
 from tests.integration.orchestrator.users.conftest import two_managers
 from tests.support.chromium import CHROMIUM
@@ -89,7 +89,7 @@ def double_click(page: Page, name: str) -> None:
     page.get_by_role("button", name=name).evaluate("it => { it.click(); setTimeout(() => it.click(), 200) }")
 
 
-def test_a_confirmation_does_what_it_showed_once(swarm: Swarm, sites: tuple[Site, Site], page: Page) -> None:
+def test_a_confirmation_does_what_it_showed_once(swarm: Swarm, sites: tuple[UserSite, UserSite], page: Page) -> None:
     guard = Guard(secrets.token_urlsafe)
     prepare(swarm, "rollback")
     with serving(swarm, partial(guard.handle, sites[0])) as (port, posted):

@@ -9,7 +9,7 @@ from swarm.specs.storage.anonymous import belongs_to, keeps_anonymous_volumes, l
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Update, copy_of
-from orchestrator.core.volumes.given import after_report
+from orchestrator.core.volumes.given_volumes import after_report
 from orchestrator.features.findings.storage.anonymous import anonymous_volume_findings
 from tests.simulation.control_plane.world import World, service_spec
 

@@ -16,7 +16,7 @@ from agent.volumes.copies import About
 from orchestrator.api.volumes.promotion import promote
 from orchestrator.core.dispatcher.leader.nodes import Down, NodeIntent, NodeIntents, Ready
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
-from orchestrator.core.volumes.given import MAX_UNREPORTED, after_report, before_forgetting, give
+from orchestrator.core.volumes.given_volumes import MAX_UNREPORTED, after_report, before_forgetting, give_volumes
 from orchestrator.core.volumes.removal import check_dispensable, volume_users
 from orchestrator.core.volumes.usage import holders_of
 from tests.simulation.control_plane.world import World
@@ -139,7 +139,7 @@ def test_a_false_report_does_not_hold_up_a_service_whose_volume_is_still_empty()
 def test_a_false_report_makes_no_conflict_of_plain_volumes_with_a_common_past() -> None:
     world = running()
     before, host = world.containers(), world.hosts["n3"]
-    world._api(give(world.snapshot, "n3", ["data"]))
+    world._api(give_volumes(world.snapshot, "n3", ["data"]))
     host.boot_from(world.hosts["n2"].disk)
     host.provide("data", world.now)
     world.run(30)
@@ -318,7 +318,7 @@ def test_the_record_keeps_only_the_latest_names_that_were_never_reported() -> No
     world = running()
     names = [f"v{number}" for number in range(MAX_UNREPORTED + 5)]
     for name in names:
-        world._api(give(world.snapshot, "n2", [name]))
+        world._api(give_volumes(world.snapshot, "n2", [name]))
     world.run(10)
     assert given(world, "n2") == ["data", *names[5:]]
 

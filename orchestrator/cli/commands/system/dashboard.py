@@ -22,7 +22,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.interactive.browser import BrowserFlag, has_desktop, private_page
 from orchestrator.cli.invocation import new_session
 from orchestrator.console.guard import Guard
-from orchestrator.console.site import Site
+from orchestrator.console.site import UserSite
 
 RESPONSE_TIMEOUT = 60.0  # seconds; a manager may ask a registry, and look for a leader
 MAX_CONNECTIONS = 64
@@ -45,10 +45,10 @@ def dashboard(
         session.control(stale=True).call(lambda stub: stub.GetInfo, control.GetInfoRequest())
     gc.enable()  # unlike other commands, this one runs for hours
     guard = Guard(lambda: secrets.token_urlsafe(TOKEN_BYTES))
-    asyncio.run(_serve(guard, Site(lambda: new_session(context)), port, browser))
+    asyncio.run(_serve(guard, UserSite(lambda: new_session(context)), port, browser))
 
 
-async def _serve(guard: Guard, site: Site, port: int, browser: bool) -> None:
+async def _serve(guard: Guard, site: UserSite, port: int, browser: bool) -> None:
     wake_on_signals()
     server = HttpServer(partial(guard.handle, site), Limits(connections=MAX_CONNECTIONS, response=RESPONSE_TIMEOUT))
     try:

@@ -17,7 +17,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.identity.membership import use_mesh_address
 from orchestrator.core.queries.renamed_hosts import note_former_name
 from orchestrator.core.store import Snapshot, Update, copy_of
-from orchestrator.core.volumes.given import after_report
+from orchestrator.core.volumes.given_volumes import after_report
 
 
 @dataclass(frozen=True)

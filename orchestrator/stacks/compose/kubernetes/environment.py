@@ -106,7 +106,7 @@ class Environment:
         It is there even if empty, because the key marks the services of manifests."""
         pod = self._pod
         return self._container.put(
-            pod.service_variables.given(pod.workload, self._container) if self._has_links else {}
+            pod.service_variables.of_container(pod.workload, self._container) if self._has_links else {}
         )
 
     def command(self) -> Keys:

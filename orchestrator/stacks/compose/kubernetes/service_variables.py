@@ -35,7 +35,7 @@ class ServiceVariables:
         """What `$(NAME)` can refer to."""
         return self._known[self._objects.namespace_of(workload)]
 
-    def given(self, workload: Object, container: Field) -> dict[str, str]:
+    def of_container(self, workload: Object, container: Field) -> dict[str, str]:
         """What the container's environment has."""
         given = self._given[self._objects.namespace_of(workload)]
         names = re.findall(r"\w+", str(container.peek())) if self._are_many else given

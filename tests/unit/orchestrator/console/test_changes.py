@@ -15,7 +15,7 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
-from orchestrator.console.site import Site
+from orchestrator.console.site import UserSite
 from orchestrator.core.store import Create, kinds
 from tests.support.confirmations import ask, confirm, get, text
 from tests.support.members import served_to_members
@@ -37,10 +37,10 @@ def served(tmp_path: Path) -> Iterator[ServedApi]:
 
 
 @pytest.fixture
-def site(served: ServedApi, tmp_path: Path) -> Iterator[Site]:
+def site(served: ServedApi, tmp_path: Path) -> Iterator[UserSite]:
     with served_to_members(served, tmp_path) as host:
         target = Target(host=host, tls=str(tmp_path / "admin"))
-        with closing(Site(lambda: Session(target.find()), now=served.api.clock.wall)) as site:
+        with closing(UserSite(lambda: Session(target.find()), now=served.api.clock.wall)) as site:
             yield site
 
 
@@ -49,7 +49,7 @@ def stored(served: ServedApi) -> types.Service:
     return service
 
 
-async def test_a_service_is_stopped_started_and_removed(site: Site, served: ServedApi) -> None:
+async def test_a_service_is_stopped_started_and_removed(site: UserSite, served: ServedApi) -> None:
     for change in ("stop", "remove"):
         assert f"{change.capitalize()} web?" in await ask(site, change, "web")
     assert not stored(served).stopped and not stored(served).removing
@@ -60,7 +60,7 @@ async def test_a_service_is_stopped_started_and_removed(site: Site, served: Serv
     assert "is being removed" in await confirm(site, "remove", "web") and stored(served).removing
 
 
-async def test_a_rotation_updates_the_services_and_never_shows_the_content(site: Site, served: ServedApi) -> None:
+async def test_a_rotation_updates_the_services_and_never_shows_the_content(site: UserSite, served: ServedApi) -> None:
     question = await ask(site, "rotate", "key", content="planted")
     assert "Replaces the tasks of web" in question and "planted" not in question
     assert "keeps its content" in await confirm(site, "rotate", "key", content="")
@@ -71,7 +71,7 @@ async def test_a_rotation_updates_the_services_and_never_shows_the_content(site:
     assert "Revision 2" in (page := words_in(text(await get(site, "service?name=web")))) and "Secret" in page
 
 
-async def test_a_user_is_invited_changed_and_removed(site: Site, served: ServedApi) -> None:
+async def test_a_user_is_invited_changed_and_removed(site: UserSite, served: ServedApi) -> None:
     assert "root on all hosts" in await ask(site, "invite", "cy", right="@admin")
     assert "was not found" in await ask(site, "invite", "cy", right="typo")
     assert "no name for a user" in await ask(site, "invite", "c y", right="shop")

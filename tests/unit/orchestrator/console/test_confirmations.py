@@ -20,7 +20,7 @@ from orchestrator import console
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.console.changes.confirmation import CHANGES, SHOWN
-from orchestrator.console.site import Site
+from orchestrator.console.site import UserSite
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.stacks.states import is_finished
 from tests.support.confirmations import answer, ask, confirm, fields_of, get, text
@@ -73,13 +73,13 @@ CASES = {
 
 
 @pytest.fixture
-def sites(swarm: Swarm) -> Iterator[tuple[Site, Site]]:
+def sites(swarm: Swarm) -> Iterator[tuple[UserSite, UserSite]]:
     def connect() -> Session:
         return Session(Target(host=swarm.served.host).find())
 
     swarm.file.write_text("old")
     swarm.run(f"secret create key {swarm.file}")
-    with closing(Site(connect, now=swarm.api.clock.wall)) as one, closing(Site(connect)) as other:
+    with closing(UserSite(connect, now=swarm.api.clock.wall)) as one, closing(UserSite(connect)) as other:
         yield one, other
 
 
@@ -126,7 +126,7 @@ def test_no_other_form_changes_anything() -> None:
 
 @pytest.mark.parametrize("change", CHANGES)
 async def test_a_change_is_made_only_after_its_confirmation_and_only_once(
-    swarm: Swarm, sites: tuple[Site, Site], change: str
+    swarm: Swarm, sites: tuple[UserSite, UserSite], change: str
 ) -> None:
     (site, other), (of, _, form) = sites, prepare(swarm, change)
     before = changes(swarm)
@@ -147,7 +147,7 @@ async def test_a_change_is_made_only_after_its_confirmation_and_only_once(
 
 @pytest.mark.parametrize("change", ["rollback", "restart", "release", "rotate"])
 async def test_two_consoles_that_get_a_confirmation_together_make_one_change(
-    swarm: Swarm, sites: tuple[Site, Site], change: str
+    swarm: Swarm, sites: tuple[UserSite, UserSite], change: str
 ) -> None:
     of, _, form = prepare(swarm, change)
     before, question = changes(swarm), await ask(sites[0], change, of, **form or {})
@@ -160,7 +160,9 @@ async def test_two_consoles_that_get_a_confirmation_together_make_one_change(
         assert len(web.edits) == (3 if change == "rollback" else 1), changes(swarm)[len(before) :]
 
 
-async def test_a_stale_rollback_does_nothing_and_says_what_has_changed(swarm: Swarm, sites: tuple[Site, Site]) -> None:
+async def test_a_stale_rollback_does_nothing_and_says_what_has_changed(
+    swarm: Swarm, sites: tuple[UserSite, UserSite]
+) -> None:
     site, _ = sites
     prepare(swarm, "rollback")
     question = await ask(site, "rollback", "web")
@@ -175,7 +177,9 @@ async def test_a_stale_rollback_does_nothing_and_says_what_has_changed(swarm: Sw
     assert image(swarm) == "v1" and "Roll back…" not in text(await get(site, "service?name=web"))
 
 
-async def test_a_reload_does_not_remove_a_stack_that_was_deployed_again(swarm: Swarm, sites: tuple[Site, Site]) -> None:
+async def test_a_reload_does_not_remove_a_stack_that_was_deployed_again(
+    swarm: Swarm, sites: tuple[UserSite, UserSite]
+) -> None:
     site, other = sites
     swarm.deploy(COMPOSE)
     question = await ask(site, "remove-stack", "s")
@@ -186,7 +190,9 @@ async def test_a_reload_does_not_remove_a_stack_that_was_deployed_again(swarm: S
     assert [service.removing for service in swarm.api.snapshot.services] == [False, False]
 
 
-async def test_a_repeat_does_nothing_after_a_colleague_has_undone_it(swarm: Swarm, sites: tuple[Site, Site]) -> None:
+async def test_a_repeat_does_nothing_after_a_colleague_has_undone_it(
+    swarm: Swarm, sites: tuple[UserSite, UserSite]
+) -> None:
     site, other = sites
     run(swarm, WEB)
     for change, form, undo in (("scale", {"replicas": "3"}, "scale -q web=1"), ("stop", {}, "start -q web")):
@@ -198,7 +204,7 @@ async def test_a_repeat_does_nothing_after_a_colleague_has_undone_it(swarm: Swar
         assert (web.spec.mode.replicated.replicas, web.stopped) == (1, False)
 
 
-async def test_a_drain_has_the_warnings_of_its_dry_run(swarm: Swarm, sites: tuple[Site, Site]) -> None:
+async def test_a_drain_has_the_warnings_of_its_dry_run(swarm: Swarm, sites: tuple[UserSite, UserSite]) -> None:
     site, _ = sites
     earlier = await ask(site, "drain", "host1")
     run(swarm, WEB)
@@ -210,14 +216,14 @@ async def test_a_drain_has_the_warnings_of_its_dry_run(swarm: Swarm, sites: tupl
     assert "Drain" in swarm.run("node ls")
 
 
-async def test_a_rotation_says_that_it_ends_a_canary(swarm: Swarm, sites: tuple[Site, Site]) -> None:
+async def test_a_rotation_says_that_it_ends_a_canary(swarm: Swarm, sites: tuple[UserSite, UserSite]) -> None:
     run(swarm, WEB, CANARY)
     for said in (await ask(sites[0], "rotate", "key"), swarm.run("secret update --dry-run key")):
         assert "this update ends the canary" in said
     assert swarm.api.snapshot.services.by_name("web").HasField("canary")
 
 
-async def test_secrets_name_the_services_with_older_content(swarm: Swarm, sites: tuple[Site, Site]) -> None:
+async def test_secrets_name_the_services_with_older_content(swarm: Swarm, sites: tuple[UserSite, UserSite]) -> None:
     site, _ = sites
     run(swarm, WEB)
     await confirm(site, "rotate", "key", "new")
@@ -227,7 +233,7 @@ async def test_secrets_name_the_services_with_older_content(swarm: Swarm, sites:
 
 
 async def test_a_rollback_of_a_stack_counts_as_the_last_change_of_its_files(
-    swarm: Swarm, sites: tuple[Site, Site]
+    swarm: Swarm, sites: tuple[UserSite, UserSite]
 ) -> None:
     run(swarm, COMPOSE, SECOND)
     swarm.api.clock.advance(120)

@@ -18,7 +18,7 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
-from orchestrator.console.site import Site
+from orchestrator.console.site import UserSite
 from orchestrator.core.store import Create
 from tests.support.confirmations import get, text
 from tests.support.members import served_to_members
@@ -30,7 +30,7 @@ DEPLOYS = {"scale", "image", "restart", "stop", "remove", "remove-stack", "rotat
 
 
 @pytest.fixture
-def site(user: str, tmp_path: Path) -> Iterator[Site]:
+def site(user: str, tmp_path: Path) -> Iterator[UserSite]:
     with ServedApi(tmp_path / "s") as served, served_to_members(served, tmp_path) as host:
         for team in ("shop", "blog"):
             served.commit(
@@ -52,7 +52,7 @@ def site(user: str, tmp_path: Path) -> Iterator[Site]:
             task.desired_state = task.status.state = types.TASK_STATE_RUNNING
             served.commit([Create(task)])
         target = Target(host=host, tls=str(tmp_path / user))
-        with closing(Site(lambda: Session(target.find(), failover_timeout=0.0))) as site:
+        with closing(UserSite(lambda: Session(target.find(), failover_timeout=0.0))) as site:
             yield site
 
 
@@ -66,7 +66,7 @@ def links_in(html: str) -> Iterator[str]:
 @pytest.mark.parametrize(
     ("user", "changes"), [("admin", {*DEPLOYS, "drain", "renew"}), ("viewer", set()), ("ann", DEPLOYS), ("eve", set())]
 )
-async def test_users_are_offered_what_they_may_do(site: Site, user: str, changes: set[str]) -> None:
+async def test_users_are_offered_what_they_may_do(site: UserSite, user: str, changes: set[str]) -> None:
     pages, waiting = dict[str, str](), {"./"}
     while waiting:
         page = await get(site, link := waiting.pop())
@@ -83,7 +83,7 @@ async def test_users_are_offered_what_they_may_do(site: Site, user: str, changes
 
 
 @pytest.mark.parametrize("user", ["eve"])
-async def test_what_is_not_offered_is_refused(site: Site) -> None:
+async def test_what_is_not_offered_is_refused(site: UserSite) -> None:
     for link in (
         "service?name=blog_web",
         "stack?name=blog",

@@ -21,7 +21,7 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Endpoints, Target
 from orchestrator.console.guard import Guard
 from orchestrator.console.layout import SECTIONS
-from orchestrator.console.site import Site
+from orchestrator.console.site import UserSite
 from orchestrator.core.store import Remove, kinds
 from tests.support.confirmations import fields_of, text
 from tests.unit.orchestrator.api.support import ServedApi, web
@@ -33,7 +33,7 @@ FRONT = "/place/"
 class Browser:
     """Sends requests to the site, with the cookie that it got."""
 
-    def __init__(self, guard: Guard, site: Site) -> None:
+    def __init__(self, guard: Guard, site: UserSite) -> None:
         self.handle = partial(guard.handle, site)
         self.headers = {"host": HOST}
 
@@ -74,7 +74,7 @@ def guard() -> Guard:
 
 @pytest.fixture
 def browser(served: ServedApi, guard: Guard) -> Browser:
-    return Browser(guard, Site(lambda: Session(Target(host=served.host).find()), now=served.api.clock.wall))
+    return Browser(guard, UserSite(lambda: Session(Target(host=served.host).find()), now=served.api.clock.wall))
 
 
 def replicas(served: ServedApi) -> int:
@@ -176,7 +176,7 @@ async def test_lines_resume_after_a_lost_connection(browser: Browser, guard: Gua
 
 
 async def test_an_open_page_says_that_no_manager_runs(guard: Guard) -> None:
-    browser = Browser(guard, Site(lambda: Session(Endpoints((), ()))))
+    browser = Browser(guard, UserSite(lambda: Session(Endpoints((), ()))))
     await browser.open(guard.link(8080))
     events = (await browser.get("live/")).body
     assert not isinstance(events, bytes)

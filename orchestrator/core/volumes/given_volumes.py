@@ -49,7 +49,7 @@ def after_report(snapshot: Snapshot, old: Node, new: Node) -> GivenVolumes | Non
     return _bounded([name for name in (*names, *sorted(added)) if name not in removed], held)
 
 
-def give(snapshot: Snapshot, node_id: str, names: Collection[str]) -> list[Change]:
+def give_volumes(snapshot: Snapshot, node_id: str, names: Collection[str]) -> list[Change]:
     """Records volumes that the node may not have reported yet."""
     node = snapshot.nodes.get(node_id)
     record = None if node is None else record_of(node)
@@ -68,7 +68,7 @@ def before_forgetting(before: Snapshot, after: Snapshot, changes: Iterable[Chang
         if task is not None and has_run(task):
             by_node[task.node_id].append(task)
     mounted = {node_id: set(_mounted(before, node_id, tasks)) for node_id, tasks in sorted(by_node.items())}
-    return [change for node_id, names in mounted.items() if names for change in give(after, node_id, names)]
+    return [change for node_id, names in mounted.items() if names for change in give_volumes(after, node_id, names)]
 
 
 def _is_ready(node: Node) -> bool:
