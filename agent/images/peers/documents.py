@@ -65,7 +65,7 @@ def follow(digest: str, documents: Iterable[bytes], machine: str) -> Chain:
 
 
 def leads_to(digest: str, image_id: str, documents: Iterable[bytes], machine: str) -> bool:
-    """Whether the documents show that the digest means this image on such a machine. `image_id` is hexadecimal."""
+    """Whether the documents show that the digest means this image on the processor `machine`. `image_id` is hexadecimal."""
     try:
         chain = follow(digest, documents, machine)
     except FailedPrecondition:

@@ -1,4 +1,4 @@
-"""Reads the archive of a layer where it lies, also inside an archive of images."""
+"""Reads the archive of a layer in place, also inside an archive of images."""
 
 from __future__ import annotations
 

@@ -95,7 +95,7 @@ def _choose_nodes(snapshot: Snapshot, volumes: Sequence[Volume], wanted: str) ->
     cluster go to different nodes, if they can."""
     chosen: dict[str, Node] = {}
     homeless: dict[tuple[str, MemberSlot | None], list[Volume]] = defaultdict(list)
-    seats = {each.spec.name: member_using(snapshot, each) for each in volumes}
+    members = {each.spec.name: member_using(snapshot, each) for each in volumes}
     for volume in volumes:
         if volume.home.next_node_id:
             raise FailedPrecondition(f'volume "{volume.spec.name}" moves to another node; wait until it has arrived')
@@ -104,14 +104,14 @@ def _choose_nodes(snapshot: Snapshot, volumes: Sequence[Volume], wanted: str) ->
             chosen[volume.spec.name] = holders[0]
         else:
             former = volume.home.node_id or next((node.id for node in holders), "")
-            homeless[former, seats[volume.spec.name]].append(volume)
+            homeless[former, members[volume.spec.name]].append(volume)
     if wanted and not homeless:
         move = swarmctl("service move SERVICE NODE")
         raise InvalidArgument(f"--node is for lost volumes, and none is lost; `{move}` moves the others")
     for (former, member), together in homeless.items():
         nodes = [find_node(snapshot, wanted)] if wanted else _candidates(snapshot, former, together)
         if member is not None:
-            placed = {(other, chosen[name].id) for name, other in seats.items() if other and name in chosen}
+            placed = {(other, chosen[name].id) for name, other in members.items() if other and name in chosen}
             crowd = Counter(node_id for other, node_id in placed if other.group == member.group)
             nodes = sorted(nodes, key=lambda node: crowd[node.id])
         chosen |= dict.fromkeys((each.spec.name for each in together), _first_fit(snapshot, nodes, together))
