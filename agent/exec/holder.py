@@ -154,7 +154,7 @@ class CommandHolder:
             return True
         return self._hung_up or (self._connection is None and time.monotonic() - self._lost_at > RECONNECT_TIMEOUT)
 
-    def _step(self) -> None:
+    def _step(self) -> None:  # noqa: C901
         command, connection = self._command, self._connection
         readers: list[int] = [self._listener.fileno()]
         writers: list[int] = []

@@ -51,7 +51,7 @@ def refusal(managers: int, reachable_others: int) -> str:
     )
 
 
-async def leave_managers(member: Member, *, force: bool) -> None:
+async def leave_managers(member: Member, *, force: bool) -> None:  # noqa: C901
     """Demotes this node if it is a manager, and waits until it is a worker. With `force`, failures are only logged."""
     try:
         if member.role.current is not Role.MANAGER:

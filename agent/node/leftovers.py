@@ -33,7 +33,7 @@ async def kill_containers(parts: NodeParts) -> None:
                 log.warning("cannot remove a task's container: %s", error)
 
 
-async def wipe(parts: NodeParts) -> None:
+async def wipe(parts: NodeParts) -> None:  # noqa: C901
     """Removes plugins, the proxy, networks, root filesystems and files."""
 
     async def proxy() -> None:

@@ -330,7 +330,7 @@ def _users(site: Site) -> Iterator[str]:
     return (f"user '{name}' password '{hashed}'" for name, hashed in sorted(site.users.items()))
 
 
-def _backend(site: Site, paths: _Paths, thumbprint: str) -> Iterator[str]:
+def _backend(site: Site, paths: _Paths, thumbprint: str) -> Iterator[str]:  # noqa: C901
     route = site.route
     yield from logins.track_streams(route)
     yield from logins.share_responses(route)

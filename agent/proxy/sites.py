@@ -92,7 +92,7 @@ class Sites:
             self.problems.append(f"{what}: {error}")
 
 
-def sites_of(snapshot: ProxySnapshot, usable_pem: Callable[[bytes], str]) -> Sites:
+def sites_of(snapshot: ProxySnapshot, usable_pem: Callable[[bytes], str]) -> Sites:  # noqa: C901
     """Checks the snapshot, and keeps what HAProxy can load.
 
     `usable_pem` returns a chain and its key as HAProxy needs them, or raises InvalidArgument."""

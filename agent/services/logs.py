@@ -166,7 +166,7 @@ class NodeAgentService(NodeAgentServicer):
             logs = [Searched(log, keep) for log in logs]
         return logs
 
-    async def TaskLogs(self, request: node.TaskLogsRequest, context: Any) -> AsyncGenerator[control.LogRecord, None]:
+    async def TaskLogs(self, request: node.TaskLogsRequest, context: Any) -> AsyncGenerator[control.LogRecord, None]:  # noqa: C901
         if len(request.task_ids) > MAX_LOG_TASKS:
             raise InvalidArgument(f"the logs of at most {MAX_LOG_TASKS} tasks can be asked for at once")
         if context is not None:  # a read through the session has none

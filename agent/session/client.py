@@ -398,7 +398,7 @@ class SessionClient:
         except TimeoutError as error:
             raise Unavailable(f"manager {self.connected_to} was silent for {self._longest_silence:g} s") from error
 
-    async def _receive(self, call: Any) -> None:
+    async def _receive(self, call: Any) -> None:  # noqa: C901
         while True:
             message = await self._read(call)
             if message is grpc.aio.EOF:
@@ -450,7 +450,7 @@ class SessionClient:
         if sent_leaving and not self._leaving:
             raise Unavailable("this node does not leave the swarm after all")
 
-    async def _send(self, call: Any) -> None:
+    async def _send(self, call: Any) -> None:  # noqa: C901
         """Sends everything that is waiting, and a heartbeat at least once per period."""
         acknowledged = 0
         ack_at = 0.0

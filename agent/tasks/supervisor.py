@@ -70,7 +70,7 @@ class TaskSupervisor:
         if self._recovered:
             log.info("adopting %d tasks, %d containers", len(self._recovered), len(self._found))
 
-    def apply(self, mirror: Mirror, *, is_confirmed: bool = True) -> None:
+    def apply(self, mirror: Mirror, *, is_confirmed: bool = True) -> None:  # noqa: C901
         """Creates, updates and stops workers to match the tasks in `mirror`. It is not confirmed if it is from the disk."""
         self._mirror = mirror
         first, self._recovered = self._recovered, None

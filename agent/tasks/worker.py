@@ -227,7 +227,7 @@ class TaskWorker:
 
     # ---------------------------------------------------------------------------------------------------- commands
 
-    async def _execute(self, command: Command | tuple[events.Report, ...]) -> None:
+    async def _execute(self, command: Command | tuple[events.Report, ...]) -> None:  # noqa: C901
         match command:
             case tuple():
                 await self._report(command)
@@ -264,7 +264,7 @@ class TaskWorker:
                 await self._others.remove_shared_volumes()
                 await self._forget()
 
-    async def _report(self, reports: tuple[events.Report, ...]) -> None:
+    async def _report(self, reports: tuple[events.Report, ...]) -> None:  # noqa: C901
         """Records the status after all these reports, then sends it to the managers."""
         before = status = self.status
         for report in reports:

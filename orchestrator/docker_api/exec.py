@@ -95,7 +95,7 @@ class _DetachedClient:
         self.message += data.decode(errors="replace").removeprefix("Error: ").strip()
 
 
-def exec_routes(
+def exec_routes(  # noqa: C901
     prepare: Callable[[Call, inside.Opening], Awaitable[LocalContainer]],
     connect: Callable[[Call], Connect],
     known: dict[str, ExecInstance],

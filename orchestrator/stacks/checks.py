@@ -103,7 +103,7 @@ def _storage(mount: types.Mount) -> tuple[str, dict[str, str]]:
     return plugin_of(mount.volume.spec), dict(mount.volume.spec.options)
 
 
-def _service_refusals(stack: Stack, current: CurrentObjects, *, prune: bool) -> Iterator[SwarmError]:
+def _service_refusals(stack: Stack, current: CurrentObjects, *, prune: bool) -> Iterator[SwarmError]:  # noqa: C901
     others = {name: service.spec for name, service in current.by_name("service").items()}
     for spec in stack.services:
         stored = others.pop(spec.name, spec)

@@ -195,7 +195,7 @@ def _take_forms(specs: Sequence[types.ServiceSpec]) -> None:
         take_clone_form(spec)
 
 
-def _rename_references(
+def _rename_references(  # noqa: C901
     spec: types.ServiceSpec, stack: Stack, confinement: Confinement, current: CurrentObjects
 ) -> None:
     """External secrets and configs keep their names: tasks only read them."""

@@ -23,7 +23,7 @@ RESERVED = {  # containers cannot use addresses in these networks (RFC 6890)
 }
 
 
-def check_network_spec(spec: types_pb2.NetworkSpec) -> None:
+def check_network_spec(spec: types_pb2.NetworkSpec) -> None:  # noqa: C901
     """Raises InvalidArgument for the first invalid field."""
     check_name("name", spec.name, dots=True)
     if spec.name in PREDEFINED_NETWORKS:

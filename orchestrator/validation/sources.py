@@ -54,7 +54,7 @@ def is_ssh(url: str) -> bool:
     return not url.startswith("https://")
 
 
-def check_source_spec(spec: SourceSpec) -> None:
+def check_source_spec(spec: SourceSpec) -> None:  # noqa: C901
     """Raises InvalidArgument if the spec of a source is invalid."""
     if spec.ByteSize() > MAX_SPEC_BYTES:
         raise refuse("spec", f"is larger than {MAX_SPEC_BYTES} bytes")

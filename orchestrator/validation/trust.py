@@ -21,7 +21,7 @@ def check_rule_name(name: str) -> None:
     covered_prefix(name)
 
 
-def check_rule(spec: TrustRuleSpec) -> None:
+def check_rule(spec: TrustRuleSpec) -> None:  # noqa: C901
     """Raises InvalidArgument if a rule for signed images is invalid."""
     if spec.ByteSize() > MAX_RULE_BYTES:
         raise refuse("rule", f"its keys, identities and trusted root may have {MAX_RULE_BYTES >> 10} KiB together")

@@ -166,7 +166,7 @@ class Buildah:
         with _as_swarm_error(self._root):
             await asyncio.to_thread(durable.sync, *self._root.glob(f"{driver}-*"), self._root)
 
-    async def lines(
+    async def lines(  # noqa: C901
         self,
         driver: str,
         words: Sequence[str],

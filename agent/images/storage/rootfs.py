@@ -61,7 +61,7 @@ class RootFilesystems:
             raise InternalError(f"{container_id!r} is not a container id")
         return (self._directory if owner is Owner.TASK else self._lasting) / container_id
 
-    async def mount(self, container_id: str, record: Record, *, owner: Owner = Owner.TASK, brief: bool = False) -> Path:
+    async def mount(self, container_id: str, record: Record, *, owner: Owner = Owner.TASK, brief: bool = False) -> Path:  # noqa: C901
         """Mounts the root filesystem, if it is not mounted yet, and returns its path. Cleans up after a failure.
 
         `brief`: see `ImageStore.mount`."""

@@ -117,7 +117,7 @@ def _text(old: NftTable, new: NftTable) -> str:
     return "\n".join((f"add table {table}", *lines, ""))
 
 
-def commands(old: NftTable, new: NftTable) -> Iterator[NftCommand]:
+def commands(old: NftTable, new: NftTable) -> Iterator[NftCommand]:  # noqa: C901
     """The steps from `old` to `new`. They add an object before the rules that refer to it, and delete it after them."""
     for name, chain in new.chains.items():
         if name not in old.chains:

@@ -203,7 +203,7 @@ def device_rule(text: str) -> dict[str, Any]:
     return {"allow": True, "type": kind, **numbers, "access": access}
 
 
-def _secure(document: dict[str, Any], options: Iterable[str], host: HostFacts) -> None:
+def _secure(document: dict[str, Any], options: Iterable[str], host: HostFacts) -> None:  # noqa: C901
     process, linux = document["process"], document["linux"]
     for option in options:
         found = _SECURITY_OPTION.fullmatch(option)

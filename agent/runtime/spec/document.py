@@ -251,7 +251,7 @@ def _rlimits(settings: ContainerSettings, host: HostFacts, warnings: list[str]) 
     return found
 
 
-def resources_of(settings: ContainerSettings, host: HostFacts, warnings: list[str]) -> dict[str, Any]:
+def resources_of(settings: ContainerSettings, host: HostFacts, warnings: list[str]) -> dict[str, Any]:  # noqa: C901
     """Returns `linux.resources`: the limits, and which devices may be used."""
     settings = _enforceable(settings, host, warnings)
     devices: list[dict[str, Any]] = [{"allow": False, "access": "rwm"}]

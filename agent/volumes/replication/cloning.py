@@ -29,7 +29,7 @@ LONGEST_SILENCE = 60.0  # seconds
 Keep = Callable[[str, str, Path], Awaitable[None]]  # takes the name of a volume, that of its snapshot, and the files
 
 
-async def clone(
+async def clone(  # noqa: C901
     store: VolumeStore, request: CloneVolumesRequest, frozen: Frozen, clock: Clock, keep: Keep | None = None
 ) -> AsyncGenerator[CloneVolumesResponse, None]:
     """Yields the progress, and then the result. Raises SwarmError.

@@ -171,7 +171,7 @@ class SystemService(SystemServicer):
 
         return NodeQuestion(nodes, ask, then="the tests of the network"), of_network
 
-    async def _diagnose(self, node: types_pb2.Node, wanted: system.DiagnoseRequest) -> list[Finding]:
+    async def _diagnose(self, node: types_pb2.Node, wanted: system.DiagnoseRequest) -> list[Finding]:  # noqa: C901
         asked = self._clock.wall()
         request = system.DiagnoseRequest(
             fix=wanted.fix, without_managers=True, unreachable_port=wanted.unreachable_port

@@ -28,7 +28,7 @@ from orchestrator.validation.files import MAX_CONFIG_BYTES
 from orchestrator.validation.networks import check_network_spec
 
 
-def check_stack(
+def check_stack(  # noqa: C901
     snapshot: Snapshot, request: control_pb2.CheckStackRequest, *, ids: IdSource
 ) -> control_pb2.CheckStackResponse:
     """All reasons why the stack cannot be deployed, and which files have new content."""

@@ -245,7 +245,7 @@ class NodeVolumes:
         advice = "; choose the node for it with --node" if start.restore else ""
         raise NotFound(f'volume "{start.name}" was not found on any node{_and_missing(missing)}{advice}')
 
-    async def _summaries(
+    async def _summaries(  # noqa: C901
         self, snapshot: Snapshot, *, sizes: bool = False, reported: bool = False
     ) -> tuple[list[control_pb2.VolumeSummary], list[str]]:
         """All volumes that are declared or exist on nodes, and a sentence for each node that did not answer.

@@ -115,7 +115,7 @@ def moment(value: object) -> str:
     return rfc3339(value.seconds, 0)  # type: ignore[attr-defined]
 
 
-def node_lines(node: types.Node, manager_status: str = "", nodes: Sequence[types.Node] = ()) -> Iterator[str]:
+def node_lines(node: types.Node, manager_status: str = "", nodes: Sequence[types.Node] = ()) -> Iterator[str]:  # noqa: C901
     """A node. `manager_status` is Leader, Reachable or Unreachable, and empty for a worker.
 
     Only a node behind NAT needs `nodes`, the list of all nodes."""

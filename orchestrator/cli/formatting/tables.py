@@ -91,7 +91,7 @@ def _explanation(columns: Sequence[str]) -> int | None:
     return next((position for position, name in enumerate(columns) if name in EXPLANATIONS), None)
 
 
-def _fitted(all_columns: Sequence[str], all_rows: Rows, width: int) -> tuple[list[str], list[list[Cell]], list[str]]:
+def _fitted(all_columns: Sequence[str], all_rows: Rows, width: int) -> tuple[list[str], list[list[Cell]], list[str]]:  # noqa: C901
     """Columns and rows that fit into `width`, and the text to print below each row."""
     columns, rows = list(all_columns), [list(row) for row in all_rows]
     below = [""] * len(rows)

@@ -101,7 +101,7 @@ def _repeats_finished_update(service: types.Service) -> bool:
     return service.update_status.state == types.UPDATE_STATE_COMPLETED and last.revision_id != last.served_revision_id
 
 
-def wait(
+def wait(  # noqa: C901
     managers: Caller[ControlStub],
     service: types.Service,
     *,

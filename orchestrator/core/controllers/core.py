@@ -137,7 +137,7 @@ class ControlCore:
             return
         self.touch_all(snapshot)  # the round will find the cause
 
-    def _touch(self, snapshot: Snapshot, changes: Iterable[ObjectChange]) -> None:
+    def _touch(self, snapshot: Snapshot, changes: Iterable[ObjectChange]) -> None:  # noqa: C901
         nodes: set[str] = set()
         for change in changes:
             obj = change.old if change.new is None else change.new

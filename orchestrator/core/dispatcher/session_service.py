@@ -245,7 +245,7 @@ class SessionServicer:
                 return
             await asyncio.sleep(wait)
 
-    async def _handle(self, session: Session, source: str, message: dispatcher.AgentMessage) -> None:
+    async def _handle(self, session: Session, source: str, message: dispatcher.AgentMessage) -> None:  # noqa: C901
         """Handles one message of an agent. `source` is the IP address from which the node calls."""
         match message.WhichOneof("message"):
             case "statuses":

@@ -216,7 +216,7 @@ def _reported(snapshot: Snapshot, variant: ImageVariant, now: float) -> Iterator
                 yield ImageHolder(node_id=node.id, since=timestamp(now))
 
 
-def _arrange(nodes: _Nodes, image: Image, variant: ImageVariant, now: float) -> float | None:
+def _arrange(nodes: _Nodes, image: Image, variant: ImageVariant, now: float) -> float | None:  # noqa: C901
     """Adds and releases holders of the variant. Returns when to look again."""
     snapshot, wanted = nodes.snapshot, _wanted(nodes.snapshot, image)
     good = _good(snapshot, variant)[:wanted]

@@ -47,7 +47,7 @@ def nodes_closed_to(snapshot: Snapshot, spec: TaskSpec) -> dict[str, Waiting]:
     return {node.id: waiting for node in snapshot.nodes if is_isolated_node(snapshot, node.id)}
 
 
-def _ways_out(snapshot: Snapshot, spec: TaskSpec) -> Iterator[str]:
+def _ways_out(snapshot: Snapshot, spec: TaskSpec) -> Iterator[str]:  # noqa: C901
     if any(each.network == HOST_NETWORK for each in spec.networks):
         yield "the host's network"
     if (partner := partner_of(spec)) and snapshot.services.by_name(partner) is None:

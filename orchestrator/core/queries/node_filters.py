@@ -218,7 +218,7 @@ def explain(refusals: Refusals, demand: Demand) -> str:
     return f"no suitable node: {', '.join(parts)}"
 
 
-def _detail(reason: Reason, count: int, refusals: Refusals, demand: Demand) -> str:
+def _detail(reason: Reason, count: int, refusals: Refusals, demand: Demand) -> str:  # noqa: C901
     most = "" if count == 1 else "at most "
     detail = ""
     match reason:

@@ -69,7 +69,7 @@ async def supported_level(address: str, tls: TlsMaterial, timeout: float) -> int
     return max(1, response.feature_level)
 
 
-async def _ask_leader(
+async def _ask_leader(  # noqa: C901
     addresses: Iterable[str], tls: TlsMaterial, call: _Call, timeout: float
 ) -> pb.RaftMembershipResponse:
     """Asks each manager in turn, follows redirects to the leader, and retries until the deadline."""

@@ -218,7 +218,7 @@ class Core(Quiet):
 
     # ---- messages
 
-    def message_received(self, node_id: str, message: pb.RaftMessage) -> None:
+    def message_received(self, node_id: str, message: pb.RaftMessage) -> None:  # noqa: C901
         node = self._node(node_id)
         self._measure(node_id, message)
         match message.WhichOneof("kind"):

@@ -198,7 +198,7 @@ class Replication(Elections):
                 held.append(max(progress.snapshot_sent, self.match_index.get(node, 0)) or self.last_index)
         return min(held)
 
-    def _on_append_response(self, node: MemberNode, response: pb.AppendResponse) -> None:
+    def _on_append_response(self, node: MemberNode, response: pb.AppendResponse) -> None:  # noqa: C901
         if self.role is not RaftRole.LEADER or response.term != self.term or node not in self.next_index:
             return
         progress = self.progress.setdefault(node.id, PeerProgress())

@@ -62,7 +62,7 @@ def leave_unfit(snapshot: Snapshot, volume: Volume, node: Node, clock: LossClock
     return replace_lost(snapshot, volume, node, clock)
 
 
-def replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, clock: LossClock) -> float | None:
+def replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, clock: LossClock) -> float | None:  # noqa: C901
     """Changes `volume.home` if a copy or the operator's choice is due to take over. Returns when to decide again."""
     primary, now, waited = volume.home, clock.now, clock.waited
     if primary.next_node_id:  # this node may have the newest copy

@@ -111,7 +111,7 @@ class _Client:
         with session.listing(directory.name, only=[name for group in names for name in group]) as listing:
             return await listing.first_of(names, MAX_FILE_BYTES)
 
-    async def serve(self, channel: Channel) -> None:
+    async def serve(self, channel: Channel) -> None:  # noqa: C901
         """Responds to a request of the node. Raises SwarmError."""
         request, session = channel.request, await self._sessions.get(self._session)
         match channel.kind:

@@ -52,7 +52,7 @@ async def attach_browser(call: Call) -> Document:
     return websocket.carried(headers, carry)
 
 
-async def _prepare(call: Call, *, framed: bool) -> tuple[Callable[[Stream], Awaitable[None]], bool]:
+async def _prepare(call: Call, *, framed: bool) -> tuple[Callable[[Stream], Awaitable[None]], bool]:  # noqa: C901
     """Returns the function that relays the streams, and whether the container has a terminal."""
     keys = detach_keys.keys(call.query.get("detachKeys") or KEYS)
     wanted = {number for number, name in ((1, "stdout"), (2, "stderr")) if call.flag(name)}

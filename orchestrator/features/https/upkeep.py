@@ -30,7 +30,7 @@ RATE_LIMIT = "rate-limit"  # the kind of a failure whose delay nothing shortens
 Sign = Callable[[Iterable[str]], Mapping[str, Issued]]  # with the internal CA, by domain
 
 
-def upkeep(snapshot: Snapshot, directory: str, now: float, *, sign: Sign, ids: IdSource) -> list[Change]:
+def upkeep(snapshot: Snapshot, directory: str, now: float, *, sign: Sign, ids: IdSource) -> list[Change]:  # noqa: C901
     """Creates, renews and removes certificates as far as that needs no ACME authority."""
     table, wanted = snapshot.table(kinds.SITE_CERTIFICATE), wanted_issuers(snapshot, directory, now)
     issued = sign([name for name, issuer in wanted.items() if _needs_internal(table.by_name(name), issuer, now)])

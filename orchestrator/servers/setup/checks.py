@@ -107,7 +107,7 @@ def _of_member(host: Facts, wish: Wish, swarm: JoinedSwarm) -> Iterator[str]:
         yield f"it is a member already, at {host.address}; to get another address it must leave the swarm first"
 
 
-def _of_system(host: Facts) -> Iterator[str]:
+def _of_system(host: Facts) -> Iterator[str]:  # noqa: C901
     unsupported = f"{host.system_name} is not supported"
     if (listed := systems.find(host.system, host.family)) and listed.refusal:
         yield f"{unsupported}: {listed.refusal}; {systems.ADVICE}"
@@ -133,7 +133,7 @@ def _of_system(host: Facts) -> Iterator[str]:
         yield "apt lacks Ubuntu's component universe, which has crun and buildah; run `add-apt-repository universe` there"
 
 
-def _of_newcomer(host: Facts, wish: Wish, swarm: JoinedSwarm) -> Iterator[str]:
+def _of_newcomer(host: Facts, wish: Wish, swarm: JoinedSwarm) -> Iterator[str]:  # noqa: C901
     if abs(host.clock_ahead) > MAX_CLOCK_ERROR:
         direction = "ahead of" if host.clock_ahead > 0 else "behind"
         yield f"its clock is {abs(host.clock_ahead):.0f} s {direction} this machine's; synchronise both clocks"

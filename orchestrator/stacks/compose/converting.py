@@ -62,7 +62,7 @@ _NO_STRICTER = {
 }
 
 
-def converted(
+def converted(  # noqa: C901
     project: Project,
     environment: Mapping[str, str],
     files: FileAccess,
@@ -329,7 +329,7 @@ class _Service:
         self._names, self._problems, self._mounted = names, problems, mounted
         self._given: dict[str, tuple[Node, Any]] = {}  # by flag
 
-    def spec(self) -> types.ServiceSpec | None:
+    def spec(self) -> types.ServiceSpec | None:  # noqa: C901
         """None if it has problems."""
         node, before = self._node, len(self._problems.errors)
         mode = _mode(self._key, self._project.model.value["services"].value)

@@ -82,7 +82,7 @@ class EncryptedValues:
                 line = text.count("\n", 0, text.find(value)) + 1
                 self.by_text[value] = _Value(file, source, line, path, content(path))
 
-    def as_secrets(self, model: Node, directory: str, variables: Mapping[str, str], problems: Problems) -> Node:
+    def as_secrets(self, model: Node, directory: str, variables: Mapping[str, str], problems: Problems) -> Node:  # noqa: C901
         """The finished model, in which each encrypted variable names a secret. Reports the other encrypted values."""
         if not self.by_text:
             return model

@@ -122,7 +122,7 @@ def derived_name(entry: Node, stack: str, key: str) -> Node:
     return replace(entry, value=f"{stack}_{key}", is_derived=True)
 
 
-def _check_references(key: str, service: Node, model: Mapping[str, Node], problems: Problems) -> None:
+def _check_references(key: str, service: Node, model: Mapping[str, Node], problems: Problems) -> None:  # noqa: C901
     def declared(kind: str) -> Mapping[str, Node]:
         return model[kind].value if kind in model else {}
 

@@ -285,7 +285,7 @@ def walk(
             del withheld[-1:]
 
 
-def select(root: Path, patterns: Sequence[str], ignored: Ignored | None = None) -> Iterator[Entry]:
+def select(root: Path, patterns: Sequence[str], ignored: Ignored | None = None) -> Iterator[Entry]:  # noqa: C901
     """Lists what the sources of COPY need, with or without `--parents`. Raises OSError, InvalidArgument.
 
     That is the matches, their contents, their parents, and the links that lead to them. The list is sorted, so a directory

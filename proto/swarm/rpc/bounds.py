@@ -55,7 +55,7 @@ async def check_bounds(request: Message) -> None:
         await off_loop(lambda: list(steps))
 
 
-def _check_values(request: Message) -> Iterator[None]:
+def _check_values(request: Message) -> Iterator[None]:  # noqa: C901
     """Yields after each value."""
     left, waiting = MAX_ALL_ENTRIES, [(request, "", False)]
     while waiting:

@@ -154,7 +154,7 @@ def lines_of(record: control.LogRecord) -> list[Line]:
     return found
 
 
-async def in_order(logs: Sequence[AsyncIterator[list[Line]]]) -> AsyncGenerator[list[Line], None]:
+async def in_order(logs: Sequence[AsyncIterator[list[Line]]]) -> AsyncGenerator[list[Line], None]:  # noqa: C901
     """Merges logs by time. The lines of one log keep their order."""
     waiting: dict[int, list[Line]] = {}  # by the number of the log
     starts: list[tuple[int, int]] = []  # heaps of the first and the last time of these lines, each with the number

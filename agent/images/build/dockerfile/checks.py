@@ -65,7 +65,7 @@ def _skipped(text: str) -> set[str]:
     return {rule.strip() for rules in re.findall(r"skip\s*=([^;]*)", text) for rule in rules.split(",")}
 
 
-def _file_findings(dockerfile: Dockerfile) -> Iterator[Finding]:
+def _file_findings(dockerfile: Dockerfile) -> Iterator[Finding]:  # noqa: C901
     instructions = [each for stage in dockerfile.stages for each in (stage.start, *stage.instructions)]
     lower = 2 * sum(_keyword(each).islower() for each in instructions) > len(instructions)
     for each in instructions:
@@ -98,7 +98,7 @@ def _keyword(instruction: Instruction) -> str:
     return instruction.text[: len(instruction.name)]
 
 
-def instruction_findings(
+def instruction_findings(  # noqa: C901
     instruction: Instruction, earlier: set[str], *, has_shell: bool, undefined: Iterable[str]
 ) -> Iterator[Finding]:
     """The warnings about one instruction. `earlier` are the names of the stage's instructions before this one."""

@@ -164,7 +164,7 @@ def webhook(context: typer.Context, name: Followed) -> None:
     output.line(f"https://{lab_ports.with_port(domain)}{WEBHOOKS_PATH}{source.spec.name}/{token}")
 
 
-def show_deployment(managers: Managers, source: Source) -> None:
+def show_deployment(managers: Managers, source: Source) -> None:  # noqa: C901
     """Prints the deployment of the spec's generation until it has an outcome. Raises SwarmError unless it has served."""
     name, generation, shown, printed = source.spec.name, source.spec.generation, "", 0
     if RESTORED_LABEL in cluster_of(managers).spec.labels:

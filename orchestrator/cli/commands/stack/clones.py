@@ -69,7 +69,7 @@ class CloneFlags:
     ] = None
 
 
-def clone_request(flags: CloneFlags, stack: Stack) -> control.DeployStackRequest:
+def clone_request(flags: CloneFlags, stack: Stack) -> control.DeployStackRequest:  # noqa: C901
     """The fields that the flags, `x-release` and `x-clone` set. Prints warnings. Raises InvalidArgument."""
     request = control.DeployStackRequest(
         policy=stack.policy, no_rehearsal=flags.no_rehearse, joined_commands=stack.joined_commands

@@ -48,7 +48,7 @@ REFUSED = "these hosts cannot take part, so no host was changed:"
 UNFINISHED = "the setup is not complete; run the same command again to continue:"
 
 
-def init(context: typer.Context, options: InitFlags) -> None:
+def init(context: typer.Context, options: InitFlags) -> None:  # noqa: C901
     """Runs `swarm init --ssh`."""
     root = context.find_root()
     for name in ("host", "tls", "lab", "node", "named"):
@@ -189,7 +189,7 @@ class Setup:
             if server.name in workers and not wish.role:
                 self.wishes[server] = wish._replace(role=WORKER)
 
-    def decide(self, swarm: JoinedSwarm, *, dry_run: bool) -> bool:
+    def decide(self, swarm: JoinedSwarm, *, dry_run: bool) -> bool:  # noqa: C901
         """Shows the plan, and returns whether to carry it out. Raises SwarmError if a host cannot take part."""
         if not self.refused:
             for line in ports.listing(swarm):

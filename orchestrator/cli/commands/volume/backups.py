@@ -169,7 +169,7 @@ def _chosen(found: Sequence[control.Backup], at: str, volume: str) -> control.Ba
     return matching[-1]
 
 
-def restore(
+def restore(  # noqa: C901
     context: typer.Context,
     volume: Name,
     node: Node = "",

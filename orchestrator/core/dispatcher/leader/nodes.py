@@ -112,7 +112,7 @@ class NodeIntents:
                     changes.append(Update(wanted))
         return changes
 
-    def _wanted(self, node: types.Node, now: float, cluster: types.Cluster) -> types.Node:
+    def _wanted(self, node: types.Node, now: float, cluster: types.Cluster) -> types.Node:  # noqa: C901
         wanted = copy_of(node)
         if (refused := self._refusals.get(node.id)) is not None:
             wanted.description.engine_version, wanted.description.feature_level = refused.version, refused.feature_level

@@ -143,7 +143,7 @@ class RelayServicer(DispatcherRelayServicer):
         finally:
             connection.close()
 
-    def _take(self, leader: LeaderSide, connection: RelayConnection, message: dispatcher.RelayUp) -> None:
+    def _take(self, leader: LeaderSide, connection: RelayConnection, message: dispatcher.RelayUp) -> None:  # noqa: C901
         manager_id = connection.manager_id
         match message.WhichOneof("message"):
             case "session" if message.session.ended:

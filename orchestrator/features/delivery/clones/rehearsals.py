@@ -165,7 +165,7 @@ def give_up(snapshot: Snapshot, id_: str, error: Exception) -> Commits:
     return [list(map(Update, running))]
 
 
-def _advance(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int], now: float, ids: IdSource) -> Commits:
+def _advance(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int], now: float, ids: IdSource) -> Commits:  # noqa: C901
     state, release = rehearsal.rehearsal, stages.awaited(snapshot, rehearsal)
     volumes = stack_named(snapshot, state.copy).copy.volumes
     if not is_finished(release) or any(gap_ends(snapshot.nodes.get(each.node_id), now) for each in volumes):

@@ -50,7 +50,7 @@ def gaps(snapshot: Snapshot, rehearsal: Release) -> list[str]:
     return lines and ["Not tried:", *lines]
 
 
-def _not_tried(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
+def _not_tried(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:  # noqa: C901
     state, specs = rehearsal.rehearsal, stages.new_specs(snapshot, rehearsal)
     if not stages.checks_of(state.spec):
         yield "the data and other pages: add a check to x-release"

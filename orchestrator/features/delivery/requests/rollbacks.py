@@ -45,7 +45,7 @@ _FAILURES = (
 )
 
 
-def roll_back(
+def roll_back(  # noqa: C901
     snapshot: Snapshot,
     name: str,
     number: int,

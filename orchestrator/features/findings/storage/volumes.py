@@ -336,7 +336,7 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
         )
 
 
-def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:
+def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:  # noqa: C901
     """Names the volumes NAME.before-TIME, which no prune removes. It leaves out those that `volume rm` cannot remove now."""
     kept: dict[str, list[tuple[types.UsedVolume, types.Node]]] = {}
     for node in snapshot.nodes:

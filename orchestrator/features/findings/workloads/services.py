@@ -60,7 +60,7 @@ def service_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) ->
                     yield _canary(snapshot, counts, service, now)
 
 
-def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Iterator[Finding]:
+def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Iterator[Finding]:  # noqa: C901
     name, found = service.spec.name, counts.of(service)
     tasks = [task for task in snapshot.tasks.of_service(service.id) if not task.canary]
     current = [task for task in tasks if not is_of_earlier_run(service, task)]

@@ -154,7 +154,7 @@ def _check_tmpfs_options(field: str, mount: types.Mount) -> None:
         raise refuse(f"{field}.tmpfs_mode", f"{mount.tmpfs_mode:o} is not a file mode; give at most 7777 (octal)")
 
 
-def show_mount(mount: types.Mount) -> str:
+def show_mount(mount: types.Mount) -> str:  # noqa: C901
     kind = wording.enum_word(types.MountType.DESCRIPTOR, mount.type) or "volume"
     parts = [f"{kind} {mount.source or '-'} on {mount.target}"]
     if mount.read_only:

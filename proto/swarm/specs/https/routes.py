@@ -246,7 +246,7 @@ def _quoting(text: str, where: str) -> Iterator[None]:
         raise InvalidArgument(f"{where} {quoted!r}: {error}") from None
 
 
-def _parsed(text: str, *, removes: bool = False) -> Stated:
+def _parsed(text: str, *, removes: bool = False) -> Stated:  # noqa: C901
     """With `removes`, a guard may have an empty value."""
     if len(text) > MAX_TEXT or re.search("[0-9]{300}", text):  # Python refuses to convert very long numbers
         raise InvalidArgument(f"it is too long; at most {MAX_TEXT} characters and 300 digits in a row are allowed")

@@ -36,7 +36,7 @@ def attachment_to(name: str, aliases: Iterable[str] = ()) -> NetworkAttachmentCo
     return NetworkAttachmentConfig(network=name, aliases=aliases)
 
 
-def parse_attachment(text: str, where: str = "--network") -> NetworkAttachmentConfig:
+def parse_attachment(text: str, where: str = "--network") -> NetworkAttachmentConfig:  # noqa: C901
     """Parses `NAME` or `name=NAME,alias=ALIAS[,alias=ALIAS…][,ip=ADDRESS][,task-alias=ALIAS…][,port=PORT:TARGET…]`.
 
     It may also have `host-alias=ALIAS:HOSTNAME`."""

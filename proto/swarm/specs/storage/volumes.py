@@ -82,7 +82,7 @@ def bound_path(spec: types.VolumeSpec) -> str:
     return spec.options.get("device", "") if is_bound else ""
 
 
-def check_volume_spec(spec: types.VolumeSpec, prefix: str = "") -> None:
+def check_volume_spec(spec: types.VolumeSpec, prefix: str = "") -> None:  # noqa: C901
     """Checks driver, options and labels, but not the name. Raises InvalidArgument."""
     check_labels(f"{prefix}labels", spec.labels)
     if spec.driver not in ("", DRIVER):

@@ -79,7 +79,7 @@ def sprintln(*values: Any) -> Iterator[str]:
     yield "\n"
 
 
-def sprintf(form: str, *values: Any) -> Iterator[str]:
+def sprintf(form: str, *values: Any) -> Iterator[str]:  # noqa: C901
     """Formats values as Go's `Sprintf` does. A mistake is shown in the result: `%!d(string=a)`."""
     if not isinstance(form, str):
         raise TypeError
