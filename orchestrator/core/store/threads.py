@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Iterable
+from functools import lru_cache, partial
 from itertools import accumulate
 from typing import TypeVar
 
@@ -27,5 +27,9 @@ async def in_thread(snapshot: Snapshot, scan: Callable[[Snapshot], T], *, about:
 
 
 def _is_large(snapshot: Snapshot) -> bool:
-    sizes = accumulate(each.ByteSize() for each in snapshot.services)
-    return snapshot.size() >= LARGE or any(total >= LARGE_SERVICES for total in sizes)
+    return snapshot.size() >= LARGE or _are_large(snapshot.services)
+
+
+@lru_cache(maxsize=1)  # a table never changes, and to measure a message is to serialize it
+def _are_large(services: Iterable[Message]) -> bool:
+    return any(total >= LARGE_SERVICES for total in accumulate(each.ByteSize() for each in services))

@@ -124,6 +124,15 @@ async def test_a_thread_reads_a_few_large_services(count: int, is_on_loop: bool)
     assert (await in_thread(snapshot, lambda _: get_ident()) == get_ident()) == is_on_loop
 
 
+async def test_reads_measure_the_services_once_until_they_change() -> None:
+    names = map(str, range(100))
+    snapshot = Snapshot().with_changes(Create(types.Service(id=each, spec={"name": each})) for each in names)
+    await in_thread(snapshot, lambda _: None)
+    later = snapshot.with_changes(TEAMS)
+    with at_most_lines(50):
+        assert await in_thread(later, lambda _: get_ident()) == get_ident()
+
+
 @pytest.mark.slow
 async def test_the_trial_of_a_stack_does_not_compare_all_its_services() -> None:
     api = await Api().start()
