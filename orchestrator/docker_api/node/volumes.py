@@ -21,10 +21,10 @@ routes = HttpRoutes()
 CHANGE_TIMEOUT = 300.0  # seconds
 
 
-async def _list(call: Call, *, sizes: bool = False, services: bool = False) -> node.ListNodeVolumesResponse:
+async def _list(call: Call, *, services: bool = False) -> node.ListNodeVolumesResponse:
     """With `services`, the node asks the managers which services use the volumes. If no manager responds, the volumes that
     tasks have used are `unconfirmed`: they may still be in use."""
-    found = await call.node.volumes.List(node.ListNodeVolumesRequest(sizes=sizes, services=services))
+    found = await call.node.volumes.List(node.ListNodeVolumesRequest(services=services))
     found.volumes.sort(key=lambda each: each.spec.name)
     return found
 
@@ -87,7 +87,7 @@ async def prune(call: Call) -> Json:
     filters = call.filters(("label", "label!", "all"))
     every = call.api < (1, 42) or True in [is_true(word) for word in filters.pop("all", ())]
     removed, space = [], 0
-    found = await _list(call, sizes=True, services=True)
+    found = await _list(call, services=True)
     for each in found.volumes:
         if not is_dangling(each, found.unconfirmed) or not is_wanted(each, filters):
             continue

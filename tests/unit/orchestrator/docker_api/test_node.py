@@ -394,6 +394,7 @@ async def test_volumes_of_tasks_stay_while_no_manager_says_who_uses_them(api: An
     host.volumes.Remove = AsyncMock(return_value=node.RemoveNodeVolumeResponse())
     pruned = await ask(api, "POST", "/volumes/prune", filters='{"all": ["true"]}')
     assert pruned.json["VolumesDeleted"] == ["junk"]
+    assert not host.volumes.List.call_args.args[0].sizes, "only the removed volumes are measured"
     refused = await ask(api, "DELETE", "/volumes/data")
     assert refused.status == 409 and "no manager responds" in refused.json["message"]
     dangling = await ask(api, "GET", "/volumes", filters='{"dangling": ["true"]}')
