@@ -55,13 +55,9 @@ def _whole_seconds(text: bytes, zone: bytes) -> int:
 
 def parse_time(text: bytes) -> int:
     """Converts `2026-01-31T12:00:00.123456789+00:00` to nanoseconds since the epoch. Raises ValueError."""
-    seconds, rest = text[:19], text[19:]
-    fraction = b""
-    if rest.startswith(b"."):
-        end = next((position for position, byte in enumerate(rest) if byte in b"+-Z"), len(rest))
-        fraction, rest = rest[1:end], rest[end:]
-    zone = b"+00:00" if rest in (b"Z", b"") else rest
-    return _whole_seconds(seconds, zone) * 1_000_000_000 + int(fraction[:9].ljust(9, b"0") or b"0")
+    zone = text[19:].removeprefix(b".").lstrip(b"0123456789")
+    fraction = text[20 : len(text) - len(zone)]
+    return _whole_seconds(text[:19], zone or b"Z") * 1_000_000_000 + int(fraction[:9].ljust(9, b"0"))
 
 
 class Joiner:
