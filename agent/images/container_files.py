@@ -1,7 +1,6 @@
 """Operations on a container's root filesystem: size, `diff`, `export` and `commit`.
 
-A committed image shares the layers of the container's image and gets one more. buildah takes it from a directory in OCI's
-layout that contains only what is new, because it finds the other layers in the store.
+A committed image shares the layers of the container's image and gets one more.
 """
 
 from __future__ import annotations
@@ -18,12 +17,15 @@ from typing import IO, Any
 from swarm.basics.errors import NotFound
 from swarm.host.operations import Values, call
 
-from agent.host.disk import tree_sizes
+from agent.host.disk import scratch, tree_sizes
 from agent.images.changes import Change, ChangeKind
 from agent.images.interface import ImageDetails, RootSize
 from agent.images.storage.directory import Storage
-from agent.images.storage.importing import ImageParts, add_image
+from agent.images.storage.importing import ImageParts, add_image, takes_unpacked
+from agent.images.storage.placing import UnpackedLayer
 from agent.images.storage.rootfs import archive_of
+from agent.images.storage.spans import Span
+from agent.images.storage.unpacking import Unusual, unpack
 
 COMPARISON_TIMEOUT = 600.0
 _JOINED = ("ExposedPorts", "Labels", "Volumes")  # merged from both configurations
@@ -111,12 +113,19 @@ class ContainerFiles:
         names = [self._storage.reference(reference)] if reference else []
         details = await self.image_of(container_id)
         config = await asyncio.to_thread(apply_changes, reduce(joined_config, configs, details.config), changes)
-        with self._storage.scratch() as scratch:
-            archive = scratch / "layer.tar"
-            layer = await self._compared(container_id, "layer", archive=str(archive))
-            digest = f"sha256:{layer['digest']}"
+        async with scratch(self._storage.buildah.temporary) as directory:
+            archive = directory / "layer.tar"
+            digest = f"sha256:{(await self._compared(container_id, 'layer', archive=str(archive)))['digest']}"
+            layer = await self._unpacked(archive) or archive
             document = image_document(details, config, digest, author=author, message=message, now=datetime.now(UTC))
-            return await add_image(self._storage, ImageParts(json.dumps(document).encode(), {digest: archive}), names)
+            return await add_image(self._storage, ImageParts(json.dumps(document).encode(), {digest: layer}), names)
+
+    async def _unpacked(self, archive: Path) -> UnpackedLayer | None:
+        """Unpacks a layer beside its archive. None if buildah must do it."""
+        if await takes_unpacked(self._storage):
+            with suppress(Unusual):
+                return (await unpack(Span.whole(archive), archive.with_name("unpacked")))[1]
+        return None
 
 
 def image_document(

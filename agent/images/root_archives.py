@@ -19,9 +19,8 @@ from agent.images.archives import LISTS
 from agent.images.build import platforms
 from agent.images.build.configuration import timestamp
 from agent.images.build.dockerfile.changes import apply_changes
-from agent.images.registry.sources import restricts_images
 from agent.images.storage.directory import Storage, disk_error
-from agent.images.storage.importing import ImageParts, add_image
+from agent.images.storage.importing import ImageParts, add_image, takes_unpacked
 from agent.images.storage.placing import UnpackedLayer
 from agent.images.storage.spans import Span
 from agent.images.storage.unpacking import Unusual, unpack
@@ -33,7 +32,7 @@ async def import_root(
     """Returns the image's id. `changes` are instructions such as `CMD ["sh"]`. Raises SwarmError."""
     names = [storage.reference(reference)] if reference else []
     config = await asyncio.to_thread(apply_changes, {}, changes)
-    may_unpack = (await storage.open())[0].driver == "overlay" and not restricts_images(transport="oci")
+    may_unpack = await takes_unpacked(storage)
     async with disk.scratch(storage.buildah.temporary) as scratch:
         layers: list[tuple[str, Path | UnpackedLayer]] = []
         try:

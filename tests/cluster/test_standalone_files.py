@@ -7,13 +7,16 @@ import os
 import shutil
 import tarfile
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from swarm.basics.errors import InUse, NotFound
 from swarm.host.mount_table import mount_points
 
 from agent.host.layout import Owner
+from agent.images import container_files
 from agent.images.changes import ChangeKind
+from agent.images.storage.unpacking import Unusual
 from agent.images.store import BuildahImages
 from tests.cluster.registry import Authority, Registry
 from tests.cluster.test_images import authority, build, context, lines, registry, store
@@ -117,6 +120,21 @@ async def test_a_commit_may_lack_a_name_and_change_the_configuration(base: Path,
     details = await images.inspect("localhost/web:2")
     assert (details.image.id, details.config["Cmd"]) == (changed, ["ls"])
     assert details.config["Healthcheck"] and ("a", "b") in details.config["Labels"].items()  # type: ignore[attr-defined]
+
+
+async def test_a_commit_needs_buildah_only_for_an_unusual_layer(
+    base: Path, authority: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    images, root = await made(base, authority)
+    monkeypatch.setattr(images.storage, "stream", buildah := Mock(wraps=images.storage.stream))
+    (root / "new").write_text("content")
+    await images.commit(MINE)
+    assert not buildah.called
+    monkeypatch.setattr(container_files, "unpack", Mock(side_effect=Unusual))
+    await images.commit(MINE, "localhost/web:2")
+    assert buildah.call_count == 1
+    other = await images.mount(OTHER, await images.ensure("localhost/web:2"), owner=Owner.STANDALONE)
+    assert (other / "new").read_text() == "content"
 
 
 async def test_an_export_is_a_plain_archive(base: Path, authority: Authority) -> None:

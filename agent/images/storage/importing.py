@@ -19,6 +19,7 @@ from swarm.images.documents import MANIFEST, blob_path, descriptor, digest_of, m
 
 from agent.host.disk import check_room
 from agent.images.reference import Reference
+from agent.images.registry.sources import restricts_images
 from agent.images.storage.buildah import PULL_TIMEOUT
 from agent.images.storage.directory import Storage, disk_error
 from agent.images.storage.layer_archives import parts
@@ -57,6 +58,12 @@ async def add_image(
         except OSError as error:
             raise disk_error(error, storage.directory) from error
     return f"sha256:{image.id}"
+
+
+async def takes_unpacked(storage: Storage) -> bool:
+    """Whether new layers may go around buildah, which has the other drivers and applies the host's policy.json."""
+    layers, _ = await storage.open()
+    return layers.driver == "overlay" and not restricts_images(transport="oci")
 
 
 async def store_image(storage: Storage, image: ImageParts, name: str = "") -> bool:
