@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby
 from typing import NamedTuple
 
+from swarm.rules.traffic import roughly
 from swarm.v1.dashboards_pb2 import Dashboard
 
 from orchestrator.console.markup import Content, Markup, breakable, moment, tag
@@ -44,6 +45,12 @@ class Unit(NamedTuple):
         size = self.size_for(like or value)
         scaled = value / size
         return (f"{scaled:,.0f}" if 100 <= abs(scaled) < 1e6 else f"{scaled:.3g}") + self.names[size]
+
+    def reading(self, value: float, is_estimate: bool) -> str:
+        if not is_estimate or math.isnan(value):
+            return self.text(value)
+        size = self.size_for(value)
+        return f"~{self.text(size * roughly(value / size))}"
 
 
 def _prefixed(least: float, symbol: str) -> Unit:
@@ -106,7 +113,7 @@ def chart(id_: str, found: Dashboard.Chart, timeline: Timeline, about: Content =
         viewBox=f"0 0 {width} {HEIGHT}",
         preserveAspectRatio="none",
         role="img",
-        aria_label=f"{title}: {f'at most {unit.text(max(known))}' if known else 'no data'}",
+        aria_label=f"{title}: {f'at most {unit.reading(max(known), found.has_estimates)}' if known else 'no data'}",
         data_style="day" if seconds >= DAY else "minute",
         data_start=times.start,
         data_step=times.step,
@@ -123,19 +130,20 @@ def chart(id_: str, found: Dashboard.Chart, timeline: Timeline, about: Content =
         ),
         plot,
         tag("div", axis, class_="axis", aria_hidden="true"),
-        tag("ul", _keys(found.lines, unit), class_="keys"),
+        tag("ul", _keys(found, unit), class_="keys"),
         below,
         id=id_,
         class_="chart",
     )
 
 
-def _keys(lines: Sequence[Dashboard.Line], unit: Unit) -> Iterator[Markup]:
+def _keys(found: Dashboard.Chart, unit: Unit) -> Iterator[Markup]:
     """The name of each line with its latest value. `page.js` shows the value at the pointer instead."""
-    for number, line in enumerate(lines):
-        latest = line.values[-2 if math.isnan(line.values[-1]) else -1]  # the last one may not have arrived yet
-        pointed = tag("b", class_="pointed", data_readings="|".join(map(unit.text, line.values)))
-        yield tag("li", line.name, tag("b", unit.text(latest)), pointed, class_=f"key series-{number}")
+    for number, line in enumerate(found.lines):
+        readings = [unit.reading(value, found.has_estimates) for value in line.values]
+        latest = readings[-2 if math.isnan(line.values[-1]) else -1]  # the last one may not have arrived yet
+        pointed = tag("b", class_="pointed", data_readings="|".join(readings))
+        yield tag("li", line.name, tag("b", latest), pointed, class_=f"key series-{number}")
 
 
 def _y(value: float, levels: Sequence[float]) -> str:

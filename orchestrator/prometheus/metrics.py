@@ -54,7 +54,7 @@ def manager_page(
         _add_objects(page, snapshot)
         _add_members(page, snapshot, consensus)
         _add_tasks(page, snapshot, counters)
-        _add_services(page, snapshot, counters)
+        _add_services(page, snapshot, counters, consensus.leadership().term)
         _add_certificates(page, snapshot.cluster)
         for site in certificate_states(snapshot, now=0.0):  # the expiry does not depend on the time
             if site.expires_at:
@@ -132,7 +132,7 @@ def _add_tasks(page: Page, snapshot: Snapshot, counters: TaskCounters) -> None:
         page.put(table.TASK_STATE, histogram, enum_word(types.TaskState.DESCRIPTOR, state))
 
 
-def _add_services(page: Page, snapshot: Snapshot, counters: TaskCounters) -> None:
+def _add_services(page: Page, snapshot: Snapshot, counters: TaskCounters, term: int) -> None:
     """A service that is being removed may have a successor of the same name. Their tasks are added up."""
     tasks_of = TaskCounts(snapshot)
     for service in snapshot.services:
@@ -147,9 +147,9 @@ def _add_services(page: Page, snapshot: Snapshot, counters: TaskCounters) -> Non
             page.add(table.SERVICE_TEAM, 1, *labels, team.spec.name)
         if clone_owning(snapshot, service.spec.name) and not service.removing:
             page.add(table.SERVICE_CLONE, 1, *labels)
-        ended = counters.ended.get(service.id, _NONE)
+        ended = counters.ended_in(term).get(service.id, _NONE)
         for state in _ENDS:
-            page.add(table.TASKS_ENDED, ended[state], *labels, enum_word(types.TaskState.DESCRIPTOR, state))
+            page.add(table.TASKS_ENDED, ended[state], *labels, enum_word(types.TaskState.DESCRIPTOR, state), str(term))
         if runs := [run for run in service.runs if run.HasField("ended_at") and not run.replaced]:
             page.add(table.JOB_FAILED, runs[-1].failed, *labels)
         status = service.update_status

@@ -36,7 +36,7 @@ class ManagerMetrics:
 
     async def count(self) -> None:
         """Follows the tasks until cancelled."""
-        await self._counters.watch(self._store)
+        await self._counters.watch(self._store, self._consensus)
 
     async def serve(self, address: str, token_file: Path | None, tls: TlsFiles) -> None:
         """Serves until cancelled. Raises SwarmError if the address is taken, or if the token cannot be used."""

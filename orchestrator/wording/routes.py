@@ -25,6 +25,6 @@ def response_figures(responses: Responses) -> list[str]:
     latencies = (traffic.percentile(responses, share) for share in (0.5, 0.95))
     return [
         str(requests),
-        f"{errors} ({round(100 * errors / requests, 1):g} %)" if requests else "-",
+        f"{errors} ({traffic.percent_text(errors, requests)})" if requests else "-",
         *("-" if seconds is None else traffic.latency_text(seconds) for seconds in latencies),
     ]

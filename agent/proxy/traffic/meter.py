@@ -122,8 +122,7 @@ class Meter:
                 page.add(
                     table.ROUTE_RESPONSES, responses.classes.get(digit, 0), route.service_name, route.name, f"{digit}xx"
                 )
-            if responses.latency:
-                page.put(table.ROUTE_LATENCY, _histogram(responses), route.service_name, route.name)
+            page.put(table.ROUTE_LATENCY, _histogram(responses), route.service_name, route.name)
 
     def _learn(self, snapshot: ProxySnapshot | None) -> None:
         if snapshot is self._snapshot:

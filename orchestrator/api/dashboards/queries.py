@@ -19,7 +19,7 @@ TIMEOUT = 30.0  # seconds for all requests
 
 
 class Queries:
-    """`times` are those of the charts. They end shortly before `now`."""
+    """`times` are those of the charts. They end shortly before `now`, up to which Prometheus has all samples."""
 
     def __init__(self, ask: Ask, scope: Scope, times: range, now: int) -> None:
         self._ask, self._scope = ask, scope

@@ -17,7 +17,7 @@ from orchestrator.api.dashboards.queries import Queries
 from orchestrator.api.dashboards.scope import Scope, scope_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.threads import in_thread
-from orchestrator.monitoring.panels import definitions
+from orchestrator.monitoring.panels import definitions, model
 
 DEFAULT_SECONDS, MIN_SECONDS, MAX_SECONDS = 3600, 60, 10 * 365 * 86400
 STEPS = 120  # of a chart, at most
@@ -33,7 +33,8 @@ async def read_dashboard(
     if not MIN_SECONDS <= seconds <= MAX_SECONDS:
         raise InvalidArgument(f"a dashboard cannot show {seconds} seconds; choose between a minute and ten years")
     step = GRAIN * math.ceil(seconds / STEPS / GRAIN)
-    end = int(now) - int(now) % min(step, MAX_LAG)  # the next reading has the same times, and so the same values
+    settled = int(now) - model.SETTLING
+    end = settled - settled % min(step, MAX_LAG)  # the next reading has the same times, and so the same values
     times = range(end - step * math.ceil(seconds / step), end + 1, step)
     scope = await in_thread(snapshot, partial(scope_of, caller=caller, request=request, since=times.start))
     response = Dashboard(
@@ -46,7 +47,7 @@ async def read_dashboard(
         step=step,
     )
     try:
-        queries = Queries(prometheus.find(snapshot), scope, times, int(now))
+        queries = Queries(prometheus.find(snapshot), scope, times, settled)
     except FailedPrecondition as error:
         response.notices.append(str(error))
         return response

@@ -48,6 +48,7 @@ def chart(panel: model.Chart, results: Results, times: range) -> Dashboard.Chart
         lines=_largest(lines) if is_by_label else lines,
         has_more=len(lines) > MAX_LINES,
         reaches=panel.reaches,
+        has_estimates=model.are_estimates(*panel.lines.values()),
     )
 
 
@@ -119,7 +120,9 @@ def _subject(labels: Mapping[str, str]) -> tuple[str, str]:
 
 def _figure(panel: model.Figure, value: float) -> Dashboard.Figure:
     severity = "" if math.isnan(value) else panel.limits.severity(value)
-    return Dashboard.Figure(title=panel.title, unit=panel.unit, value=value, severity=severity)
+    return Dashboard.Figure(
+        title=panel.title, unit=panel.unit, value=value, severity=severity, is_estimate=model.are_estimates(panel.query)
+    )
 
 
 def _lines(panel: model.Chart, results: Results, times: range) -> Iterator[Dashboard.Line]:

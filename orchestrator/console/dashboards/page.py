@@ -83,7 +83,7 @@ def _problems(choice: Choice, found: Dashboard, findings: Sequence[Finding] | No
 
 
 def _text(figure: Dashboard.Figure) -> str:
-    return unit_of(figure.unit).text(figure.value)
+    return unit_of(figure.unit).reading(figure.value, figure.is_estimate)
 
 
 def _tile(figure: Dashboard.Figure) -> Markup:

@@ -7,9 +7,10 @@ from collections.abc import Callable, Collection, Sequence
 
 from swarm.basics.clock import seconds_of
 from swarm.monitoring.usage import PERIOD
-from swarm.rules.traffic import count, errors, percentile
+from swarm.rules.traffic import client_errors, count, errors, percentile
 from swarm.v1.dashboards_pb2 import Dashboard
 from swarm.v1.monitoring_pb2 import UsageHistory, UsagePoint
+from swarm.v1.traffic_pb2 import Responses
 
 from orchestrator.console.chart import Timeline, chart
 from orchestrator.console.markup import Markup, Region, tag
@@ -81,7 +82,8 @@ def _charts(history: UsageHistory, times: range, has_routes: bool) -> dict[str, 
     responses, usage = set(history.partial_responses), set(history.partial_usage)
     of_routes = {
         "requests": made("Requests", "per-second", responses, all=lambda point: count(point.responses) / PERIOD),
-        "errors": made("Errors (5xx)", "share", responses, all=_error_share),
+        "errors": made("Errors (5xx)", "share", responses, all=_share(errors)),
+        "client-errors": made("Client errors (4xx)", "share", responses, all=_share(client_errors)),
         "latency": made(
             "Latency",
             "seconds",
@@ -90,6 +92,7 @@ def _charts(history: UsageHistory, times: range, has_routes: bool) -> dict[str, 
             p50=lambda point: percentile(point.responses, 0.5),
         ),
     }
+    of_routes["latency"].has_estimates = True
     of_tasks = {
         "cpu": made("CPU (100 % is one core)", "cores", usage, all=lambda point: point.cpu_seconds / PERIOD),
         "memory": made("Memory", "bytes", usage, all=lambda point: point.memory_bytes),
@@ -97,6 +100,5 @@ def _charts(history: UsageHistory, times: range, has_routes: bool) -> dict[str, 
     return of_routes | of_tasks if has_routes else of_tasks
 
 
-def _error_share(point: UsagePoint) -> float | None:
-    requests = count(point.responses)
-    return errors(point.responses) / requests if requests else None
+def _share(part: Callable[[Responses], int]) -> Callable[[UsagePoint], float | None]:
+    return lambda point: part(point.responses) / requests if (requests := count(point.responses)) else None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 
 from swarm.basics.names import STACK_LABEL
-from swarm.rules.traffic import count, errors, percentile, total
+from swarm.rules.traffic import count, errors, latency_text, percentile, total
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.syntax.wording import enum_word
 from swarm.v1 import control_pb2 as control
@@ -14,7 +14,7 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.traffic_pb2 import Traffic
 
 from orchestrator.client.teams import owner_of
-from orchestrator.console.chart import PERCENT, RATE, SECONDS
+from orchestrator.console.chart import PERCENT, RATE
 from orchestrator.console.curve import Curves, axis
 from orchestrator.console.health import BAD, DONE, GOOD, UPDATES, WAIT, Badge, Health, badge_of
 from orchestrator.console.markup import Content, Markup, Page, Region, breakable, join, moment, prose, tag, titled
@@ -125,7 +125,7 @@ def tiles(cluster: Cluster, traffic: Traffic | None) -> Iterator[Markup]:
     requests, latency = count(responses), percentile(responses, 0.95)
     failed = f"{PERCENT.text(errors(responses) / requests)} errors" if requests else "in the last minute"
     yield _tile("Requests", RATE.text(requests / traffic.seconds), failed)
-    yield _tile("Latency", "–" if latency is None else SECONDS.text(latency), "95th percentile")
+    yield _tile("Latency", "–" if latency is None else latency_text(latency), "95th percentile")
 
 
 def _tile(name: Content, value: Content, detail: str) -> Markup:

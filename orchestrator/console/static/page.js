@@ -27,12 +27,14 @@ showLocalTimes(document);
 // All charts show their values for the time at which the user points in one of them. That time stays when they are redrawn.
 const charts = document.getElementById("charts");
 let pointedTime = null; // seconds since 1970
+const pointedTexts = new Map(); // what the user is reading; the times of a long range shift as it is redrawn
 
 function point(event) {
   const plot = event.type === "pointerleave" ? null : event.target.closest("svg");
   const box = plot?.getBoundingClientRect();
   const place = plot && Math.round((plot.viewBox.baseVal.width * (event.clientX - box.left)) / box.width);
   pointedTime = plot && Number(plot.dataset.start) + place * plot.dataset.step;
+  pointedTexts.clear();
   showPointed();
 }
 
@@ -44,8 +46,13 @@ function showPointed() {
     const { start, step, style } = plot.dataset;
     const place = Math.min(width, Math.max(0, Math.round((pointedTime - start) / step)));
     plot.querySelector(".cursor").setAttribute("d", `M${place} 0V${height}`);
-    plot.parentNode.querySelector("figcaption .pointed").textContent = TIME_STYLES[style].format(1000 * (Number(start) + place * step));
-    for (const key of plot.parentNode.querySelectorAll(".keys .pointed")) key.textContent = key.dataset.readings.split("|")[place];
+    for (const shown of plot.parentNode.querySelectorAll(".pointed")) {
+      const { readings } = shown.dataset; // of a line; the caption has the time
+      const name = `${plot.parentNode.id} ${shown.parentNode.firstChild.textContent}`;
+      const fresh = readings?.split("|")[place] ?? TIME_STYLES[style].format(1000 * (Number(start) + place * step));
+      shown.textContent = pointedTexts.get(name) ?? fresh;
+      pointedTexts.set(name, shown.textContent);
+    }
   }
 }
 for (const type of ["pointerdown", "pointermove", "pointerleave"]) charts?.addEventListener(type, point);

@@ -6,6 +6,7 @@ No panel calls a service healthy: that is for the findings, because a crash loop
 
 from __future__ import annotations
 
+from orchestrator.monitoring.panels.counting import MINUTE, STEP, Counter, Window
 from orchestrator.monitoring.panels.model import CRITICAL, WARNING, Chart, Dashboard, Figure, Limits, Table, Unit
 
 MOST_SERIES = 20  # that a query returns for one point in time
@@ -13,7 +14,11 @@ DAY = 86400
 
 _SERVICE, _NODE = 'service=~"$service"', 'instance=~"$node"'
 _DAEMONS = f'{_NODE}, service=""'  # tasks export `process_*` too
-_FAILED = f'swarm_service_tasks_ended_total{{{_SERVICE}, state!="complete"}}'
+_RESPONSES = Counter("swarm_route_responses_total", _SERVICE)
+_LATENCIES = Counter("swarm_route_latency_seconds_bucket", _SERVICE)
+_FAILED_PROBES = Counter("swarm_service_failed_probes_total", _SERVICE)
+# In the stored history, a series without a term begins with what an earlier leader had already reported.
+_FAILED = Counter("swarm_service_tasks_ended_total", f'{_SERVICE}, state!="complete"', from_zero='term!=""')
 # The history that Prometheus has stored may have only the desired number.
 _EXPECTED = (
     f"max by (service) (swarm_service_tasks_expected{{{_SERVICE}}} or swarm_service_tasks_desired{{{_SERVICE}}})"
@@ -48,45 +53,39 @@ def _rate(series: str, by: str = "", window: str = "$__rate_interval") -> str:
     return f"sum by ({by}) (rate({series}[{window}]))"
 
 
-def _increase(series: str, by: str = "") -> str:
-    return f"round(sum by ({by}) (increase({series}[$__range])))"
-
-
-def _quantile(share: float, histogram: str, labels: str, by: str = "le", window: str = "$__rate_interval") -> str:
+def _quantile(share: float, buckets: str) -> str:
     """The comparison drops the NaN that is the quantile of no observations."""
-    return f"histogram_quantile({share}, {_rate(f'{histogram}_bucket{{{labels}}}', by, window)}) >= 0"
+    return f"histogram_quantile({share}, {buckets}) >= 0"
 
 
 # ------------------------------------------------------------------------------------------------------------- requests
 
 
-def _requests(by: str = "", window: str = "$__rate_interval") -> str:
-    return _rate(f"swarm_route_responses_total{{{_SERVICE}}}", by, window)
+def _share(code: str, by: str, window: Window = STEP) -> str:
+    chosen = _RESPONSES.having(f'code="{code}"')
+    return f"{chosen.rate(by, window)} / ({_RESPONSES.rate(by, window)} > 0)"
 
 
-def _errors(by: str = "", window: str = "$__rate_interval") -> str:
-    failed = _rate(f'swarm_route_responses_total{{{_SERVICE}, code="5xx"}}', by, window)
-    return f"{failed} / ({_requests(by, window)} > 0)"
-
-
-def _latency(share: float, by: str = "le", window: str = "$__rate_interval") -> str:
-    return _quantile(share, "swarm_route_latency_seconds", _SERVICE, by, window)
+def _latency(share: float, by: str = "le", window: Window = STEP) -> str:
+    return _quantile(share, _LATENCIES.rate(by, window))
 
 
 def _request_figures(by: str = "") -> tuple[Figure, ...]:
     return (
-        Figure("Requests", Unit.PER_SECOND, _requests(by, "1m")),
-        Figure("Errors (5xx)", Unit.SHARE, _errors(by, "1m"), _ERROR_LIMITS),
-        Figure("Latency (p95)", Unit.SECONDS, _latency(0.95, f"{by}, le" if by else "le", "1m"), _LATENCY_LIMITS),
+        Figure("Requests", Unit.PER_SECOND, _RESPONSES.rate(by, MINUTE)),
+        Figure("Errors (5xx)", Unit.SHARE, _share("5xx", by, MINUTE), _ERROR_LIMITS),
+        Figure("Client errors (4xx)", Unit.SHARE, _share("4xx", by, MINUTE)),
+        Figure("Latency (p95)", Unit.SECONDS, _latency(0.95, f"{by}, le" if by else "le", MINUTE), _LATENCY_LIMITS),
     )
 
 
 def _request_charts(by: str) -> tuple[Chart, ...]:
     line = f"{{{{{by}}}}}"
     return _from(
-        f"swarm_route_responses_total{{{_SERVICE}}}",
-        Chart("Requests", Unit.PER_SECOND, {line: _top(_requests(by))}),
-        Chart("Errors (5xx)", Unit.SHARE, {line: _top(_errors(by))}, _ERROR_LIMITS),
+        _RESPONSES.series(),
+        Chart("Requests", Unit.PER_SECOND, {line: _top(_RESPONSES.rate(by))}),
+        Chart("Errors (5xx)", Unit.SHARE, {line: _top(_share("5xx", by))}, _ERROR_LIMITS),
+        Chart("Client errors (4xx)", Unit.SHARE, {line: _top(_share("4xx", by))}),
         Chart("Latency", Unit.SECONDS, {"p95": _latency(0.95), "p50": _latency(0.5)}, _LATENCY_LIMITS),
     )
 
@@ -95,18 +94,19 @@ def _request_charts(by: str) -> tuple[Chart, ...]:
 
 _TASK_FIGURES = (
     Figure("Missing tasks", Unit.COUNT, f"sum({_MISSING})", _NONE_WANTED),
-    Figure("Failed tasks", Unit.COUNT, _increase(_FAILED), _FEW_WANTED),
+    Figure("Failed tasks", Unit.COUNT, _FAILED.total(), _FEW_WANTED),
 )
 _OUT_OF_MEMORY = Figure(
-    "Out of memory", Unit.COUNT, _increase(f"swarm_service_oom_kills_total{{{_SERVICE}}}"), _FEW_WANTED
+    "Out of memory", Unit.COUNT, Counter("swarm_service_oom_kills_total", _SERVICE).total(), _FEW_WANTED
 )
 _TASK_CHARTS = (
     Chart("Tasks", Unit.COUNT, {"expected": f"sum({_EXPECTED})", "up": f"sum({_HEALTHY})"}),
-    Chart("Failed tasks", Unit.PER_MINUTE, {"{{service}}": _top(f"60 * {_rate(_FAILED, 'service')}")}),
+    Chart("Failed tasks", Unit.PER_MINUTE, {"{{service}}": _top(f"60 * {_FAILED.rate('service')}")}),
     Chart(
         "Failed health checks",
         Unit.PER_MINUTE,
-        {"{{service}}": _top(f"60 * {_rate(f'swarm_service_failed_probes_total{{{_SERVICE}}}', 'service')}")},
+        {"{{service}}": _top(f"60 * {_FAILED_PROBES.rate('service')}")},
+        source=_FAILED_PROBES.series(),
     ),
 )
 
@@ -157,7 +157,7 @@ _SERVICES = Table(
     (
         Figure("Tasks", Unit.COUNT, _EXPECTED),
         Figure("Missing", Unit.COUNT, _MISSING, _NONE_WANTED),
-        Figure("Failed", Unit.COUNT, _increase(_FAILED, "service"), _FEW_WANTED),
+        Figure("Failed", Unit.COUNT, _FAILED.total("service"), _FEW_WANTED),
         *_request_figures("service"),
         Figure("CPU", Unit.CORES, _cpu(_SERVICE, "service", "1m")),
         Figure("Memory", Unit.BYTES, _memory(_SERVICE, "service")),
@@ -217,7 +217,10 @@ SWARM = Dashboard(
             Chart(
                 "Time until a task runs",
                 Unit.SECONDS,
-                {f"p{n}": _quantile(n / 100, "swarm_task_scheduling_seconds", 'step="running"') for n in (95, 50)},
+                {
+                    f"p{n}": _quantile(n / 100, _rate('swarm_task_scheduling_seconds_bucket{step="running"}', "le"))
+                    for n in (95, 50)
+                },
             ),
             Chart("Elections", Unit.COUNT, {"elections": "max(changes(swarm_raft_term[$__rate_interval]))"}),
         ),
@@ -249,7 +252,7 @@ NODE = Dashboard(
             Chart(
                 "Time until a task runs",
                 Unit.SECONDS,
-                {"p95": _quantile(0.95, "swarm_agent_task_start_seconds", _NODE)},
+                {"p95": _quantile(0.95, _rate(f"swarm_agent_task_start_seconds_bucket{{{_NODE}}}", "le"))},
             ),
         ),
     },
@@ -271,9 +274,10 @@ REQUESTS = Dashboard(  # only in Grafana
     _request_figures(),
     {
         "Routes": _request_charts("route"),
-        "Details": (
-            Chart("Requests by status class", Unit.PER_SECOND, {"{{code}}": _requests("code")}),
-            Chart("Requests by proxy", Unit.PER_SECOND, {"{{instance}}": _top(_requests("instance"))}),
+        "Details": _from(
+            _RESPONSES.series(),
+            Chart("Requests by status class", Unit.PER_SECOND, {"{{code}}": _RESPONSES.rate("code")}),
+            Chart("Requests by proxy", Unit.PER_SECOND, {"{{instance}}": _top(_RESPONSES.rate("instance"))}),
             Chart("Latency (p95)", Unit.SECONDS, {"{{route}}": _top(_latency(0.95, "route, le"))}, _LATENCY_LIMITS),
         ),
     },

@@ -18,6 +18,7 @@ from typing import NamedTuple
 WARNING, CRITICAL = "warning", "critical"
 ANY = ".+"
 SCRAPE = 15  # seconds between two scrapes
+SETTLING = 10  # seconds that a scrape may take. Its samples have the time at which it began
 LEAST_WINDOW = 60  # seconds; four scrapes
 WINDOW_OVERLAP = 30  # seconds; two scrapes, so that no change falls between two windows
 
@@ -104,6 +105,11 @@ def _are_filtered(queries: Iterable[str]) -> bool:
     return all("$service" in query for query in queries)
 
 
+def are_estimates(*queries: str) -> bool:
+    """Whether the values are known only as closely as the buckets of a histogram lie."""
+    return any("histogram_quantile(" in query for query in queries)
+
+
 def label_of(line: str) -> str:
     """The label that names the lines of a query. Empty if the name is fixed."""
     return line[2:-2] if line.startswith("{{") else ""
@@ -138,4 +144,5 @@ def filled(query: str, *, service: str, node: str, seconds: int, step: int) -> s
         node=quoted(node)[1:-1],
         __range=f"{seconds}s",
         __rate_interval=f"{window_of(step)}s",
+        __rate_interval_ms=1000 * window_of(step),
     )

@@ -118,9 +118,10 @@ TASKS_SERVING = _cluster.gauge(
 )
 TASKS_ENDED = _cluster.counter(
     "swarm_service_tasks_ended",
-    "Tasks that exited by themselves: complete, failed or rejected. Each was restarted if the restart policy allows it.",
+    "Tasks that exited by themselves in this leader's term: complete, failed or rejected.",
     *SERVICE,
     "state",
+    "term",
 )
 JOB_FAILED = _cluster.gauge(
     "swarm_service_job_failed", "1 if the job's last finished run failed, 0 if it completed.", *SERVICE

@@ -23,6 +23,11 @@ def errors(responses: Responses) -> int:
     return responses.classes.get(5, 0)
 
 
+def client_errors(responses: Responses) -> int:
+    """The responses with a status from 400 to 499."""
+    return responses.classes.get(4, 0)
+
+
 def add(into: Responses, more: Responses) -> None:
     for digit, number in more.classes.items():
         into.classes[digit] += number
@@ -63,19 +68,32 @@ def percentile(responses: Responses, share: float) -> float | None:
     return None
 
 
-def latency_text(seconds: float) -> str:
-    return f"{seconds:.1f} s" if seconds >= 1 else f"{max(1, round(seconds * 1000))} ms"
+def roughly(quantile: float) -> float:
+    """With one digit. A bucket may end at more than twice its start, and nothing says where in it the values lie."""
+    return float(f"{quantile:.1g}")
+
+
+def latency_text(percentile: float) -> str:
+    seconds = roughly(percentile)
+    return f"~{seconds:g} s" if seconds >= 1 else f"~{seconds * 1000:g} ms"
+
+
+def percent_text(part: int, whole: int) -> str:
+    """A part that exists is never 0 %."""
+    percent = 100 * part / whole
+    return "<0.1 %" if 0 < percent < 0.1 else f"{round(percent, 1):g} %"
 
 
 def summary(responses: Responses, seconds: float) -> str:
-    """Rate, errors and latency for users: `12/s, 0.4 % 5xx, p95 23 ms`."""
+    """Rate, errors and latency for users: `12/s, 3 % 4xx, 0.4 % 5xx, p95 ~20 ms`."""
     number = count(responses)
     if not number:
         return "no requests"
     rate = number / max(seconds, 1.0)
     parts = [
         f"{rate:.0f}/s" if rate >= 10 else f"{rate:.2g}/s",
-        f"{round(100 * errors(responses) / number, 1):g} % 5xx",
+        f"{percent_text(client_errors(responses), number)} 4xx",
+        f"{percent_text(errors(responses), number)} 5xx",
     ]
     if (latency := percentile(responses, 0.95)) is not None:
         parts.append(f"p95 {latency_text(latency)}")

@@ -20,6 +20,7 @@ from swarm.v1.monitoring_pb2_grpc import NodeUsageServicer, add_NodeUsageService
 from orchestrator.api.dashboards import prometheus as through_agents
 from orchestrator.api.dashboards.reading import read_dashboard
 from orchestrator.core.store import Snapshot
+from orchestrator.monitoring.panels.model import SETTLING
 from orchestrator.monitoring.settings import Yaml, as_yaml
 from tests.integration.agent.proxy.support import reserved_port
 from tests.integration.orchestrator.monitoring.test_rules import promtool
@@ -75,7 +76,7 @@ class Agent(NodeUsageServicer):
         self, type_: str, name: str = "", seconds: int = 600, caller: Peer = LOCAL_PEER, **more: Any
     ) -> Dashboard:
         request = DashboardRequest(type=type_, name=name, seconds=seconds, **more)
-        return await read_dashboard(self._state, self.through, caller, request, self._server.now)
+        return await read_dashboard(self._state, self.through, caller, request, self._server.now + SETTLING)
 
 
 @asynccontextmanager

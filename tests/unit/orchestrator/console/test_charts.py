@@ -43,7 +43,7 @@ def test_an_axis_of_hours_has_round_labels() -> None:
 def test_charts_have_axes_units_and_gaps() -> None:
     shop, history = summary("shop", 1, 1), UsageHistory()
     shop.service.spec.routes.add(domain="shop.test")
-    responses = Responses(classes={2: 540, 5: 60}, latency={25: 600})
+    responses = Responses(classes={2: 516, 4: 24, 5: 60}, latency={25: 600})
     for minutes_ago in (99, 5, 2, 1):
         at = 60 * (int(NOW) // 60 - minutes_ago)
         history.points.add(at=at, responses=responses, cpu_seconds=90, memory_bytes=1_200_000_000)
@@ -51,7 +51,8 @@ def test_charts_have_axes_units_and_gaps() -> None:
     assert [words_in(html).replace(" 21:58 22:03 22:08 22:13", ":") for html in charts.values()] == [
         "Requests 10/s 7.5/s 5/s 2.5/s 0/s: all 10/s",
         "Errors (5xx) 10 % 7.5 % 5 % 2.5 % 0 %: all 10 %",
-        "Latency 30 ms 20 ms 10 ms 0 ms: p95 24.2 ms p50 17.5 ms",
+        "Client errors (4xx) 4 % 3 % 2 % 1 % 0 %: all 4 %",
+        "Latency 30 ms 20 ms 10 ms 0 ms: p95 ~20 ms p50 ~20 ms",
         "CPU (100 % is one core) 150 % 100 % 50 % 0 %: all 150 %",
         "Memory 1.5 GB 1 GB 0.5 GB 0 GB: all 1.2 GB",
     ]

@@ -247,9 +247,12 @@ def test_routes_are_shown_with_their_requests() -> None:
     counted = {"shop": ServiceTraffic(routes={"shop.test": responses})}
     traffic = Traffic(services=counted, seconds=60, missing=['node "<i>" does not answer'])
     front = overview(cluster(services=[shop]), "", traffic).html()
-    assert "shop.test, *.shop.test/&lt;b&gt; · 10/s, 10 % 5xx, p95 24 ms" in words_in(front)
+    assert "shop.test, *.shop.test/&lt;b&gt; · 10/s, 0 % 4xx, 10 % 5xx, p95 ~20 ms" in words_in(front)
     page = service_page(ServiceDetails(NOW, shop), traffic).html()
-    assert "Route shop.test · 10/s, 10 % 5xx, p95 24 ms Route *.shop.test/&lt;b&gt; · no requests" in words_in(page)
+    assert (
+        "Route shop.test · 10/s, 0 % 4xx, 10 % 5xx, p95 ~20 ms Route *.shop.test/&lt;b&gt; · no requests"
+        in words_in(page)
+    )
     assert "&lt;i&gt;" in page and 'href="https://shop.test"' in page
     assert "no requests" not in service_page(ServiceDetails(NOW, shop), None).html(), "nothing is known"
     assert "Healthy" in page

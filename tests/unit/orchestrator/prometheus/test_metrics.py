@@ -116,7 +116,7 @@ async def test_a_service_and_its_predecessor_of_the_same_name_are_one_line() -> 
 
 async def test_what_happens_to_tasks_is_counted_once() -> None:
     world = await cluster(1)
-    counters = TaskCounters()
+    counters, term = TaskCounters(), world.log.leadership().term
     await world.commit(Create(service("web", BACK)))
     _, watch = world.store.watch()
 
@@ -125,7 +125,7 @@ async def test_what_happens_to_tasks_is_counted_once() -> None:
         await world.commit(*changes)
         events = watch.take()
         assert events is not None and events.changes is not None
-        counters.observe(events.changes)
+        counters.observe(events.changes, term)
 
     await step(Create(task("t1", "n1", state=types.TASK_STATE_ASSIGNED)))
     for state in (types.TASK_STATE_PREPARING, types.TASK_STATE_RUNNING):
@@ -140,9 +140,11 @@ async def test_what_happens_to_tasks_is_counted_once() -> None:
     assert round(found['swarm_task_scheduling_seconds_sum{step="running"}'], 3) == 0.6
     assert round(found['swarm_task_state_seconds_sum{state="preparing"}'], 3) == 0.4
     ended = 'swarm_service_tasks_ended_total{service="web",stack="",state="'
-    assert [found[f'{ended}{state}"}}'] for state in ("complete", "failed", "rejected")] == [0, 1, 1]
+    assert [found[f'{ended}{state}",term="{term}"}}'] for state in ("complete", "failed", "rejected")] == [0, 1, 1]
     await step(Remove(kinds.SERVICE, "web"))
-    assert not counters.ended
+    assert not counters.ended_in(term)
+    await step(Create(service("web", BACK)), Create(task("t3", "n1", state=types.TASK_STATE_FAILED)))
+    assert counters.ended_in(term) and not counters.ended_in(term + 1)
 
 
 async def test_tasks_that_the_log_repeats_are_not_counted_again() -> None:
@@ -158,10 +160,10 @@ async def test_tasks_that_the_log_repeats_are_not_counted_again() -> None:
     await world.commit(Create(task("t2", "n1", state=types.TASK_STATE_ASSIGNED)))
     events = watch.take()
     assert events is not None and events.changes is not None
-    counters = TaskCounters(since=started)
-    counters.observe(events.changes)
+    counters, term = TaskCounters(since=started), 1
+    counters.observe(events.changes, term)
     assert [counters.steps[step].buckets()[-1][1] for step in ("assigned", "running")] == [1, 0]
-    assert not counters.ended
+    assert not counters.ended_in(term)
 
 
 async def test_the_newest_certificate_of_a_name_counts() -> None:

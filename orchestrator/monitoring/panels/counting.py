@@ -1,0 +1,59 @@
+"""Queries that count events exactly, from the counters of the swarm's daemons. Pure.
+
+Prometheus's `rate()` and `increase()` estimate. They miss the first value of a series, which may be all that a new domain has.
+They also stretch what they see to the whole window, so a burst reads up to a third too high. These queries subtract a
+counter's value at the start of the window from that at its end. A series that began in between starts at 0.
+Only if a counter was reset, or scrapes are missing, does the estimate remain.
+
+That is right only for counters whose series begin at 0. An exporter's series may return with its old value after a pause.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+_TARGET = "on (job, instance)"
+_STARTED, _UP = 'process_start_time_seconds{service=""}', 'up{service=""}'  # tasks have these series too
+
+
+class Window(NamedTuple):
+    duration: str
+    seconds: str
+
+
+MINUTE = Window("1m", "60")
+STEP = Window("$__rate_interval", "($__rate_interval_ms / 1000)")  # of a chart
+
+
+class Counter(NamedTuple):
+    """`from_zero` has further labels, which select the series that begin at 0."""
+
+    name: str
+    labels: str
+    from_zero: str = ""
+
+    def series(self, more: str = "") -> str:
+        return f"{self.name}{{{self.labels}{more and ', '}{more}}}"
+
+    def having(self, labels: str) -> Counter:
+        return self._replace(labels=f"{self.labels}, {labels}")
+
+    def rate(self, by: str, window: Window = STEP) -> str:
+        """The events a second. Only the estimate reads all samples, so a chart of weeks stays quick."""
+        now, ago = self.series(), f"offset {window.duration}"
+        before = f"({now} {ago} or 0 * {self.series(self.from_zero)})"
+        exact = f"{now} - {before} >= 0 and {_TARGET} {_STARTED} == {_STARTED} {ago}"
+        return f"(sum by ({by}) ({exact} or increase({now}[{window.duration}])) / {window.seconds})"
+
+    def total(self, by: str = "") -> str:
+        """The events in the dashboard's range, which may begin before the first scrape."""
+        series, fresh = self.series(), self.series(self.from_zero)
+        last = f"last_over_time({series}[$__range])"
+        scrapes = f"max by (job, instance) (sum_over_time({_UP}[$__range]))"
+        began_later = (
+            f"last_over_time({fresh}[$__range]) and {_TARGET} {_UP} offset $__range == 1"
+            f" or {fresh} and count_over_time({fresh}[$__range]) < {_TARGET} group_left () {scrapes}"
+        )
+        before = f"({series} offset $__range or 0 * ({began_later}) or min_over_time({series}[$__range]))"
+        exact = f"{last} - {before} >= 0 unless resets({series}[$__range]) > 0"
+        return f"round(sum by ({by}) ({exact} or increase({series}[$__range])))"
