@@ -153,7 +153,7 @@ class Daemon:
         self._usage = UsageRecorder(
             self._running_tasks,
             runtime.stats,
-            self._meter.take_responses,
+            self._meter,
             lambda: host_usage(options.state),
             clock,
             file=options.state / "usage-history",

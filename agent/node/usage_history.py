@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import Protocol
 
 from google.protobuf.message import DecodeError
 from swarm.basics.clock import Clock
@@ -30,24 +31,31 @@ log = logging.getLogger(__name__)
 HOUR = 3600
 
 
-class UsageRecorder:
-    """`running` returns the service ids of the running tasks, by task id.
+class Meter(Protocol):
+    """What the recorder needs of `agent.proxy.traffic.meter.Meter`."""
 
-    `take_responses` returns the responses since its last call, by service id."""
+    async def take_responses(self) -> Mapping[str, Responses]: ...
+
+    def proxies(self) -> int: ...
+
+
+class UsageRecorder:
+    """`running` returns the service ids of the running tasks, by task id."""
 
     def __init__(
         self,
         running: Callable[[], Mapping[str, str]],
         stats: Callable[[str], Awaitable[ContainerStats]],
-        take_responses: Callable[[], Awaitable[Mapping[str, Responses]]],
+        meter: Meter,
         host: Callable[[], HostUsage],
         clock: Clock,
         *,
         file: Path,
     ) -> None:
-        self._running, self._stats, self._take_responses, self._clock = running, stats, take_responses, clock
+        self._running, self._stats, self._meter, self._clock = running, stats, meter, clock
         self._host, self._file = host, file
         self._cpu_seconds: dict[str, float] = {}  # by task id or WHOLE_HOST, at the last sample
+        self._proxies = 0  # at the last sample
         # By hour and service id. A serialized point takes about 20 bytes, and a message many times as much.
         self._hours: dict[int, dict[str, bytes]] = _load(file)
         self._saved_hour: int | None = None  # in which the file was last written whole
@@ -72,6 +80,7 @@ class UsageRecorder:
         return UsageHistory(
             points=[points[at] for at in sorted(points) if at + PERIOD > since],
             unrecorded=[at for at in kept_minutes(self._clock.wall()) if at not in recorded],
+            proxies={at: point.proxies for at, point in recorded.items() if point.HasField("proxies")},
         )
 
     def _points(self, service_id: str) -> dict[int, UsagePoint]:
@@ -86,14 +95,16 @@ class UsageRecorder:
     async def _sample(self) -> Mapping[str, UsagePoint]:
         """The usage since the last sample, by service id."""
         points: dict[str, UsagePoint] = defaultdict(UsagePoint)
-        for service_id, responses in (await self._take_responses()).items():
+        for service_id, responses in (await self._meter.take_responses()).items():
             points[service_id].responses.CopyFrom(responses)
         before, self._cpu_seconds = self._cpu_seconds, {}
+        proxies_before, self._proxies = self._proxies, self._meter.proxies()
         with suppress(OSError):
             host = self._host()
             self._cpu_seconds[WHOLE_HOST] = host.cpu_seconds
             cpu_seconds = max(0.0, host.cpu_seconds - before.get(WHOLE_HOST, host.cpu_seconds))
             points[WHOLE_HOST] = UsagePoint(cpu_seconds=cpu_seconds, memory_bytes=host.memory_bytes)
+            points[WHOLE_HOST].proxies = max(proxies_before, self._proxies)
         for task_id, service_id in self._running().items():
             try:
                 stats = await self._stats(task_id)

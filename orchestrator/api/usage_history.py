@@ -26,11 +26,11 @@ TIMEOUT = 3.0  # seconds for one node
 SAMPLING = 5.0  # seconds after the end of a period in which only some nodes may have its point
 REMOVED = ""  # stands for the id of a node that was removed, and whose history is gone
 
-Unrecorded = Mapping[str, Collection[int]]  # the minutes that each node lacks, by the ids of those that answered
+Histories = Mapping[str, UsageHistory]  # by the ids of the nodes that answered
 
 
 class _Part(NamedTuple):
-    """A time in which a node may have added to a sum."""
+    """A time in which a task on a node may have added to a sum."""
 
     node_id: str
     begin: float
@@ -41,11 +41,13 @@ async def read_usage(
     snapshot: Snapshot, agents: AgentReader, service: types.Service, seconds: float, now: float
 ) -> UsageHistory:
     """Asks the proxies, and the nodes of the service's tasks, also of finished ones."""
-    of_tasks, of_proxies = list(_parts_of_tasks(snapshot, service)), list(_parts_of_proxies(snapshot, service))
-    nodes = filter(None, map(snapshot.nodes.get, {part.node_id for part in (*of_tasks, *of_proxies)}))
-    history, unrecorded = await _read(nodes, agents, UsageHistoryRequest(service_id=service.id, seconds=seconds), now)
-    history.partial_usage.extend(await asyncio.to_thread(_partial, of_tasks, unrecorded, now))
-    history.partial_responses.extend(await asyncio.to_thread(_partial, of_proxies, unrecorded, now))
+    parts = list(_parts_of_tasks(snapshot, service))
+    proxies = {node.id for node in proxy_nodes(snapshot) if service.spec.routes}
+    nodes = filter(None, map(snapshot.nodes.get, proxies.union(part.node_id for part in parts)))
+    history, histories = await _read(nodes, agents, UsageHistoryRequest(service_id=service.id, seconds=seconds), now)
+    history.partial_usage.extend(await asyncio.to_thread(_lacking_a_task, parts, histories, now))
+    if proxies:
+        history.partial_responses.extend(await asyncio.to_thread(_lacking_a_proxy, proxies, histories, now))
     return history
 
 
@@ -56,7 +58,7 @@ async def read_node_usage(node: types.Node, agents: AgentReader, seconds: float,
 
 async def _read(
     nodes: Iterable[types.Node], agents: AgentReader, asked: UsageHistoryRequest, now: float
-) -> tuple[UsageHistory, Unrecorded]:
+) -> tuple[UsageHistory, Histories]:
     responses, missing = await agents.read(reads.USAGE_HISTORY, ((node, asked) for node in nodes), TIMEOUT)
     histories = {}
     for node, response in responses:
@@ -65,13 +67,23 @@ async def _read(
         else:
             histories[node.id] = response
     points = (point for each in histories.values() for point in each.points if point.at + PERIOD + SAMPLING <= now)
-    history = UsageHistory(points=await asyncio.to_thread(summed, points), missing=missing)
-    return history, {node_id: each.unrecorded for node_id, each in histories.items()}
+    return UsageHistory(points=await asyncio.to_thread(summed, points), missing=missing), histories
 
 
-def _partial(parts: Iterable[_Part], unrecorded: Unrecorded, now: float) -> list[int]:
-    """The minutes that lack one of the parts."""
-    minutes = kept_minutes(now)
+def _lacking_a_proxy(proxies: Collection[str], histories: Histories, now: float) -> list[int]:
+    """The minutes that fewer proxies have reported than there were. Those that were lost, removed or demoted since do not.
+
+    Each proxy has recorded how many there were. For a minute without that number, today's `proxies` stand in."""
+    counts: dict[int, list[int]] = {at: [] for at in kept_minutes(now)}
+    for node_id, history in histories.items():
+        for at in counts.keys() - history.unrecorded:
+            if count := history.proxies.get(at, len(proxies) if node_id in proxies else 0):
+                counts[at].append(count)
+    return [at for at, reported in counts.items() if len(reported) < max(reported, default=1)]
+
+
+def _lacking_a_task(parts: Iterable[_Part], histories: Histories, now: float) -> list[int]:
+    minutes, unrecorded = kept_minutes(now), {node_id: each.unrecorded for node_id, each in histories.items()}
     return sorted(
         {at for node_id, begin, end in parts for at in unrecorded.get(node_id, minutes) if begin - PERIOD < at < end}
     )
@@ -89,14 +101,6 @@ def _parts_of_tasks(snapshot: Snapshot, service: types.Service) -> Iterator[_Par
     created, removed = seconds_of(service.meta.created_at), _lost_at(snapshot, REMOVED)
     if created < removed:
         yield _Part(REMOVED, created, min(removed, replaced_by))
-
-
-def _parts_of_proxies(snapshot: Snapshot, service: types.Service) -> Iterator[_Part]:
-    if service.spec.routes:
-        for node in proxy_nodes(snapshot):
-            yield _Part(node.id, seconds_of(node.meta.created_at), _lost_at(snapshot, node.id))
-        if (created := seconds_of(service.meta.created_at)) < (removed := _lost_at(snapshot, REMOVED)):
-            yield _Part(REMOVED, created, removed)  # it may have been a proxy
 
 
 def _lost_at(snapshot: Snapshot, node_id: str) -> float:

@@ -111,6 +111,10 @@ class Meter:
         taken, self._untaken = self._untaken, {}
         return taken
 
+    def proxies(self) -> int:
+        """How many proxies share the requests, this one included. 0 if this node counts none."""
+        return 0 if self._proxy.snapshot is None else max(1, self._proxy.snapshot.settings.proxies)
+
     async def add_metrics(self, page: Page) -> None:
         """Adds the totals of the routes that exist."""
         await self.read(MAX_AGE)

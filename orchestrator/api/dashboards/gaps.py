@@ -2,6 +2,8 @@
 
 A rate over a window with missing scrapes is too low, and so is a sum that lacks a host. Scrapes are missing if a host is lost,
 or if Prometheus itself did not run. Once the series of a lost host have left the window, the other hosts have the whole sum.
+
+Counts are also lost when an agent restarts, and before a task's first scrape and after its last.
 """
 
 from __future__ import annotations
@@ -13,9 +15,11 @@ from typing import Any
 from orchestrator.monitoring.panels import model
 
 ENOUGH = 0.9  # the share of a window's scrapes that must have succeeded
-_UP = 'up{job="swarm-agent", service=""}[$__rate_interval]'
-_SCRAPES = f"max(count_over_time({_UP}))"
-_LOST = f"avg_over_time({_UP}) < {ENOUGH}"
+UNSEEN = 2 * model.SCRAPE  # seconds of counts that a start or a stop may cost
+_AGENTS = '{job="swarm-agent", service=""}[$__rate_interval]'
+_SCRAPES = f"max(count_over_time(up{_AGENTS}))"
+_TOO_MUCH = f"* {1000 * UNSEEN} / $__rate_interval_ms > 1 - {ENOUGH}"  # follows a number of starts and stops
+_LOST = f"avg_over_time(up{_AGENTS}) < {ENOUGH} or changes(process_start_time_seconds{_AGENTS}) {_TOO_MUCH}"
 
 Series = Mapping[str, Any]  # has `metric`, and `value` or `values`
 Results = Mapping[str, Sequence[Series]]  # by query; lacks the queries that failed
@@ -25,14 +29,14 @@ def queries(chart: model.Chart) -> Iterator[str]:
     """Those whose results `partial_times` needs."""
     if chart.source:
         yield _SCRAPES
-        yield from (_of_lost_hosts(chart, model.label_of(line)) for line in chart.lines)
+        yield from (query for line in chart.lines for query in _of_losses(chart, model.label_of(line)))
 
 
 def partial_times(chart: model.Chart, label: str, value: str, results: Results) -> set[int]:
     """Of the line in which `label` has this value. Without a label, of a line that adds up all series."""
     if not chart.source:
         return set()
-    lost = results.get(_of_lost_hosts(chart, label), ())
+    lost = (each for query in _of_losses(chart, label) for each in results.get(query, ()))
     times = {int(at) for each in lost if each["metric"].get(label, value) == value for at, _ in each["values"]}
     for each in results.get(_SCRAPES, ()):
         usual = median_low(float(count) for _, count in each["values"])
@@ -40,7 +44,17 @@ def partial_times(chart: model.Chart, label: str, value: str, results: Results) 
     return times
 
 
-def _of_lost_hosts(chart: model.Chart, label: str) -> str:
+def _of_losses(chart: model.Chart, label: str) -> Iterator[str]:
     lost = f'label_replace({_LOST}, "{chart.host_label}", "$1", "instance", "(.*)")'
     series = f"last_over_time({chart.source}[$__rate_interval]) and on ({chart.host_label}) {lost}"
-    return f"group by ({model.grouping(label)}) ({series})"
+    yield f"group by ({model.grouping(label)}) ({series})"
+    if chart.tasks:
+        yield _of_changing_tasks(*chart.tasks, by="task" if label == "task" else "")
+
+
+def _of_changing_tasks(targets: str, containers: str, by: str) -> str:
+    """Prometheus knows a task's container earlier than its target."""
+    seen = " or ".join(f"last_over_time({each}[$__rate_interval])" for each in (targets, containers))
+    ran = f"group by (task, task_id) ({seen})"
+    changing = f"{ran} unless on (task_id) ({targets} and {targets} offset $__rate_interval)"
+    return f"count by ({by}) ({changing}) / count by ({by}) ({ran}) {_TOO_MUCH}"

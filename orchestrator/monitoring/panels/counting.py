@@ -3,7 +3,7 @@
 Prometheus's `rate()` and `increase()` estimate. They miss the first value of a series, which may be all that a new domain has.
 They also stretch what they see to the whole window, so a burst reads up to a third too high. These queries subtract a
 counter's value at the start of the window from that at its end. A series that began in between starts at 0.
-Only if a counter was reset, or scrapes are missing, does the estimate remain.
+Only if a counter was reset, or a scrape at either end has failed, does the estimate remain.
 
 That is right only for counters whose series begin at 0. An exporter's series may return with its old value after a pause.
 """
@@ -14,15 +14,7 @@ from typing import NamedTuple
 
 _TARGET = "on (job, instance)"
 _STARTED, _UP = 'process_start_time_seconds{service=""}', 'up{service=""}'  # tasks have these series too
-
-
-class Window(NamedTuple):
-    duration: str
-    seconds: str
-
-
-MINUTE = Window("1m", "60")
-STEP = Window("$__rate_interval", "($__rate_interval_ms / 1000)")  # of a chart
+MINUTE, STEP = "1m", "$__rate_interval"  # the windows of a figure and of a chart
 
 
 class Counter(NamedTuple):
@@ -38,12 +30,14 @@ class Counter(NamedTuple):
     def having(self, labels: str) -> Counter:
         return self._replace(labels=f"{self.labels}, {labels}")
 
-    def rate(self, by: str, window: Window = STEP) -> str:
+    def rate(self, by: str, window: str = STEP) -> str:
         """The events a second. Only the estimate reads all samples, so a chart of weeks stays quick."""
-        now, ago = self.series(), f"offset {window.duration}"
+        now, ago = self.series(), f"offset {window}"
         before = f"({now} {ago} or 0 * {self.series(self.from_zero)})"
-        exact = f"{now} - {before} >= 0 and {_TARGET} {_STARTED} == {_STARTED} {ago}"
-        return f"(sum by ({by}) ({exact} or increase({now}[{window.duration}])) / {window.seconds})"
+        is_same_process = f"{_STARTED} == {_STARTED} {ago}"
+        seconds = f"max by (job, instance) (timestamp({_STARTED}) - timestamp({_STARTED} {ago}) and {is_same_process})"
+        exact = f"({now} - {before}) / {_TARGET} group_left () {seconds} >= 0"
+        return f"sum by ({by}) ({exact} or rate({now}[{window}]))"
 
     def total(self, by: str = "") -> str:
         """The events in the dashboard's range, which may begin before the first scrape."""

@@ -6,7 +6,7 @@ No panel calls a service healthy: that is for the findings, because a crash loop
 
 from __future__ import annotations
 
-from orchestrator.monitoring.panels.counting import MINUTE, STEP, Counter, Window
+from orchestrator.monitoring.panels.counting import MINUTE, STEP, Counter
 from orchestrator.monitoring.panels.model import CRITICAL, WARNING, Chart, Dashboard, Figure, Limits, Table, Unit
 
 MOST_SERIES = 20  # that a query returns for one point in time
@@ -49,7 +49,7 @@ def _top(query: str) -> str:
     return f"topk({MOST_SERIES}, {query})"
 
 
-def _rate(series: str, by: str = "", window: str = "$__rate_interval") -> str:
+def _rate(series: str, by: str = "", window: str = STEP) -> str:
     return f"sum by ({by}) (rate({series}[{window}]))"
 
 
@@ -61,12 +61,12 @@ def _quantile(share: float, buckets: str) -> str:
 # ------------------------------------------------------------------------------------------------------------- requests
 
 
-def _share(code: str, by: str, window: Window = STEP) -> str:
+def _share(code: str, by: str, window: str = STEP) -> str:
     chosen = _RESPONSES.having(f'code="{code}"')
     return f"{chosen.rate(by, window)} / ({_RESPONSES.rate(by, window)} > 0)"
 
 
-def _latency(share: float, by: str = "le", window: Window = STEP) -> str:
+def _latency(share: float, by: str = "le", window: str = STEP) -> str:
     return _quantile(share, _LATENCIES.rate(by, window))
 
 
@@ -111,7 +111,7 @@ _TASK_CHARTS = (
 )
 
 
-def _cpu(labels: str, by: str, window: str = "$__rate_interval") -> str:
+def _cpu(labels: str, by: str, window: str = STEP) -> str:
     return _rate(f"swarm_container_cpu_seconds_total{{{labels}}}", by, window)
 
 
@@ -159,7 +159,7 @@ _SERVICES = Table(
         Figure("Missing", Unit.COUNT, _MISSING, _NONE_WANTED),
         Figure("Failed", Unit.COUNT, _FAILED.total("service"), _FEW_WANTED),
         *_request_figures("service"),
-        Figure("CPU", Unit.CORES, _cpu(_SERVICE, "service", "1m")),
+        Figure("CPU", Unit.CORES, _cpu(_SERVICE, "service", MINUTE)),
         Figure("Memory", Unit.BYTES, _memory(_SERVICE, "service")),
     ),
 )
@@ -180,11 +180,11 @@ _HOST_CHARTS = tuple(
     Chart(
         title, Unit.SHARE, {"{{instance}}": _top(query)}, _HOST_LIMITS, reaches=1, source=f"swarm_host_cpus{{{_NODE}}}"
     )
-    for title, query in _host_shares("$__rate_interval").items()
+    for title, query in _host_shares(STEP).items()
 )
 _HOST_FIGURES = (
     Figure("Running tasks", Unit.COUNT, f'sum by (instance) (swarm_agent_tasks{{{_NODE}, state="running"}})'),
-    *(Figure(title, Unit.SHARE, query, _HOST_LIMITS) for title, query in _host_shares("1m").items()),
+    *(Figure(title, Unit.SHARE, query, _HOST_LIMITS) for title, query in _host_shares(MINUTE).items()),
 )
 _DOWN = 'label_replace(1 - max by (node) (swarm_node_ready{node=~"$node"}), "instance", "$1", "node", "(.*)")'
 _NODE_DOWN = Figure("Down", Unit.COUNT, f"max by (instance) ({_DOWN})", _NONE_WANTED)

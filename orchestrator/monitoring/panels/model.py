@@ -72,6 +72,9 @@ class Chart(NamedTuple):
     reaches: float = 0.0  # the least top of its axis
     source: str = ""  # selects series of the agents that it adds up; the chart has a gap while one of those is lost
     host_label: str = "instance"  # names the host in those series
+    tasks: tuple[str, str] | None = (
+        None  # for a rate of tasks' own counters: selects their targets, and their containers
+    )
 
 
 class Table(NamedTuple):

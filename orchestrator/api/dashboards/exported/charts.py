@@ -87,6 +87,8 @@ def plan(service: str, metric: Metric, sample: Sequence[Series], wanted: str | N
     split = wanted if wanted in labels else ""
     unit, lines, meaning = _Lines(service, metric, split).of_type(sample)
     chart = model.Chart(metric.name, unit, lines, source=selector(service, "up"), host_label="node")
+    if metric.type is Type.COUNTER:
+        chart = chart._replace(tasks=(chart.source, f"swarm_container_memory_bytes{{service={model.quoted(service)}}}"))
     return Plan(chart, f"{metric.type.capitalize()}: {meaning}", labels, split)
 
 

@@ -42,6 +42,7 @@ class Proxies:
         self._selection: object = None  # what `is_proxy_node` reads of the cluster
         self._election: Election | None = None
         self._nodes: set[str] = set()
+        self._up: set[str] = set()  # those of them that are not down
         self._held = Section("proxies")
         self._changes: Fragments = {}
         self._routed: set[str] = set()  # services
@@ -72,16 +73,13 @@ class Proxies:
         if kinds.CLUSTER in touched or kinds.NODE in touched or kinds.SECRET in touched:
             with self._guard(kinds.CLUSTER, cluster.id):
                 self._election = election_of(snapshot)
-        self._put(ProxySettings, SETTINGS_ID, _settings(cluster, self._election) if self._routed else None)
+        is_selected = self._select(snapshot, cluster, touched.get(kinds.NODE, []))
+        settings = _settings(cluster, self._election, len(self._up))
+        self._put(ProxySettings, SETTINGS_ID, settings if self._routed else None)
 
         changes, self._changes = self._changes, {}
         sent = dict.fromkeys(self._nodes, changes) if changes else {}
-        node_ids = touched.get(kinds.NODE, [])
-        if (selection := (cluster.spec.proxy, cluster.named_proxies)) != self._selection:
-            self._selection, node_ids = selection, [*node_ids, *snapshot.nodes.ids()]
-        for node_id in node_ids:
-            node = snapshot.nodes.get(node_id)
-            selected = node is not None and is_proxy_node(cluster, node)
+        for node_id, selected in is_selected.items():
             if selected and node_id not in self._nodes:
                 self._nodes.add(node_id)
                 self._needs.add(node_id, self._secrets)
@@ -91,6 +89,18 @@ class Proxies:
                 self._needs.remove(node_id, self._secrets)
                 sent[node_id] = {key: wire.removed(key) for key in (*self._held.fragments, *changes)}
         return sent
+
+    def _select(self, snapshot: Snapshot, cluster: types.Cluster, node_ids: list[str]) -> dict[str, bool]:
+        """Whether each node is a proxy node, for those at which that may have changed."""
+        if (selection := (cluster.spec.proxy, cluster.named_proxies)) != self._selection:
+            self._selection, node_ids = selection, [*node_ids, *snapshot.nodes.ids()]
+        is_selected = dict.fromkeys(node_ids, False)
+        self._up.difference_update(node_ids)
+        for node in filter(None, map(snapshot.nodes.get, node_ids)):
+            is_selected[node.id] = is_proxy_node(cluster, node)
+            if is_selected[node.id] and node.status.state != types.NODE_STATE_DOWN:
+                self._up.add(node.id)
+        return is_selected
 
     def _touched_services(self, snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> Collection[str]:
         """The services that changed, or that got or lost a revision."""
@@ -150,9 +160,11 @@ def _touched_sessions(snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]
         yield from (session.id for session in snapshot.table(kinds.CREDENTIAL) if session.site_cookies)
 
 
-def _settings(cluster: types.Cluster, election: Election | None) -> ProxySettings:
+def _settings(cluster: types.Cluster, election: Election | None, proxies: int) -> ProxySettings:
     thumbprint = cluster.site_keys.acme_thumbprint
-    return ProxySettings(id=SETTINGS_ID, spec=cluster.spec.proxy, acme_thumbprint=thumbprint, election=election)
+    return ProxySettings(
+        id=SETTINGS_ID, spec=cluster.spec.proxy, acme_thumbprint=thumbprint, election=election, proxies=proxies
+    )
 
 
 def _for_proxies(certificate: SiteCertificate) -> SiteCertificate:

@@ -142,6 +142,7 @@ def test_counters_survive_reloads_and_go_with_their_routes(node: Node, one: int,
     assert samples(page)[GOOD] == 6 and samples(page)["swarm_proxy_up"] == 1
     assert samples(page)['swarm_route_latency_seconds_count{route="shop.test",service="shop"}'] == 6
     assert set(re.findall(r'route="(.*?)"', page.decode())) == {"shop.test", "3.test"}
+    assert samples(page)['swarm_route_latency_seconds_count{route="3.test",service="shop"}'] == 0
 
     queries = [
         query for query in grafana_queries("shop", "", step=150) if re.search("route_(responses|latency)", query)

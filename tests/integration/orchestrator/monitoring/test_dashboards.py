@@ -35,7 +35,7 @@ STACKS = {"shop_web": "shop", "shop.db": "shop", "shopxdb": "", "blog_web": "blo
 REMOVED = "shopxdb"
 VALUES = {
     "state": ("running", "failed"),
-    "code": ("2xx", "5xx"),
+    "code": ("2xx", "4xx", "5xx"),
     "step": ("running",),
     "node": ("m1",),
     "type": ("service", "node"),
@@ -139,8 +139,8 @@ async def test_each_panel_has_data_over_minutes_and_days(
 
 async def test_values_have_their_units_and_limits(agent: Agent) -> None:
     figures = {each.title: (each.value, each.severity) for each in (await agent.read("stack", "shop")).figures}
-    assert figures["Requests"] == (pytest.approx(4), "")  # of two services: the dot in shop.db is no wildcard
-    assert figures["Errors (5xx)"] == (pytest.approx(0.5), "critical")
+    assert figures["Requests"] == (pytest.approx(6), "")  # of two services: the dot in shop.db is no wildcard
+    assert figures["Errors (5xx)"] == (pytest.approx(1 / 3), "critical")
     assert figures["Missing tasks"] == (0, "")
 
 
@@ -157,7 +157,7 @@ async def test_a_member_gets_only_the_own_services(agent: Agent) -> None:
     assert [row.name for each in found.tables for row in each.rows] == ["shop.db", "shop_web"]
     assert {each.task_name for each in found.failures} == {"shop.db.1", "shop_web.1"}
     assert {each.alert for each in found.alerts} == {"Own", "OwnErrors"}
-    assert {each.title: each.value for each in found.figures}["Requests"] == pytest.approx(4)
+    assert {each.title: each.value for each in found.figures}["Requests"] == pytest.approx(6)
     own, whole = await agent.read("service", "shop_web", caller=ann), await agent.read("service", "shop_web")
     assert own.charts == whole.charts
 

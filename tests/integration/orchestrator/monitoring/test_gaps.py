@@ -21,9 +21,12 @@ SECONDS = 1800
 
 def history(now: int) -> Iterator[str]:
     """Each service gets 6 requests a second. shop_web gets them through two proxies, until m1 takes over."""
-    route = 'swarm_route_responses_total{{service="{0}",route="{0}",code="2xx",instance="{1}"}}'.format
+    route = (
+        'swarm_route_responses_total{{service="{0}",route="{0}",code="2xx",job="swarm-agent",instance="{1}"}}'.format
+    )
     for at in range(7, SECONDS, 15):
         values = {'up{job="swarm-agent",instance="m1"}': 1, 'up{job="swarm-agent",instance="m2"}': int(at < LOST)}
+        values['process_start_time_seconds{job="swarm-agent",instance="m1"}'] = 0
         values[route("shop.db", "m1")] = 6 * at
         values[route("shop_web", "m1")] = 6 * at - 3 * min(at, LOST)
         if at < LOST:

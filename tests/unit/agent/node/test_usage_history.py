@@ -40,6 +40,9 @@ class Host:
     def usage(self) -> HostUsage:
         return HostUsage(cpu_seconds=1e6 + 2 * self.wall(), memory_bytes=5000)
 
+    def proxies(self) -> int:
+        return 3 if self.wall() < 150 else 0
+
     async def take_responses(self) -> dict[str, Responses]:
         taken, self.responses = self.responses, {}
         return taken
@@ -48,7 +51,7 @@ class Host:
 @pytest.mark.virtual_time
 async def test_each_minute_has_its_own_usage_and_old_minutes_are_dropped(tmp_path: Path) -> None:
     host = Host()
-    recorder = UsageRecorder(host.running, host.stats, host.take_responses, host.usage, host, file=tmp_path / "usage")
+    recorder = UsageRecorder(host.running, host.stats, host, host.usage, host, file=tmp_path / "usage")
     running = asyncio.create_task(recorder.run())
     await asyncio.sleep(150)
     host.started["new"], host.responses["web"] = host.wall(), Responses(classes={5: 7})
@@ -59,6 +62,7 @@ async def test_each_minute_has_its_own_usage_and_old_minutes_are_dropped(tmp_pat
     assert found == [(60, 30, 1000, 0), (120, 40, 2000, 7), (180, 60, 2000, 0)]
     assert [each.at for each in recorder.history("web", 60).points] == [180]
     assert not recorder.history("other", 0).points
+    assert recorder.history("other", 0).proxies == {60: 3, 120: 3, 180: 0}
 
     await asyncio.sleep(8 * HOUR)
     assert len(recorder.history("web", 1e9).points) == KEPT
@@ -71,7 +75,7 @@ async def test_the_history_survives_a_crash_but_a_damaged_one_is_dropped(tmp_pat
     unrecorded: list[int] = []
 
     async def run_for(seconds: float) -> list[int]:
-        recorder = UsageRecorder(host.running, host.stats, host.take_responses, host.usage, host, file=file)
+        recorder = UsageRecorder(host.running, host.stats, host, host.usage, host, file=file)
         running = asyncio.create_task(recorder.run())
         await asyncio.sleep(seconds)
         before = file.read_bytes()

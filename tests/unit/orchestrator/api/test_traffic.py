@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
+from types import MappingProxyType
 from typing import Any
 
 import pytest
@@ -27,6 +28,7 @@ from tests.unit.orchestrator.api.support import CONTEXT, Api, web
 
 class Agent(NodeAgentServicer, NodeProxyServicer, NodeUsageServicer):
     unrecorded: Sequence[int] = ()
+    proxies: Mapping[int, int] = MappingProxyType({})
 
     async def GetTraffic(self, request: TrafficRequest, context: Any) -> Traffic:
         counted = ServiceTraffic(revisions={"r": Responses(classes={2: 3}, latency={5: 3})})
@@ -35,7 +37,9 @@ class Agent(NodeAgentServicer, NodeProxyServicer, NodeUsageServicer):
     async def GetUsageHistory(self, request: UsageHistoryRequest, context: Any) -> UsageHistory:
         used = {"cpu_seconds": 1, "memory_bytes": 10, "responses": Responses(classes={2: 3})}
         return UsageHistory(
-            points=[UsagePoint(at=at, **used) for at in (60, 1_700_000_000 - 61)], unrecorded=self.unrecorded
+            points=[UsagePoint(at=at, **used) for at in (60, 1_700_000_000 - 61)],
+            unrecorded=self.unrecorded,
+            proxies=self.proxies,
         )
 
     async def TaskLogs(self, request: TaskLogsRequest, context: Any) -> AsyncIterator[LogRecord]:
@@ -91,15 +95,16 @@ async def test_minutes_that_lack_the_part_of_a_lost_node_are_named(api: Api, mon
         """How many minutes ago, for the responses and for the tasks."""
         await api.transactions.commit([Update(each) for each in changed])
         history = await api.overview.GetUsageHistory(UsageHistoryRequest(service_id="s1"), CONTEXT)
-        return [[(minute - at) // 60 for at in each] for each in (history.partial_responses, history.partial_usage)]
+        named = history.partial_responses, history.partial_usage
+        return [[(minute - at) // 60 for at in each if at >= minute - 600] for each in named]
 
-    task = types.Task(id="t1", service_id="s1", slot=1, node_id="w1")
+    task = types.Task(id="t1", service_id="s1", slot=1, node_id="m2")
     task.status.state = types.TASK_STATE_RUNNING
     task.status.running_since.FromSeconds(minute - 330)
     await api.transactions.commit([Create(task)])
-    lost = copy_of(api.snapshot.nodes["m3"])
-    lost.status.since.FromSeconds(minute - 500)
-    assert await partial(lost) == [[10, 9], []]  # the others have served all requests since
+    assert await partial() == [list(range(10, 0, -1)), []]  # without their own count, there were three proxies
+    monkeypatch.setattr(Agent, "proxies", {minute - 60 * ago: 3 if ago > 8 else 2 for ago in range(11)})
+    assert await partial() == [[10, 9], []]  # the others have served all requests since m3 was lost
 
     monkeypatch.setattr(Agent, "unrecorded", [minute - 60 * ago for ago in (20, 7, 2)])
     assert await partial() == [[10, 9, 7, 2], [2]]
@@ -107,7 +112,11 @@ async def test_minutes_that_lack_the_part_of_a_lost_node_are_named(api: Api, mon
     assert api.snapshot.cluster is not None
     cluster = copy_of(api.snapshot.cluster)
     cluster.revoked_nodes.add(node_id="gone", at=timestamp(minute - 200))
-    assert await partial(cluster) == [[10, 9, 8, 7, 6, 5, 4, 2], [10, 9, 8, 7, 6, 2]]
+    assert await partial(cluster) == [[10, 9, 7, 2], [10, 9, 8, 7, 6, 2]]  # it was no proxy, but may have had tasks
+
+    demoted = copy_of(api.snapshot.nodes["m1"])
+    demoted.role = demoted.spec.desired_role = types.NODE_ROLE_WORKER
+    assert (await partial(demoted))[0] == list(range(10, 0, -1))
 
 
 async def test_access_logs_by_domain_or_service(api: Api) -> None:

@@ -7,12 +7,19 @@ import re
 
 import pytest
 import yaml
+from swarm.monitoring import table
 
 from orchestrator.api.dashboards.results import retention
 from orchestrator.monitoring.panels import definitions
 from orchestrator.monitoring.settings import DASHBOARDS
 from orchestrator.monitoring.stack import GRAFANA, PROMETHEUS, compose_file
 from tests.grafana_dashboards import FILES, text_of
+
+FILTERED = (
+    r'\w+\{service=~"\$service"[^}]*\}',
+    r'(up|process_start_time_seconds)\{service=""\}',  # these only choose among the service's series
+    r"(\w+ )?(by|on|group_left) \([^)]*\)|\[\S+?\]|\w+\(|\b(and|or|unless)\b|offset \S+",
+)
 
 
 @pytest.mark.parametrize("type_", definitions.BY_TYPE)
@@ -25,8 +32,16 @@ def test_each_metric_in_the_panels_of_members_is_filtered_by_service(type_: str)
         *(query for charts in panels.sections.values() for each in charts for query in each.lines.values()),
     ]
     for query in queries:
-        rest = re.sub(r'\w+\{service=~"\$service"[^}]*\}|\w+ (by|on) \([^)]*\)|\[\S+?\]|\w+\(|\b(and|or)\b', "", query)
+        rest = re.sub("|".join(FILTERED), "", query)
         assert not re.search("[A-Za-z{]", rest), query
+
+
+def test_each_chart_that_adds_up_metrics_of_agents_has_a_source_for_its_gaps() -> None:
+    of_agents = {metric.name for section in table.SECTIONS[2:] for metric in section.metrics}
+    assert table.ROUTE_RESPONSES.name in of_agents and table.TASKS_ENDED.name not in of_agents
+    for dashboard in definitions.BY_TYPE.values():
+        for chart in (chart for charts in dashboard.sections.values() for chart in charts):
+            assert chart.source or not any(name in query for name in of_agents for query in chart.lines.values())
 
 
 def test_the_files_of_grafana_are_up_to_date() -> None:

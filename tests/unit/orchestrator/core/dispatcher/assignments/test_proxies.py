@@ -108,6 +108,16 @@ async def test_proxy_nodes_get_the_routes_with_their_certificates_and_secrets() 
     assert swarm.held("n2"), "DNS still names a drained node"
 
 
+async def test_each_proxy_knows_how_many_share_the_requests() -> None:
+    swarm = await Swarm().start()
+    await swarm.commit(Create(routed("web", Route(domain="a.test"))), swarm.select("node.hostname!=host3"))
+    assert swarm.held("n1")["proxy"].proxies == 2
+    lost = copy_of(swarm.snapshot.nodes["n2"])
+    lost.status.state = types.NODE_STATE_DOWN
+    await swarm.commit(Update(lost))
+    assert swarm.held("n1")["proxy"].proxies == 1
+
+
 async def test_each_revision_has_the_port_of_its_image() -> None:
     swarm = await Swarm().start()
     web, old, unknown = routed("web", Route(domain="a.test")), revision("r1", "web"), revision("r2", "web")
