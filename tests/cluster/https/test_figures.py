@@ -52,7 +52,8 @@ class Client:
 
     def check_latency(self, text: str) -> None:
         """A p95 has one digit. It lies in the bucket of the slow requests, unless the client had to wait longer."""
-        assert (found := re.fullmatch(r"~([1-9]0*) (m?s)", text)), text
+        found = re.fullmatch(r"~([1-9]0*) (m?s)", text)
+        assert found, text
         shown = int(found[1]) * (1 if found[2] == "ms" else 1000)
         assert 1000 * SLOW <= shown <= min(bound for bound in BOUNDS if bound >= 1000 * max(self._seconds))
 
