@@ -34,7 +34,7 @@ def opened(lab: TestLab) -> Iterator[Page]:
         link = process.stdout.readline().strip()
         with sync_playwright() as playwright:
             browser = playwright.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
-            page = browser.new_page()
+            page = browser.new_context().new_page()  # so that a test can open further tabs
             page.set_default_timeout(TIMEOUT)
             page.goto(link)
             yield page

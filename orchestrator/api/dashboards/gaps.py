@@ -16,10 +16,11 @@ from orchestrator.monitoring.panels import model
 
 ENOUGH = 0.9  # the share of a window's scrapes that must have succeeded
 UNSEEN = 2 * model.SCRAPE  # seconds of counts that a start or a stop may cost
-_AGENTS = '{job="swarm-agent", service=""}[$__rate_interval]'
-_SCRAPES = f"max(count_over_time(up{_AGENTS}))"
+_UP = 'up{job="swarm-agent", service=""}[$__rate_interval]'
+_STARTED = 'process_start_time_seconds{job="swarm-agent", service=""}'
+_SCRAPES = f"max(count_over_time({_UP}))"
 _TOO_MUCH = f"* {1000 * UNSEEN} / $__rate_interval_ms > 1 - {ENOUGH}"  # follows a number of starts and stops
-_LOST = f"avg_over_time(up{_AGENTS}) < {ENOUGH} or changes(process_start_time_seconds{_AGENTS}) {_TOO_MUCH}"
+_LOST = f"avg_over_time({_UP}) < {ENOUGH} or ({_STARTED} > bool {_STARTED} offset $__rate_interval + 1) {_TOO_MUCH}"
 
 Series = Mapping[str, Any]  # has `metric`, and `value` or `values`
 Results = Mapping[str, Sequence[Series]]  # by query; lacks the queries that failed
@@ -46,7 +47,8 @@ def partial_times(chart: model.Chart, label: str, value: str, results: Results) 
 
 def _of_losses(chart: model.Chart, label: str) -> Iterator[str]:
     lost = f'label_replace({_LOST}, "{chart.host_label}", "$1", "instance", "(.*)")'
-    series = f"last_over_time({chart.source}[$__rate_interval]) and on ({chart.host_label}) {lost}"
+    before = f"last_over_time({chart.source}[{model.SCRAPE}s] offset $__rate_interval)"  # an exact count begins there
+    series = f"(last_over_time({chart.source}[$__rate_interval]) or {before}) and on ({chart.host_label}) {lost}"
     yield f"group by ({model.grouping(label)}) ({series})"
     if chart.tasks:
         yield _of_changing_tasks(*chart.tasks, by="task" if label == "task" else "")

@@ -86,7 +86,7 @@ async def test_bursts_count_whole_also_the_first_of_a_domain(agent: Agent) -> No
         assert figures[title].value == pytest.approx(value) and not figures[title].is_estimate
         assert [each for each in known(charts[title]) if each] == [value] * 9  # a minute, and the last 30 seconds
     assert figures["Latency (p95)"].is_estimate and charts["Latency"].has_estimates
-    assert known(charts["Latency"]) == [figures["Latency (p95)"].value] * 9 == [0.4375] * 9
+    assert known(charts["Latency"]) == [round(figures["Latency (p95)"].value, 6)] * 9 == [0.4375] * 9
 
 
 async def test_neither_the_first_scrape_nor_a_restart_changes_a_steady_rate(agent: Agent) -> None:

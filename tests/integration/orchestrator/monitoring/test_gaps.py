@@ -46,4 +46,4 @@ async def test_a_line_has_its_true_value_or_a_gap(programs: Path, tmp_path: Path
         assert {round(value, 2) for value in line.values if not math.isnan(value)} == {6}
         gaps = {step * found.step for step, value in enumerate(line.values) if math.isnan(value)}
         assert (LOST + 30 in gaps) == (line.name == "shop_web")
-        assert not gaps & {LOST, LOST + 60, OUTAGE.start, OUTAGE.stop + 70, SECONDS}
+        assert not gaps & {LOST, LOST + 75, OUTAGE.start, OUTAGE.stop + 70, SECONDS}

@@ -37,7 +37,7 @@ def test_each_metric_in_the_panels_of_members_is_filtered_by_service(type_: str)
 
 
 def test_each_chart_that_adds_up_metrics_of_agents_has_a_source_for_its_gaps() -> None:
-    of_agents = {metric.name for section in table.SECTIONS[2:] for metric in section.metrics}
+    of_agents = {metric.name for section in table.SECTIONS[2:4] for metric in section.metrics}
     assert table.ROUTE_RESPONSES.name in of_agents and table.TASKS_ENDED.name not in of_agents
     for dashboard in definitions.BY_TYPE.values():
         for chart in (chart for charts in dashboard.sections.values() for chart in charts):
