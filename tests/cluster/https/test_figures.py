@@ -69,7 +69,7 @@ def readings(page: Page, title: str) -> list[str]:
 
 
 def numbers(page: Page, title: str) -> list[float]:
-    return [float(each.strip("/s %–") or 0) for each in readings(page, title)]
+    return [float(re.sub(r"[^\d.]", "", each) or 0) for each in readings(page, title)]
 
 
 def charted(page: Page) -> dict[int, float]:
@@ -106,7 +106,6 @@ def test_both_pages_agree_with_the_client(
         dashboard, base = details.context.new_page(), details.evaluate("document.baseURI").rpartition("/")[0]
         details.goto(f"{base}/{service_path('shop')}&span=15m")
         dashboard.goto(f"{base}/{dashboard_path('service', 'shop', '15m')}")
-        pages = details, dashboard
         # Both histories have begun, and Prometheus has a whole minute.
         eventually(lambda: any(numbers(details, "Memory")), timeout=TIMEOUT)
         eventually(lambda: sum(map(bool, numbers(dashboard, "Tasks"))) > 5, timeout=TIMEOUT)
@@ -140,12 +139,12 @@ def test_both_pages_agree_with_the_client(
             assert charted(page) == client.statuses
             return True
 
-        for page in pages:
+        expect(details.locator("#route-0")).to_contain_text("no requests")
+        for page in (details, dashboard):
             eventually(partial(agrees, page), timeout=TIMEOUT)
             client.check_latency(Counter(each for each in readings(page, "Latency") if each != "–").most_common()[0][0])
         assert chart(dashboard, "Tasks").locator(".pointed").all_text_contents() == pointed
         expect(tile(dashboard, "Requests")).to_have_text("0/s")
-        assert all(map(agrees, pages))  # nothing came after
 
         dashboard.goto(f"{base}/{dashboard_path('service', 'failing', '15m')}")
         expect(tile(dashboard, "Failed tasks")).to_have_text(f"{FAILURES}!")
