@@ -49,7 +49,7 @@ async def main() -> None:
     say("Running `swarmctl monitoring enable --image prometheus`")
     await swarmctl("monitoring", "enable", "--image", "prometheus")
     program = "swarmctl" if shutil.which("swarmctl") else SWARMCTL
-    show(f"\nRun `{program} dashboard`, and choose Dashboards. The first points appear within a minute.")
+    show(f"\nRun `{program} dashboard`, and choose Dashboards. The first points appear within two minutes.")
 
 
 if __name__ == "__main__":

@@ -20,7 +20,8 @@ _UP = 'up{job="swarm-agent", service=""}[$__rate_interval]'
 _STARTED = 'process_start_time_seconds{job="swarm-agent", service=""}'
 _SCRAPES = f"max(count_over_time({_UP}))"
 _TOO_MUCH = f"* {1000 * UNSEEN} / $__rate_interval_ms > 1 - {ENOUGH}"  # follows a number of starts and stops
-_LOST = f"avg_over_time({_UP}) < {ENOUGH} or ({_STARTED} > bool {_STARTED} offset $__rate_interval + 1) {_TOO_MUCH}"
+_IS_NEW = f"({_STARTED} > bool {_STARTED} offset $__rate_interval + 1 or {_STARTED} >= bool 0)"  # also to Prometheus
+_LOST = f"avg_over_time({_UP}) < {ENOUGH} or {_IS_NEW} {_TOO_MUCH}"
 
 Series = Mapping[str, Any]  # has `metric`, and `value` or `values`
 Results = Mapping[str, Sequence[Series]]  # by query; lacks the queries that failed

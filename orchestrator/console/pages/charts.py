@@ -83,7 +83,7 @@ def _charts(history: UsageHistory, times: range, has_routes: bool) -> dict[str, 
     of_routes = {
         "requests": made("Requests", "per-second", responses, all=lambda point: count(point.responses) / PERIOD),
         "errors": made("Errors (5xx)", "share", responses, all=_share(errors)),
-        "client-errors": made("Client errors (4xx)", "share", responses, all=_share(client_errors)),
+        "client-errors": made("Errors (4xx)", "share", responses, all=_share(client_errors)),
         "latency": made(
             "Latency",
             "seconds",

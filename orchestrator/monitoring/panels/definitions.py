@@ -74,7 +74,7 @@ def _request_figures(by: str = "") -> tuple[Figure, ...]:
     return (
         Figure("Requests", Unit.PER_SECOND, _RESPONSES.rate(by, MINUTE)),
         Figure("Errors (5xx)", Unit.SHARE, _share("5xx", by, MINUTE), _ERROR_LIMITS),
-        Figure("Client errors (4xx)", Unit.SHARE, _share("4xx", by, MINUTE)),
+        Figure("Errors (4xx)", Unit.SHARE, _share("4xx", by, MINUTE)),
         Figure("Latency (p95)", Unit.SECONDS, _latency(0.95, f"{by}, le" if by else "le", MINUTE), _LATENCY_LIMITS),
     )
 
@@ -85,7 +85,7 @@ def _request_charts(by: str) -> tuple[Chart, ...]:
         _RESPONSES.series(),
         Chart("Requests", Unit.PER_SECOND, {line: _top(_RESPONSES.rate(by))}),
         Chart("Errors (5xx)", Unit.SHARE, {line: _top(_share("5xx", by))}, _ERROR_LIMITS),
-        Chart("Client errors (4xx)", Unit.SHARE, {line: _top(_share("4xx", by))}),
+        Chart("Errors (4xx)", Unit.SHARE, {line: _top(_share("4xx", by))}),
         Chart("Latency", Unit.SECONDS, {"p95": _latency(0.95), "p50": _latency(0.5)}, _LATENCY_LIMITS),
     )
 

@@ -78,7 +78,7 @@ def charted(page: Page) -> dict[int, float]:
     overlap = MINUTE / int(chart(page, "Requests").locator("svg").get_attribute("data-step") or 0)
     found = {
         status: sum(round(count * percent / 100) for count, percent in zip(requests, numbers(page, title), strict=True))
-        for status, title in ((404, "Client errors (4xx)"), (500, "Errors (5xx)"))
+        for status, title in ((404, "Errors (4xx)"), (500, "Errors (5xx)"))
     }
     return {status: count / overlap for status, count in {200: sum(requests) - sum(found.values()), **found}.items()}
 
@@ -118,7 +118,7 @@ def test_both_pages_agree_with_the_client(
         expect(details.locator("#route-0")).to_contain_text("1/s, 10 % 4xx, 5 % 5xx, p95")
         client.check_latency(details.locator("#route-0").inner_text().partition("p95 ")[2])
         expect(tile(dashboard, "Requests")).to_have_text("1/s")
-        expect(tile(dashboard, "Client errors (4xx)")).to_have_text("10 %")
+        expect(tile(dashboard, "Errors (4xx)")).to_have_text("10 %")
         expect(tile(dashboard, "Errors (5xx)")).to_have_text(re.compile("^5 %"))
         client.check_latency(tile(dashboard, "Latency (p95)").inner_text())
 

@@ -82,7 +82,7 @@ async def test_bursts_count_whole_also_the_first_of_a_domain(agent: Agent) -> No
     found = await agent.read("service", "shop_web", 900)
     figures = {each.title: each for each in found.figures}
     charts = {each.title: each for each in found.charts}
-    for title, value in (("Requests", 1), ("Errors (5xx)", 0.05), ("Client errors (4xx)", 0.1)):
+    for title, value in (("Requests", 1), ("Errors (5xx)", 0.05), ("Errors (4xx)", 0.1)):
         assert figures[title].value == pytest.approx(value) and not figures[title].is_estimate
         assert [each for each in known(charts[title]) if each] == [value] * 9  # a minute, and the last 30 seconds
     assert figures["Latency (p95)"].is_estimate and charts["Latency"].has_estimates
@@ -91,6 +91,8 @@ async def test_bursts_count_whole_also_the_first_of_a_domain(agent: Agent) -> No
 
 async def test_neither_the_first_scrape_nor_a_restart_changes_a_steady_rate(agent: Agent) -> None:
     found = await agent.read("service", "blog_web", 1800)
+    first_minute = found.charts[0].lines[0].values[-SECONDS // found.step :][: 60 // found.step]
+    assert all(map(math.isnan, first_minute))
     assert set(known(found.charts[0])) == {2} and len(known(found.charts[0])) > 65
 
 

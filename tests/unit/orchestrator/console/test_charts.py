@@ -51,7 +51,7 @@ def test_charts_have_axes_units_and_gaps() -> None:
     assert [words_in(html).replace(" 21:58 22:03 22:08 22:13", ":") for html in charts.values()] == [
         "Requests 10/s 7.5/s 5/s 2.5/s 0/s: all 10/s",
         "Errors (5xx) 10 % 7.5 % 5 % 2.5 % 0 %: all 10 %",
-        "Client errors (4xx) 4 % 3 % 2 % 1 % 0 %: all 4 %",
+        "Errors (4xx) 4 % 3 % 2 % 1 % 0 %: all 4 %",
         "Latency 30 ms 20 ms 10 ms 0 ms: p95 ~20 ms p50 ~20 ms",
         "CPU (100 % is one core) 150 % 100 % 50 % 0 %: all 150 %",
         "Memory 1.5 GB 1 GB 0.5 GB 0 GB: all 1.2 GB",
