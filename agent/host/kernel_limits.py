@@ -15,7 +15,7 @@ MEMORY_PER_CONNECTION = 8192  # bytes of the host's memory; an entry takes about
 NEIGHBOURS = 8192  # all network namespaces share this table, and Linux allows 1,024 entries
 
 
-class Table(NamedTuple):
+class KernelTable(NamedTuple):
     name: str
     entries: str  # what they are, in words
     sysctl: str
@@ -24,7 +24,9 @@ class Table(NamedTuple):
 
 
 def raise_limits(memory_bytes: int = 0, proc: Path = PROC) -> None:
-    """Never lowers one. In a container or a lab they belong to the machine, and the kernel refuses the change.
+    """Raises the limits of the kernel's tables to suit the host's memory, and never lowers one.
+
+    In a container or a lab they belong to the machine, and the kernel refuses the change.
 
     The sysctls of conntrack exist only after a rule has loaded its module."""
     memory_bytes = memory_bytes or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
@@ -40,20 +42,26 @@ def raise_limits(memory_bytes: int = 0, proc: Path = PROC) -> None:
 
 
 def tracked_connections(proc: Path = PROC) -> int:
-    """Those of the calling thread's network namespace. Each has its own count, and the same limit. Raises OSError."""
+    """Counts the tracked connections of the calling thread's network namespace.
+
+    Each namespace has its own count, and the same limit. Raises OSError."""
     return _read(proc, "net.netfilter.nf_conntrack_count")
 
 
-def tables(proc: Path = PROC, containers: Mapping[str, int] | None = None) -> Iterator[Table]:
-    """Those that this host can read. `containers`: their `tracked_connections`, by what messages call them."""
+def tables(proc: Path = PROC, containers: Mapping[str, int] | None = None) -> Iterator[KernelTable]:
+    """The kernel's tables whose usage this host can read.
+
+    `containers`: their `tracked_connections`, by what messages call them."""
     with suppress(OSError):
         counts = {"": tracked_connections(proc), **{f" in {name}": count for name, count in (containers or {}).items()}}
         where = max(counts, key=counts.__getitem__)
-        yield Table("connections", f"tracked connections{where}", CONNECTIONS, counts[where], _read(proc, CONNECTIONS))
+        yield KernelTable(
+            "connections", f"tracked connections{where}", CONNECTIONS, counts[where], _read(proc, CONNECTIONS)
+        )
     with suppress(OSError):
         used = int((proc / "loadavg").read_text().split()[3].partition("/")[2])
         limit, sysctl = min((_read(proc, name), name) for name in ("kernel.pid_max", "kernel.threads-max"))
-        yield Table("threads", "processes and threads", sysctl, used, limit)
+        yield KernelTable("threads", "processes and threads", sysctl, used, limit)
 
 
 def _path(proc: Path, sysctl: str) -> Path:

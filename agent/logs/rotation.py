@@ -65,7 +65,9 @@ class Rotation:
 
     @staticmethod
     def load(file: Path) -> Rotation | None:
-        """None if the container keeps no log, or if an older version started its monitor. Raises InternalError."""
+        """Reads how a container's log is rotated.
+
+        None if the container keeps no log, or if an older version started its monitor. Raises InternalError."""
         try:
             stored = json.loads(file.read_text())
             return Rotation(Path(stored["path"]), stored["limit"], stored["files"], stored.get("compress", False))
@@ -102,7 +104,7 @@ class Rotation:
         small = self.size < self.monitor_limit  # the monitor closes larger files by itself
         while True:
             try:
-                with watch.once(self.path.parent, writes=small) as changed:
+                with watch.once(self.path.parent, writes=small) as next_change:
                     try:
                         self.link()
                     finally:
@@ -115,7 +117,7 @@ class Rotation:
                         asked_for = 0  # the file system reuses inodes
                     if await self._compress_one():
                         continue
-                    await changed.wait()
+                    await next_change()
                 if small:
                     pause = (self.size - current.st_size) / _FAST_OUTPUT
                     await asyncio.sleep(min(max(pause, SHORTEST_PAUSE), LONGEST_PAUSE))

@@ -4,21 +4,19 @@ from __future__ import annotations
 
 import os
 import socket
+import ssl
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from swarm.host.logs import one_line
+from swarm.host.tls import client_context
 from swarm.specs.containers.log_drivers import FACILITIES, SYSLOG_SCHEMES, server_address
 from swarm.specs.syntax.quantities import truth
 
 from agent.logs.connections import Datagrams, Stream
-from agent.logs.origin import Origin
+from agent.logs.origin import LogOrigin
 from agent.logs.reading import LogLine
-
-if TYPE_CHECKING:
-    import ssl
 
 DEFAULT_PORTS = {"udp": 514, "tcp": 514, "tcp+tls": 6514}
 LOCAL_SOCKET = "/dev/log"
@@ -27,7 +25,7 @@ ERROR, INFORMATION = 3, 6  # severities for stderr and stdout
 DAEMON = 3  # the default facility
 
 
-def message(line: LogLine, origin: Origin, *, style: str, facility: int, host: str) -> bytes:
+def message(line: LogLine, origin: LogOrigin, *, style: str, facility: int, host: str) -> bytes:
     """One message without framing. `style` is a value of the option `syslog-format`, or "" for the host's own
     syslog."""
     tag = one_line(origin.tag)  # it may come from a label; a line break would begin another message
@@ -48,7 +46,7 @@ def message(line: LogLine, origin: Origin, *, style: str, facility: int, host: s
 class Syslog:
     """A `Destination`."""
 
-    def __init__(self, options: Mapping[str, str], origin: Origin) -> None:
+    def __init__(self, options: Mapping[str, str], origin: LogOrigin) -> None:
         scheme, host, port = server_address(
             options.get("syslog-address", f"unixgram://{LOCAL_SOCKET}"), SYSLOG_SCHEMES, "syslog-address"
         )
@@ -82,10 +80,6 @@ class Syslog:
 
 def tls(options: Mapping[str, str]) -> ssl.SSLContext:
     """The TLS settings from the driver's options. Raises OSError if a file cannot be read."""
-    import ssl
-
-    from swarm.host.tls import client_context
-
     authority, certificate = options.get("syslog-tls-ca-cert"), options.get("syslog-tls-cert")
     context = client_context(authority)
     if truth(options.get("syslog-tls-skip-verify", "false"), "syslog-tls-skip-verify"):

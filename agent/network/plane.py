@@ -51,11 +51,11 @@ from agent.network.host.forwarding import IPV4, Forwarding
 from agent.network.host.rules import publishers
 from agent.network.interface import ContainerNetwork
 from agent.network.ipv6.client import CONTAINERS, SERVICES, RelayClient
-from agent.network.ipv6.listeners import Listener
+from agent.network.ipv6.listeners import PortListener
 from agent.network.kernel.namespaces import NamespaceThreads
 from agent.network.kernel.netlink import NetlinkSocket
 from agent.network.kernel.nft import NftContexts
-from agent.network.kernel.ruleset import Table, removal
+from agent.network.kernel.ruleset import NftTable, removal
 from agent.network.layout import DEFAULT_MTU, STANDALONE_ALIAS, TABLE, belongs_to_swarm, subject
 from agent.network.mesh.plane import MeshPlane
 from agent.network.overlay import traffic
@@ -182,7 +182,7 @@ class LinuxDataPlane:
             steps.callback(_remove_links)
             steps.callback(verification.remove_copies, self._tools.contexts)
             steps.callback(container_devices.program_host, self._tools, removal(traffic.usage_table(())))
-            steps.callback(container_devices.program_host, self._tools, removal(Table("ip", TABLE)))  # runs first
+            steps.callback(container_devices.program_host, self._tools, removal(NftTable("ip", TABLE)))  # runs first
 
     async def stop(self) -> None:
         """See `DataPlane`."""
@@ -302,7 +302,7 @@ class LinuxDataPlane:
         """Keeps the published ports open on IPv6, until it is cancelled."""
         await self.ipv6.run()
 
-    def ipv6_ports(self) -> tuple[Listener, ...]:
+    def ipv6_ports(self) -> tuple[PortListener, ...]:
         """See `DataPlane`."""
         return self.ipv6.open
 

@@ -92,8 +92,10 @@ class Sites:
             self.problems.append(f"{what}: {error}")
 
 
-def sites_of(snapshot: ProxySnapshot, usable_pem: Callable[[bytes], str]) -> Sites:
-    """`usable_pem` returns a chain and its key as HAProxy needs them, or raises InvalidArgument."""
+def sites_of(snapshot: ProxySnapshot, usable_pem: Callable[[bytes], str]) -> Sites:  # noqa: C901
+    """Checks the snapshot, and keeps what HAProxy can load.
+
+    `usable_pem` returns a chain and its key as HAProxy needs them, or raises InvalidArgument."""
     sites = Sites()
     for subnet in snapshot.settings.spec.trusted:
         with sites.checking("a trusted source"):

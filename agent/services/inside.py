@@ -12,15 +12,17 @@ from typing import Any
 from swarm.audit.calls import note_name
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.host import attaching
 from swarm.rpc.servers import first_request
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1.inside_pb2_grpc import NodeInsideServicer
 
 from agent.containers.engine import Engine
+from agent.exec.debugger import debugger
 from agent.exec.files import ProcessView, copier
 from agent.exec.sessions import Sessions, no_session
 from agent.node.host_usage import host_usage
-from agent.runtime.interface import ContainerPhase, ExecSettings, Program, Streams, Terminal, own_program
+from agent.runtime.interface import AttachmentFiles, ContainerPhase, ExecSettings, Program, Terminal, own_program
 from agent.standalone.controller import StandaloneController
 from agent.tasks.worker import TaskWorker
 from agent.volumes.replication.freezing import Freezer
@@ -113,10 +115,14 @@ class InsideService(NodeInsideServicer):
             return await self._attend(opening, container.streams(), terminal, stdin=opening.stdin, owns=True)
 
     async def _attend(
-        self, opening: inside.Opening, streams: Streams, terminal: Terminal | None, *, stdin: bool, owns: bool = False
+        self,
+        opening: inside.Opening,
+        streams: AttachmentFiles,
+        terminal: Terminal | None,
+        *,
+        stdin: bool,
+        owns: bool = False,
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        from swarm.host import attaching
-
         state = await self._runtime.state(opening.reference)
         with await attaching.open_socket(streams.socket) as monitor:
             return await self._sessions.attend(
@@ -131,8 +137,6 @@ class InsideService(NodeInsideServicer):
 
     async def _program(self, opening: inside.Opening, *, has_terminal: bool) -> Program:
         """Returns the program for the session. Raises NotFound or FailedPrecondition if the task does not run here."""
-        from agent.exec.debugger import debugger
-
         task_id = opening.reference
         match opening.WhichOneof("what"):
             case "exec":

@@ -41,6 +41,8 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.dispatcher_pb2_grpc import DispatcherStub
+from swarm.v1.overview_pb2 import ReportAuditRequest
+from swarm.v1.overview_pb2_grpc import OverviewStub
 
 from agent.session.clocks import ClockComparison
 from agent.session.mirror import StaleAssignments
@@ -210,9 +212,6 @@ class SessionClient:
 
     async def report_audit(self, records: Sequence[AuditRecord]) -> None:
         """Sends audit records to the manager of the session. Raises SwarmError."""
-        from swarm.v1.overview_pb2 import ReportAuditRequest  # most workers have no users
-        from swarm.v1.overview_pb2_grpc import OverviewStub
-
         async with self._manager() as channel:
             await OverviewStub(channel).ReportAudit(ReportAuditRequest(records=records), timeout=CALL_TIMEOUT)
 
@@ -399,7 +398,7 @@ class SessionClient:
         except TimeoutError as error:
             raise Unavailable(f"manager {self.connected_to} was silent for {self._longest_silence:g} s") from error
 
-    async def _receive(self, call: Any) -> None:
+    async def _receive(self, call: Any) -> None:  # noqa: C901
         while True:
             message = await self._read(call)
             if message is grpc.aio.EOF:
@@ -451,7 +450,7 @@ class SessionClient:
         if sent_leaving and not self._leaving:
             raise Unavailable("this node does not leave the swarm after all")
 
-    async def _send(self, call: Any) -> None:
+    async def _send(self, call: Any) -> None:  # noqa: C901
         """Sends everything that is waiting, and a heartbeat at least once per period."""
         acknowledged = 0
         ack_at = 0.0

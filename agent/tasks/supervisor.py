@@ -70,7 +70,7 @@ class TaskSupervisor:
         if self._recovered:
             log.info("adopting %d tasks, %d containers", len(self._recovered), len(self._found))
 
-    def apply(self, mirror: Mirror, *, is_confirmed: bool = True) -> None:
+    def apply(self, mirror: Mirror, *, is_confirmed: bool = True) -> None:  # noqa: C901
         """Creates, updates and stops workers to match the tasks in `mirror`. It is not confirmed if it is from the disk."""
         self._mirror = mirror
         first, self._recovered = self._recovered, None
@@ -337,7 +337,7 @@ class TaskSupervisor:
     def sidecars(self, task: types.Task) -> list[TaskWorker]:
         return [worker for worker in self.workers.values() if worker.task.partner_id == task.id]
 
-    def has_run(self, pod: str) -> bool:
+    def has_pod_started(self, pod: str) -> bool:
         """Whether a task of the pod has come past its steps on this node."""
         statuses = (worker.status for worker in self.workers.values() if pod in (worker.task_id, worker.task.pod_id))
         return any(status.HasField("running_since") or status.container.exit_code for status in statuses)

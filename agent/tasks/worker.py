@@ -62,7 +62,6 @@ from agent.volumes import guard
 
 log = logging.getLogger(__name__)
 
-WITHDRAWAL_TIMEOUT = 2.0  # seconds that a stop waits until all nodes have removed the task from DNS and virtual IPs
 LEASE_EXPIRED = "killed because the lease of its volume expired: the node did not reach the managers in time"
 OWN_LEASE_EXPIRED = "killed because its lease expired: the node did not reach the managers in time"
 SIDECAR_MARGIN = 5.0  # seconds that a stopped task keeps its network after the grace period of its sidecars
@@ -82,7 +81,7 @@ class OtherTasks(Protocol):
 
     def sidecars(self, task: types.Task) -> list[TaskWorker]: ...
 
-    def has_run(self, pod: str) -> bool: ...
+    def has_pod_started(self, pod: str) -> bool: ...
 
     async def wait_for_old_writers(self, task: types.Task) -> None: ...
 
@@ -228,7 +227,7 @@ class TaskWorker:
 
     # ---------------------------------------------------------------------------------------------------- commands
 
-    async def _execute(self, command: Command | tuple[events.Report, ...]) -> None:
+    async def _execute(self, command: Command | tuple[events.Report, ...]) -> None:  # noqa: C901
         match command:
             case tuple():
                 await self._report(command)
@@ -265,7 +264,7 @@ class TaskWorker:
                 await self._others.remove_shared_volumes()
                 await self._forget()
 
-    async def _report(self, reports: tuple[events.Report, ...]) -> None:
+    async def _report(self, reports: tuple[events.Report, ...]) -> None:  # noqa: C901
         """Records the status after all these reports, then sends it to the managers."""
         before = status = self.status
         for report in reports:
@@ -311,7 +310,7 @@ class TaskWorker:
         if await launch.create_plugin_volumes() or specs or task.partner_id:
             steps = Steps(self.container, self._post, partial(self._before_step, launch), self._last_line)
             launches = [StepLaunch(task, spec, self._host, self._post, find_partner) for spec in specs]
-            if task.pod_id and self._others.has_run(task.pod_id):
+            if task.pod_id and self._others.has_pod_started(task.pod_id):
                 launches = [step for step in launches if not step.finds_its_volumes()]
             await steps.run(launches, launch, self._may_start)
         await self.container.create(launch)
@@ -525,8 +524,8 @@ class TaskWorker:
     async def _drain(self) -> None:
         """Waits until all nodes have removed the task from DNS and virtual IPs, and no connection is in use."""
         if self.task.attachments:
-            withdrawn = await self._host.watermark.reached(self._stop_index, WITHDRAWAL_TIMEOUT)
-            if not withdrawn:
+            is_announced = not is_final(self.task.status.state)  # the managers take an orphaned task for stopped
+            if not await self._host.watermark.reached(self._stop_index, is_announced=is_announced):
                 log.warning("task %s is stopped although not all nodes confirmed its withdrawal", self.task_id)
             await self._pre_stop()  # first, because it may be what makes the clients leave
             await drain_connections(self.task_id, self._host, self.grace_period, self._rng, self._show_drain)

@@ -24,7 +24,7 @@ from agent.containers.backends import Backends
 from agent.containers.container import Container
 from agent.containers.host_paths import ExpectedPaths
 from agent.containers.launch import Launch
-from agent.containers.writes import Place, WriteWatch
+from agent.containers.writes import WatchedMount, WriteWatch
 from agent.host.file_systems import storage_of
 from agent.images.interface import ImageConfig
 
@@ -45,7 +45,7 @@ class TaskWrites:
         self._watch = WriteWatch(backends.mount_watcher, stamp, self._note)
         self._directories, self._volumes = set[str](), set[str]()
         self._shared = set[str]()
-        self._mounts: dict[Place, set[_DataMount]] = {}
+        self._mounts: dict[WatchedMount, set[_DataMount]] = {}
         self._is_watching = False  # the current run
         self._has_news = asyncio.Event()
         self.in_volume = asyncio.Event()  # set at the first write to each new anonymous volume
@@ -62,7 +62,9 @@ class TaskWrites:
         return status
 
     async def begin(self, launch: Launch) -> None:
-        """Call this when a step or the container has been created, and before it starts."""
+        """Starts to watch the data mounts for writes.
+
+        Call this when a step or the container has been created, and before it starts."""
         if mounts := list(self._data_mounts(launch, launch.image.config)):
             pid = await self._current_pid()
             async for place, _ in self._places(mounts):
@@ -84,7 +86,7 @@ class TaskWrites:
         self._is_watching = True
 
     def restart(self) -> None:
-        """Call this when the container has exited, and will start again."""
+        """Notes that the next container needs a new watch. Call this when the container has exited, and will start again."""
         self._is_watching = False
 
     async def report(self, send: Callable[[], Awaitable[None]]) -> None:
@@ -96,7 +98,7 @@ class TaskWrites:
                 await send()
 
     async def settle(self) -> None:
-        """Call this when the task has ended, while it still has its volumes."""
+        """Finds out finally where the task has written. Call this when the task has ended, while it still has its volumes."""
         await self._watch.settle()
 
     def close(self) -> None:
@@ -112,7 +114,7 @@ class TaskWrites:
             if is_own and not volume.read_only and holds_data(mount) and volumes.path(volume.name).exists():
                 yield _DataMount(str(volumes.path(volume.name) / volume.options.subpath), volume.target, is_volume=True)
 
-    async def _places(self, mounts: list[_DataMount]) -> AsyncIterator[tuple[Place, _DataMount]]:
+    async def _places(self, mounts: list[_DataMount]) -> AsyncIterator[tuple[WatchedMount, _DataMount]]:
         """The local mounts that have not changed yet. Notes the directories on file servers."""
         for mount in mounts:
             if mount.target in self._volumes if mount.is_volume else mount.source in self._directories:
@@ -125,7 +127,7 @@ class TaskWrites:
                 self._shared.add(mount.source)
                 self._has_news.set()
             if storage.local:
-                place = Place(mount.target, storage, is_filled=mount.is_volume)
+                place = WatchedMount(mount.target, storage, is_filled=mount.is_volume)
                 self._mounts.setdefault(place, set()).add(mount)
                 yield place, mount
 
@@ -140,7 +142,7 @@ class TaskWrites:
         paths = ExpectedPaths.of(self._backends.directories)
         return None if mount.is_volume else await asyncio.to_thread(paths.first_use, Path(mount.source))
 
-    def _note(self, place: Place) -> None:
+    def _note(self, place: WatchedMount) -> None:
         for mount in self._mounts[place]:
             if mount.is_volume:
                 self._volumes.add(mount.target)

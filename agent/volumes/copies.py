@@ -39,7 +39,7 @@ from swarm.v1.copies_pb2 import ComparisonRecord, CompleteCopiesRequest, CopyTra
 from swarm.v1.node_pb2 import StoredCopy
 
 from agent.host.disk import RESERVE, disk_error, exchange, link_tree, remove_tree, reserve, tree_sizes
-from agent.volumes import unfinished
+from agent.volumes import file_lists, unfinished
 from agent.volumes.retention import SHRUNK, Earlier, kept
 
 if TYPE_CHECKING:
@@ -122,7 +122,7 @@ class CopyStore:
         return record
 
     def store_comparison(self, volume: str, record: ComparisonRecord) -> None:
-        """Raises OSError, also if the copy was removed."""
+        """Stores the record of a copy's comparison. Raises OSError, also if the copy was removed."""
         durable.write_atomically(self._directory / volume / _COMPARISON, record.SerializeToString())
 
     def earlier(self, volume: str) -> Sequence[tuple[About, Path]]:
@@ -139,7 +139,7 @@ class CopyStore:
     async def hold(
         self, volume: str, *, interrupt_after: float = 2 * LOCK_TIMEOUT, is_pass: bool = False
     ) -> AsyncIterator[None]:
-        """In this context, no other pass changes the copies of the volume. Raises Unavailable.
+        """Keeps other passes from changing the copies of the volume while the block runs. Raises Unavailable.
 
         A pass waits long for a sender that may be dead. It is cancelled after `interrupt_after` seconds, unless this call
         has timed out by then."""
@@ -240,8 +240,6 @@ class CopyStore:
     async def compare(self, volume: str, chunks: AsyncIterator[bytes]) -> None:
         """Call this with the sender's list of versions, before rsync looks at files. The caller holds the volume. Raises
         SwarmError."""
-        from agent.volumes import file_lists  # most hosts receive no copies
-
         place = self._directory / volume
         new, incoming, complete = place / "versions.new", place / "incoming", self.content(volume)
         try:
@@ -258,12 +256,12 @@ class CopyStore:
             raise disk_error(error, place) from error
 
     async def finish(self, start: About, *, partial: bool = False) -> None:
-        """Call this after a successful pass. The last one makes `incoming` the complete copy, unless it belongs to a set.
+        """Completes a pass.
+
+        Call this after a successful pass. The last one makes `incoming` the complete copy, unless it belongs to a set.
         The caller holds the volume.
 
         Raises Conflict if a `partial` pass leaves other files than the sender listed, or another SwarmError."""
-        from agent.volumes import file_lists
-
         place = self._directory / start.volume
         try:
             if start.volume in self._unverified:
@@ -447,7 +445,7 @@ def copied_to(volume: types.Volume) -> tuple[str, ...]:
 
 
 def read_about(path: Path) -> About | None:
-    """None if the contents have no metadata."""
+    """Reads the metadata of a volume's contents. None if they have none."""
     try:
         return About.FromString(path.read_bytes())
     except (OSError, DecodeError):

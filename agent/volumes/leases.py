@@ -37,7 +37,9 @@ def needs_lease(volume: types.Volume) -> bool:
 
 
 class Leases:
-    """`volumes` returns the volumes whose primary node is this one, `tasks` whether each task still needs its lease,
+    """Holds this node's leases for volumes and tasks.
+
+    `volumes` returns the volumes whose primary node is this one, `tasks` whether each task still needs its lease,
     `users` the containers that use each volume, by its name, and `parent_of` the parent cgroup of a container.
     `on_first` is called when a volume has got its first lease: the managers let it fail over only after this node has
     reported that."""
@@ -133,7 +135,9 @@ class Leases:
         await self._granted.wait_until(lambda: self._lasts(task_id))
 
     async def admit_task(self, task_id: str) -> None:
-        """Call this before the container of a task with a lease starts. Raises Unavailable if the task has no lease."""
+        """Lets a task start under its lease.
+
+        Call this before the container of a task with a lease starts. Raises Unavailable if the task has no lease."""
         await self._admit(task_id, "run the task, which could be running elsewhere")
 
     async def _admit(self, id_: str, purpose: str) -> None:
@@ -198,9 +202,9 @@ def entries_of(
     needs: Mapping[str, set[str]],
     users: Mapping[str, Sequence[str]],
     until: Mapping[str, float],
-    before: Mapping[str, guard.Entry],
+    before: Mapping[str, guard.GuardedLease],
     parent_of: Callable[[str], str],
-) -> dict[str, guard.Entry]:
+) -> dict[str, guard.GuardedLease]:
     """The guard's new entries. `before` are its current ones.
 
     A container stays listed until it is gone, also if its volume has left this node, or this process does not know its task.
@@ -211,5 +215,5 @@ def entries_of(
     for id_, leases in needs.items():
         earlier = before[id_].until if id_ in before else math.inf
         if (at := min((until.get(each, earlier) for each in leases), default=math.inf)) < math.inf:
-            entries[id_] = guard.Entry(parent_of(id_), at)
+            entries[id_] = guard.GuardedLease(parent_of(id_), at)
     return entries

@@ -16,12 +16,13 @@ from typing import Any, TypeVar
 
 import grpc
 from google.protobuf.message import Message
+from swarm.audit.calls import current_call
 from swarm.basics.clock import Clock
 from swarm.basics.errors import Conflict, InvalidArgument, Unavailable
 from swarm.basics.ids import IdSource
 from swarm.basics.names import ENROLMENT_PORT
 from swarm.concurrency.retry import Backoff, retry
-from swarm.identity.authorization import is_member
+from swarm.identity.authorization import is_team_member
 from swarm.rpc.large import cpu_threads, off_loop_if_large
 from swarm.rpc.servers import current_peer
 from swarm.v1 import control_pb2
@@ -140,7 +141,7 @@ class Calls(ControlServicer):
         def checked() -> list[Change]:
             snapshot = self.store.snapshot()
             if changes := decide(snapshot):
-                check_transaction(snapshot, changes, caller.deploys if is_member(caller) else None)
+                check_transaction(snapshot, changes, caller.deploys if is_team_member(caller) else None)
             return changes
 
         async def attempt() -> Sequence[StoreObject]:
@@ -152,6 +153,7 @@ class Calls(ControlServicer):
         async with self._writing:
             known = self._replayed(kind, request_id)
             if known is not None:
+                current_call().is_recorded = True  # with the first request
                 return known[0]
             objects = await retry(attempt, backoff=CONFLICTS, rng=self.rng, on=(Conflict,))
         return next((obj for obj in objects if isinstance(obj, kind)), None)

@@ -25,7 +25,7 @@ from orchestrator.api.age_keys import AgeKeyCalls
 from orchestrator.api.calls import WRITE_TIMEOUT, Context, require_written
 from orchestrator.api.cluster_calls import ClusterCalls
 from orchestrator.api.credentials import ask_registry
-from orchestrator.api.forwarding.forwarder import Route
+from orchestrator.api.forwarding.forwarder import ServedBy
 from orchestrator.api.images.calls import ImageCalls
 from orchestrator.api.members import with_member_checks
 from orchestrator.api.nodes import changes as nodes
@@ -41,7 +41,7 @@ from orchestrator.core.store import Change, Snapshot, kinds
 from orchestrator.core.store.hidden import without_hidden
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.teams.sight import hide_private
-from orchestrator.core.volumes.given import give
+from orchestrator.core.volumes.given_volumes import give_volumes
 from orchestrator.core.volumes.patterns import pattern_for
 from orchestrator.validation.clusters import check_node_spec
 from orchestrator.validation.networks import check_network_spec
@@ -49,11 +49,11 @@ from orchestrator.validation.networks import check_network_spec
 log = logging.getLogger(__name__)
 
 _ROUTES = {
-    "GetInfo": Route.ANYWHERE,
-    "ListServiceHealth": Route.ANYWHERE,
-    "WatchService": Route.LEADER_RESUMED,
-    "WatchRelease": Route.LEADER_RESUMED,
-    "ServiceLogs": Route.ANYWHERE_IF_FOUND,
+    "GetInfo": ServedBy.ANYWHERE,
+    "ListServiceHealth": ServedBy.ANYWHERE,
+    "WatchService": ServedBy.LEADER_RESUMED,
+    "WatchRelease": ServedBy.LEADER_RESUMED,
+    "ServiceLogs": ServedBy.ANYWHERE_IF_FOUND,
 }
 
 REPORT_TIMEOUT = 30.0  # seconds for a node to report that a volume is gone
@@ -346,4 +346,4 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
 
 def _restored(snapshot: Snapshot, report: control_pb2.ReportRestoreRequest) -> list[Change]:
     rewound = backups.rewound(snapshot, report.volume, report.rewind) if report.HasField("rewind") else []
-    return [*give(snapshot, report.node_id, [report.volume]), *rewound]
+    return [*give_volumes(snapshot, report.node_id, [report.volume]), *rewound]

@@ -8,12 +8,14 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.text.decoding import decoded
 
 DEFAULT = "default"  # this host, or a lab on it; it has no file
 VARIABLE = "SWARM_CONTEXT"
@@ -42,11 +44,11 @@ def chosen() -> str:
     path = _directory() / "current"
     if not os.access(path, os.F_OK):  # also if the home directory is another user's
         return DEFAULT
-    return path.read_text("utf-8-sig", "replace").strip() or DEFAULT
+    return decoded(path.read_bytes(), str(path), "surrogateescape").strip() or DEFAULT
 
 
 def read(name: str) -> Context:
-    """Raises NotFound, InvalidArgument."""
+    """Reads a context. Raises NotFound, InvalidArgument."""
     if name == DEFAULT:
         return Context("This host, or its lab")
     path = _file(name)
@@ -83,15 +85,13 @@ def note_role(name: str, node_id: str, *, is_manager: bool, is_removed: bool = F
 
 
 def use(name: str) -> None:
-    """Raises the errors of `read`."""
+    """Makes a context the current one. Raises the errors of `read`."""
     read(name)
     _replace(_directory() / "current", name)
 
 
 def remove(name: str) -> None:
-    """Raises NotFound, InvalidArgument."""
-    import shutil
-
+    """Removes a context. Raises NotFound, InvalidArgument."""
     path = _file(name)
     if name == chosen():
         use(DEFAULT)
@@ -108,7 +108,7 @@ def login_directory(name: str) -> Path:
 
 
 def check_writable() -> None:
-    """Raises FailedPrecondition."""
+    """Raises FailedPrecondition unless contexts can be stored."""
     with suppress(OSError):
         _directory().mkdir(parents=True, exist_ok=True, mode=0o700)
     if not os.access(_directory(), os.W_OK):

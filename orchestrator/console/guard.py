@@ -20,7 +20,7 @@ from http.cookies import CookieError, SimpleCookie
 from swarm.http.messages import Document, Request, plain
 
 from orchestrator.console.layout import finished
-from orchestrator.console.site import Site
+from orchestrator.console.site import UserSite
 
 HOSTS = ("127.0.0.1", "localhost", "[::1]")
 OPEN = "open"
@@ -39,7 +39,7 @@ class Guard:
         """Opens the dashboard, once."""
         return f"http://127.0.0.1:{port}{self._front}{OPEN}?token={self._link_token}"
 
-    async def handle(self, site: Site, request: Request) -> Document:
+    async def handle(self, site: UserSite, request: Request) -> Document:
         """Passes the request to the site, if it is allowed."""
         response = self._refusal(request) or await site.handle(request, request.path.removeprefix(self._front))
         return finished(response, request)
@@ -58,7 +58,9 @@ class Guard:
         if not is_known:
             return plain(
                 "401 Unauthorized",
-                "the link that `swarmctl dashboard` prints opens this page in one browser; run the command again",
+                "this address works only in the browser that opened the link of `swarmctl dashboard`; run that command, "
+                "open its link, and append what follows the last / here. Addresses of the console can be shared; "
+                "`swarmctl console enable` turns it on",
             )
         acts = request.method not in ("GET", "HEAD") or "sec-websocket-key" in request.headers
         if acts and request.headers.get("origin") != f"http://{host}":

@@ -13,7 +13,7 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.client.calls import ALL_NODES_TIMEOUT, pages
-from orchestrator.client.files import named_by
+from orchestrator.client.files import behind, named_by
 from orchestrator.client.objects import list_objects, list_services
 from orchestrator.console.reading import read_services
 
@@ -29,11 +29,12 @@ DISK_TIMEOUT = 330.0
 
 
 @dataclass(frozen=True)
-class File:
+class ListedFile:
     """The newest version of a secret or config, without its content."""
 
     newest: types.Secret | types.Config
     services: Sequence[str]  # that use any version
+    behind: Sequence[str] = ()  # those of them that use an older one
 
 
 def read_stacks(managers: Caller[ControlStub]) -> dict[str, list[control.ServiceSummary]]:
@@ -44,13 +45,19 @@ def read_stacks(managers: Caller[ControlStub]) -> dict[str, list[control.Service
     return {name: stacks[name] for name in sorted(stacks) if name}
 
 
-def read_files(managers: Caller[ControlStub], kind: str) -> list[File]:
-    used_by: dict[str, set[str]] = defaultdict(set)
-    for service in list_services(managers):
-        for used in named_by(service.spec, kind):
-            used_by[used.name].add(service.spec.name)
-    newest = {file.spec.name: file for file in sorted(list_objects(managers, kind), key=lambda file: file.number)}
-    return [File(newest[name], sorted(used_by[name])) for name in sorted(newest)]
+def read_files(managers: Caller[ControlStub], kind: str) -> list[ListedFile]:
+    used_by: dict[str, list[types.Service]] = defaultdict(list)
+    for service in sorted(list_services(managers), key=lambda each: each.spec.name):
+        for name in {used.name for used in named_by(service.spec, kind)}:
+            used_by[name].append(service)
+
+    def described(file: types.Secret | types.Config) -> ListedFile:
+        services = used_by[file.spec.name]
+        return ListedFile(
+            file, [each.spec.name for each in services], [each.spec.name for each in behind(services, file)]
+        )
+
+    return [described(file) for file in sorted(list_objects(managers, kind), key=lambda file: file.spec.name)]
 
 
 def read_volumes(managers: Caller[ControlStub], *, sizes: bool = False) -> control.ListVolumesResponse:

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from typing import Any, NamedTuple
 
-from swarm.basics.errors import SwarmError, Unavailable
+from swarm.basics.errors import CertificateOutdated, NotFound, OutcomeUnknown, PermissionDenied, SwarmError, Unavailable
 
-from orchestrator.console.markup import Markup, Page, tag
+from orchestrator.console.markup import Markup, Page, prose, tag
 
 POLL_INTERVAL = 0.5  # seconds
 LOAD_FACTOR = 4  # waits this many times the duration of a read, which limits the load if the state keeps changing
@@ -26,8 +27,8 @@ MAX_LINES = 500  # log lines in one event
 _KEEPALIVE = b": \n\n"
 
 
-class Line(NamedTuple):
-    """A list item. A browser that lost its connection asks for the lines after `position`."""
+class LiveItem(NamedTuple):
+    """A list item. A browser that lost its connection asks again from `position`."""
 
     html: Markup
     position: int = 0  # 0: that of the line before
@@ -70,36 +71,46 @@ async def page_events(
                 made = await page()
                 yield _event({"notice": "", "regions": changes(shown, made)})
                 shown, seen, shown_at = made, found, began
+        except (NotFound, PermissionDenied):
+            raise  # the user may have lost a right, which the next connection finds out
         except SwarmError as error:
             seen = None
             yield notice(error)
         await asyncio.sleep(max(pause, LOAD_FACTOR * (time.monotonic() - began)))
 
 
+def reload() -> bytes:
+    """Makes the browser load the page again."""
+    return _event({"reload": True})
+
+
 def notice(error: SwarmError) -> bytes:
-    """Why a page shows no changes at the moment."""
-    return _event({"notice": str(error)})
+    """Why a page shows no changes at the moment. The banner is plain text, so commands get quotation marks."""
+    return _event({"notice": re.sub("`([^`]+)`", r"“\1”", str(error))})
 
 
-async def line_events(source: Iterator[Line], in_thread: Callable[..., Awaitable[Any]]) -> AsyncGenerator[bytes, None]:
+async def line_events(
+    source: Iterator[LiveItem], in_thread: Callable[..., Awaitable[Any]]
+) -> AsyncGenerator[bytes, None]:
     """Sends lines as they come, and together if there are many. `in_thread` runs a blocking function.
 
-    Raises Unavailable if the managers cannot be reached."""
-    lines: asyncio.Queue[Line | Unavailable | None] = asyncio.Queue(MAX_LINES)  # the last item marks the end
+    Raises the error if the connection to the managers is lost."""
+    lines: asyncio.Queue[LiveItem | SwarmError | None] = asyncio.Queue(MAX_LINES)  # the last item marks the end
 
     async def read() -> None:
-        end = None
+        end: SwarmError | None = None
         try:
             while (line := await in_thread(next, source, None)) is not None:
                 await lines.put(line)
-        except Unavailable as error:
+        except (Unavailable, OutcomeUnknown, CertificateOutdated) as error:
             end = error
         except SwarmError as error:
-            await lines.put(Line(tag("li", str(error), class_="problem")))
+            await lines.put(LiveItem(tag("li", prose(str(error)), class_="problem")))
         await lines.put(end)
 
     reading = asyncio.create_task(read())
     try:
+        yield _event({"repeats": True})
         while True:
             try:
                 async with asyncio.timeout(KEEPALIVE_INTERVAL):
@@ -110,10 +121,10 @@ async def line_events(source: Iterator[Line], in_thread: Callable[..., Awaitable
             await asyncio.sleep(BATCH_DELAY)
             while not lines.empty():
                 found.append(lines.get_nowait())
-            new = [line for line in found if isinstance(line, Line)]
+            new = [line for line in found if isinstance(line, LiveItem)]
             position = max((line.position for line in new), default=0)
             yield _event({"lines": [line.html for line in new], "ended": found[-1] is None}, position)
-            if isinstance(found[-1], Unavailable):
+            if isinstance(found[-1], SwarmError):
                 raise found[-1]
             if found[-1] is None:
                 return

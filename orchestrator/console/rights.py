@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from swarm.identity.authorization import Action, allowed, is_member
+from swarm.identity.authorization import Action, allowed, is_team_member
 from swarm.specs.teams.ownership import owns_name
 from swarm.v1.teams_pb2 import TeamSpec
 
@@ -31,6 +32,11 @@ class Rights:
             return self.is_admin
         return self.sees_all or path not in ("images", "node")
 
+    def digest(self) -> str:
+        """Differs if the rights do."""
+        held = (self.is_admin, self.sees_all, sorted(self.teams), sorted(team.name for team in self.deploys))
+        return hashlib.sha256(repr(held).encode()).hexdigest()[:12]
+
     def __str__(self) -> str:
         if self.sees_all:
             return "admin" if self.is_admin else "viewer"
@@ -43,7 +49,7 @@ VIEWER = Rights(sees_all=True)
 
 def read_rights(session: Session) -> Rights:
     peer = session.peer()
-    if not is_member(peer):
+    if not is_team_member(peer):
         return ADMIN if allowed(peer, Action.CHANGE) else VIEWER
     specs = (team.spec for team in list_objects(session.control(stale=True), "team"))
     return Rights(teams=peer.teams, deploys=tuple(spec for spec in specs if spec.name in peer.deploys))

@@ -85,7 +85,9 @@ class TotalSwap(Setting):
 
 
 class Ports(Many):
-    """Without a port of the host, the container gets a free one at each start. With `8080-8089:80`, one of these."""
+    """The published ports of a container.
+
+    Without a port of the host, the container gets a free one at each start. With `8080-8089:80`, one of these."""
 
     def parsed(self, texts: Iterable[str], where: str, around: SettingContext) -> list[Any]:
         return at_most(self._maximum, (port for text in texts for port in _ports(text, where)), where)
@@ -132,7 +134,7 @@ class Restart(Setting):
             raise InvalidArgument(f"--restart {given['restart']!r}: {error}") from error
 
 
-class Networks(Setting):
+class ContainerNetworks(Setting):
     """The first network is the container's network mode. `--network-alias`, `--ip`, `--mac-address` and `--link` apply to
     it."""
 
@@ -252,7 +254,7 @@ SETTINGS: Sequence[Setting] = [
     Ports("publish", "ports", "PORTS", "8080:80, 53:53/udp or 127.0.0.1:8080:80", noun="", short="p"),
     Switch("publish-all", "publish_all", "Each exposed port gets a free port of the host", short="P"),
     Exposed("expose", "exposed", "PORT", "Port that the container listens on", noun="", maximum=MAX_CONTAINER_PORTS),
-    Networks(),
+    ContainerNetworks(),
     Switch("interactive", "stdin", "Keep standard input open", short="i"),
     Switch("rm", "auto_remove", "Remove the container when it exits"),
     One("stop-timeout", "task.container.stop_grace_period", Seconds("SECONDS"), "Between stop signal and kill (default 10)"),
@@ -293,7 +295,7 @@ def _flags(chosen: Iterable[Setting]) -> list[Flag]:
 def new_container(
     image: str, arguments: Sequence[str], given: Given, around: SettingContext
 ) -> containers.LocalContainerSpec:
-    """Raises InvalidArgument."""
+    """The spec of a new container, from the flags of `run`. Raises InvalidArgument."""
     spec = containers.LocalContainerSpec()
     box = spec.task.container
     box.image = image

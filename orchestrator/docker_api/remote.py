@@ -25,6 +25,8 @@ from swarm.identity.redaction import redacted
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
 from swarm.rules.feature_levels import OLDEST, check_managers, needed_level
 from swarm.rules.upgrade_routes import check_swarm
+from swarm.v1.control_pb2 import GetClusterRequest
+from swarm.v1.node_pb2 import GetStateRequest
 
 from orchestrator.client.aio import AsyncCaller
 from orchestrator.client.failover import Policy, has_field
@@ -98,8 +100,8 @@ def _lazy(module: str, stub: str) -> Any:
     return cached_property(lambda self: self._service(getattr(import_module(f"swarm.v1.{module}"), stub)))
 
 
-class Node:
-    """`swarmd` of this host."""
+class LocalDaemon:
+    """The client of this host's `swarmd`."""
 
     # Containers and local networks, and the creation of volumes.
     containers: NodeContainersAsyncStub = _lazy("containers_pb2_grpc", "NodeContainersStub")
@@ -118,10 +120,8 @@ class Node:
         return Service(self.caller, make_stub)
 
 
-async def state_of(node: Node) -> LocalState:
+async def state_of(node: LocalDaemon) -> LocalState:
     """Whether this host is a member of a swarm, and in which role."""
-    from swarm.v1.node_pb2 import GetStateRequest
-
     return await node.membership.GetState(GetStateRequest())
 
 
@@ -150,8 +150,6 @@ class Managers:
             return
         floor = OLDEST if has_field(request, "request_id") else 0
         if max(floor, needed_level(request).level) > self._level:
-            from swarm.v1.control_pb2 import GetClusterRequest
-
             self._level = (await self.control.GetCluster(GetClusterRequest())).cluster.feature_level
             if floor:
                 check_swarm(self._level)
@@ -161,7 +159,7 @@ class Managers:
 class ManagersHere(Managers):
     """The manager on this host, which forwards what only the leader can do. There may be none."""
 
-    def __init__(self, socket: Path, node: Node) -> None:
+    def __init__(self, socket: Path, node: LocalDaemon) -> None:
         endpoint = Endpoint(THIS_HOST, str(socket))
         super().__init__(lambda: [endpoint])
         self._socket, self._node = socket, node

@@ -22,11 +22,11 @@ from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node import dropped_warnings, host_info
 from orchestrator.docker_api.node.lookup import all_containers
 from orchestrator.docker_api.remote import state_of
-from orchestrator.docker_api.router import Routes
+from orchestrator.docker_api.router import HttpRoutes
 from orchestrator.docker_api.swarm import lookup
 from orchestrator.docker_api.swarm.changes import RESOLVE_TIMEOUT
 
-routes = Routes()
+routes = HttpRoutes()
 
 
 @routes.add("GET", "/_ping")
@@ -85,7 +85,7 @@ async def _from_managers(call: Call) -> Json:
 
 @routes.add("POST", "/auth")
 async def check_login(call: Call) -> Json:
-    """`docker login` checks credentials here, and then stores them on the client's machine."""
+    """Checks the credentials of `docker login`, which then stores them on the client's machine."""
     login = read_credentials(await call.json(), PUBLIC_REGISTRY)
     if login is None:
         raise InvalidArgument("a user name and a password are needed")

@@ -18,6 +18,7 @@ from orchestrator.core.store.threads import in_thread
 from orchestrator.features.findings.observer import Observer
 from orchestrator.prometheus import discovery
 from orchestrator.prometheus.counters import TaskCounters
+from orchestrator.prometheus.metrics import manager_page
 
 
 class ManagerMetrics:
@@ -35,7 +36,7 @@ class ManagerMetrics:
 
     async def count(self) -> None:
         """Follows the tasks until cancelled."""
-        await self._counters.watch(self._store)
+        await self._counters.watch(self._store, self._consensus)
 
     async def serve(self, address: str, token_file: Path | None, tls: TlsFiles) -> None:
         """Serves until cancelled. Raises SwarmError if the address is taken, or if the token cannot be used."""
@@ -52,8 +53,6 @@ class ManagerMetrics:
             await listener.stop()
 
     async def page(self, *, with_reasons: bool) -> bytes:
-        from orchestrator.prometheus.metrics import manager_page
-
         await load()
         findings = await self._observer.findings() if self._consensus.leadership().ready else ()
         return manager_page(

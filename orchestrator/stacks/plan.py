@@ -118,8 +118,8 @@ Step = Create | Update | Vacate | DropRoutes | Remove
 
 
 @dataclass(frozen=True)
-class Plan:
-    """If there are `refusals`, the steps must not be executed."""
+class StackPlan:
+    """The steps that deploy a stack. If there are `refusals`, the steps must not be executed."""
 
     steps: Sequence[Step]
     pruned: Sequence[Remove]  # follow the steps, once the services run
@@ -133,8 +133,10 @@ class Plan:
         return [step for step in (*self.steps, *self.pruned) if not isinstance(step, Update) or step.is_change]
 
 
-def plan(stack: Stack, current: CurrentObjects, *, prune: bool = False) -> Plan:
-    """`prune`: also remove the objects of the stack that its files no longer name."""
+def plan(stack: Stack, current: CurrentObjects, *, prune: bool = False) -> StackPlan:
+    """Plans the steps that lead from the current objects to the stack.
+
+    `prune`: also remove the objects of the stack that its files no longer name."""
     services = current.by_name("service")
     ordered = deployment_order(stack.services, [service.spec for service in services.values()])
     unused = removals(stack, current) if prune else []
@@ -154,7 +156,7 @@ def plan(stack: Stack, current: CurrentObjects, *, prune: bool = False) -> Plan:
             postpone_declarations(result, stored.spec)
             steps.append(Update("service", stored, written, result, taken=taken))
     pruned = [step for step in unused if step not in handover]
-    return Plan(
+    return StackPlan(
         [*steps, *_drops(routes, pruned)],
         pruned,
         refusals=list(checks.refusals(stack, current, prune=prune)),

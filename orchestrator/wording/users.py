@@ -16,7 +16,7 @@ TEAM = "TEAM[:view]"
 
 
 def change_teams(rights: Rights, added: Iterable[str], flag: str, removed: Iterable[str] = ()) -> None:
-    """Raises InvalidArgument."""
+    """Adds teams to a user's rights, and removes others. Raises InvalidArgument."""
     teams = {each.team: each.deploy for each in rights.teams}
     for team in dict.fromkeys(removed):
         if teams.pop(team, None) is None:  # a mistyped name would leave the right in place
@@ -31,7 +31,9 @@ def change_teams(rights: Rights, added: Iterable[str], flag: str, removed: Itera
 
 
 def described(rights: Rights) -> list[str]:
-    return ["admin"] * rights.admin + [f"{each.team}:{'deploy' if each.deploy else 'view'}" for each in rights.teams]
+    teams = [f"{each.team}:{'deploy' if each.deploy else 'view'}" for each in rights.teams]
+    roles = [role for role, is_held in (("admin", rights.admin), ("viewer", rights.viewer)) if is_held]
+    return [*roles, *teams]
 
 
 def rights_of(user: User) -> str:
@@ -42,7 +44,7 @@ def type_word(type_: Credential.Type.ValueType) -> str:
     return Credential.Type.Name(type_).lower()
 
 
-class Standing(NamedTuple):
+class LoginStatus(NamedTuple):
     """How a user can get in now. Both texts are empty if that is unknown."""
 
     ways: str = ""
@@ -50,21 +52,21 @@ class Standing(NamedTuple):
     is_locked_out: bool = False
 
 
-def standing_of(user: User, by_id: Mapping[str, Access] | None, now: float) -> Standing:
+def login_status_of(user: User, by_id: Mapping[str, Access] | None, now: float) -> LoginStatus:
     if by_id is None:
-        return Standing()
+        return LoginStatus()
     access = by_id.get(user.id, Access())
     last_login = words.ago(now - seconds_of(access.last_login_at)) if access.HasField("last_login_at") else "-"
     if user.spec.disabled:
-        return Standing("disabled", last_login, is_locked_out=True)
+        return LoginStatus("disabled", last_login, is_locked_out=True)
     ways = [type_word(each) for each in access.valid if each != Credential.JOB]
     if user.HasField("account"):
         ways.append("provider")
     if user.spec.jobs.issuer:
         ways.append("CI jobs")
     if ways:
-        return Standing(", ".join(ways), last_login)
-    return Standing(
+        return LoginStatus(", ".join(ways), last_login)
+    return LoginStatus(
         f"{type_word(access.expired)} expired" if access.expired else "none", last_login, is_locked_out=True
     )
 

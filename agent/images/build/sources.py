@@ -41,8 +41,8 @@ def context_patterns(result: graph.Tree) -> dict[str, list[str]]:
     return {name: sorted(some) for name, some in patterns.items()}
 
 
-class Sources:
-    """`resources` ends with the build."""
+class BuildSources:
+    """Provides the trees that a build's steps read. `resources` ends with the build."""
 
     def __init__(
         self,

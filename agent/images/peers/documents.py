@@ -41,7 +41,9 @@ class Chain:
 
 
 def follow(digest: str, documents: Iterable[bytes], machine: str) -> Chain:
-    """`machine` is the processor as the kernel names it. Raises NoVariant, and FailedPrecondition for unusable documents."""
+    """Follows the documents from `digest` to the image for this processor.
+
+    `machine` is the processor as the kernel names it. Raises NoVariant, and FailedPrecondition for unusable documents."""
     known = {digest_of(data): data for data in documents}
     chain: list[bytes] = []
     registry_bytes = 0
@@ -63,7 +65,7 @@ def follow(digest: str, documents: Iterable[bytes], machine: str) -> Chain:
 
 
 def leads_to(digest: str, image_id: str, documents: Iterable[bytes], machine: str) -> bool:
-    """Whether the documents show that the digest means this image on such a machine. `image_id` is hexadecimal."""
+    """Whether the documents show that the digest means this image on the processor `machine`. `image_id` is hexadecimal."""
     try:
         chain = follow(digest, documents, machine)
     except FailedPrecondition:

@@ -1,11 +1,14 @@
 """The nftables tables inside a container's namespace: virtual IPs, DNS redirection, and replies from published ports.
 
-Pure: turns a view and a wiring into `Table`s.
+Pure: turns a view and a wiring into `NftTable`s.
 
 Virtual IPs: the output hook sends each new connection to one of the service's serving tasks, round-robin, and conntrack
 keeps it there. A packet that is still addressed to a virtual IP after that has no backend and is rejected at once. The
 prerouting and forward hooks do the same for packets that the container routes, as a VPN gateway does.
 Each mapped port of a virtual IP has a rule of its own.
+
+After a new rule, the kernel validates all chains of the table, and every container on the network pays for that. So only a
+virtual IP with several backends or mapped ports has a chain. The others are elements of one map.
 
 Published ports: a packet arrives with the client's own address, from the bridge of the node that the client connected
 to. The packet's source MAC identifies that node and sets the connection's mark. Replies carry the mark, which routes
@@ -36,7 +39,7 @@ from agent.network.container import calls
 from agent.network.dns.protocol import RESOLVER_ADDRESS, RESOLVER_PORT
 from agent.network.incremental import Incremental, changed_keys
 from agent.network.kernel import nft_messages
-from agent.network.kernel.ruleset import MISSED, Chain, Dnat, ElementSet, Table, balanced
+from agent.network.kernel.ruleset import MISSED, Chain, Dnat, ElementSet, NftTable, balanced
 from agent.network.layout import TABLE, node_mark, node_zone, rotation
 from agent.network.view import NetworkView
 from agent.network.wiring import Interface, Wiring
@@ -46,6 +49,7 @@ Mappings = Mapping[str, Mapping[PortKey, int]]  # virtual IP → the tasks' port
 _Entries = tuple[tuple[str, Dnat | None], ...]  # the argument of `_balancers`, hashable
 
 BLOCK = 32  # node numbers; the containers of a larger swarm know whole blocks
+_BALANCING = ("ip daddr vmap @vips", "dnat to ip daddr map @sole_backends", f"ip daddr @served {MISSED}")
 
 
 @dataclass(frozen=True)
@@ -57,7 +61,7 @@ class Rules:
     macs: Mapping[int, str]
     mappings: Mappings
 
-    def tables(self) -> tuple[Table, ...]:
+    def tables(self) -> tuple[NftTable, ...]:
         return task_tables(self.wiring, self.virtual_ips, self.macs, self.mappings)
 
     def backends(self) -> Backends:
@@ -103,23 +107,28 @@ def _dnat(backends: tuple[str, ...], start: int) -> Dnat | None:
     return balanced(backends, start) if backends else None
 
 
-def _balancers(virtual_ips: Mapping[str, Dnat | None], mappings: Mappings | None = None) -> Table:
+def _balancers(virtual_ips: Mapping[str, Dnat | None], mappings: Mappings | None = None) -> NftTable:
     """The part of a container's table that implements these virtual IPs. None stands for one without backends."""
-    chains, verdicts = {}, {}
-    for address, dnat in virtual_ips.items():
-        if dnat is not None:
+    served = {address: dnat for address, dnat in virtual_ips.items() if dnat is not None}
+    chains, verdicts, sole_backends = {}, {}, {}
+    for address, dnat in served.items():
+        mapped = [
+            f"{protocol} dport {port} {statement}"
+            for (protocol, port), target in (mappings or {}).get(address, {}).items()
+            for statement in (f"{dnat} : {target}", MISSED)
+        ]
+        if mapped or len(dnat.backends) > 1:
             name = f"vip_{socket.inet_aton(address).hex()}"
-            mapped = (
-                f"{protocol} dport {port} {statement}"
-                for (protocol, port), target in (mappings or {}).get(address, {}).items()
-                for statement in (f"{dnat} : {target}", MISSED)
-            )
-            chains[name], verdicts[address] = Chain((*mapped, dnat, MISSED)), f"goto {name}"
+            chains[name], verdicts[address] = Chain((*mapped, dnat)), f"jump {name}"
+        else:
+            sole_backends[address] = dnat.backends[0]
     sets = {
         "vips": ElementSet("map", "ipv4_addr : verdict", verdicts),
+        "sole_backends": ElementSet("map", "ipv4_addr : ipv4_addr", sole_backends),
+        "served": ElementSet("set", "ipv4_addr", dict.fromkeys(served, "")),
         "addresses": ElementSet("set", "ipv4_addr", dict.fromkeys(virtual_ips, "")),
     }
-    return Table("ip", TABLE, sets, chains)
+    return NftTable("ip", TABLE, sets, chains)
 
 
 def rebalancing(old: Backends, new: Backends, start: int) -> bytes:
@@ -213,7 +222,7 @@ def _macs(blocks: frozenset[int], size: int) -> Mapping[int, str]:
 
 def task_tables(
     wiring: Wiring, virtual_ips: Mapping[str, Backends], macs: Mapping[int, str], mappings: Mappings | None = None
-) -> tuple[Table, ...]:
+) -> tuple[NftTable, ...]:
     """All tables of one container's namespace."""
     start = rotation(wiring.task_id)
     balancers = _balancers(
@@ -226,12 +235,12 @@ def task_tables(
                 f"ip daddr {RESOLVER_ADDRESS} {protocol} dport 53 dnat to {RESOLVER_ADDRESS}:{RESOLVER_PORT}"
                 for protocol in ("udp", "tcp")
             ),
-            "ip daddr vmap @vips",
+            *_BALANCING,
         ),
         "type nat hook output priority -100; policy accept;",
     )
     refusals = ["ip daddr @addresses meta l4proto tcp reject with tcp reset", "ip daddr @addresses reject"]
-    chains["forward_nat"] = Chain(("ip daddr vmap @vips",), "type nat hook prerouting priority -100; policy accept;")
+    chains["forward_nat"] = Chain(_BALANCING, "type nat hook prerouting priority -100; policy accept;")
     chains["forward_filter"] = Chain(tuple(refusals), "type filter hook forward priority 0; policy accept;")
     ingress = wiring.ingress
     if ingress is not None:
@@ -272,8 +281,8 @@ def _ingress_chains(ingress: Interface, primary: Interface | None, macs: Mapping
     return chains
 
 
-def _egress_table(ingress: Interface, macs: Mapping[int, str]) -> Table:
+def _egress_table(ingress: Interface, macs: Mapping[int, str]) -> NftTable:
     choices = ", ".join(f"{node_mark(number):#x} : {mac}" for number, mac in macs.items())
     rule = f"ether daddr set meta mark map {{ {choices} }}"
     hook = f'type filter hook egress device "{ingress.name}" priority 0; policy accept;'
-    return Table("netdev", TABLE, chains={"egress": Chain((rule,), hook)})
+    return NftTable("netdev", TABLE, chains={"egress": Chain((rule,), hook)})

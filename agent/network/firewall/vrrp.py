@@ -15,12 +15,12 @@ from swarm.host import durable
 
 from agent.network.firewall import host
 from agent.network.kernel import conntrack
-from agent.network.kernel.ruleset import Chain, Table, removal, replacement
+from agent.network.kernel.ruleset import Chain, NftTable, removal, replacement
 from agent.network.layout import BRIDGE_PREFIX, VRRP, VRRP_TABLE
 
 _DROP = f'meta l4proto {VRRP} iifname "{BRIDGE_PREFIX}*" meta iifkind "bridge" drop'
 _TO_CONTAINERS = f'oifname "{BRIDGE_PREFIX}*" meta oifkind "bridge" accept'
-_TABLE = Table(
+_TABLE = NftTable(
     "inet",
     VRRP_TABLE,
     chains={
@@ -52,7 +52,7 @@ class VrrpFilter:
         return ["the rules that protect the floating addresses were gone or changed"] if was_changed else []
 
     async def turn_off(self) -> None:
-        """Raises SwarmError and OSError."""
+        """Removes the filter. Raises SwarmError and OSError."""
         if self.is_on:
             self._is_programmed = False
             await host.run_nft(removal(_TABLE))

@@ -15,11 +15,11 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 
 from swarm.specs.https.proxies import PROXY_PORTS
-from swarm.specs.teams.egress import PRIVATE, Destination, opens_denied, parse_destination, parse_subnet
+from swarm.specs.teams.egress import PRIVATE, EgressDestination, opens_denied, parse_destination, parse_subnet
 from swarm.v1.types_pb2 import Egress
 
 from agent.network.kernel.nft import NftContexts
-from agent.network.kernel.ruleset import Chain, ElementSet, Table
+from agent.network.kernel.ruleset import Chain, ElementSet, NftTable
 from agent.network.layout import TABLE
 from agent.network.overlay_plan import Overlay
 from agent.network.view import Confined
@@ -41,14 +41,14 @@ def egress_rules(egress: Egress, open_to_all: Iterable[str] = (), refusal: str =
     return tuple(rules)
 
 
-def _condition(destination: Destination) -> str:
+def _condition(destination: EgressDestination) -> str:
     where = _HOST if destination.subnet is None else f"ip daddr {destination.subnet}"
     return f"{where} meta l4proto {{ tcp, udp }} th dport {destination.port}" if destination.port else where
 
 
 def confined_table(
-    table: Table, tasks: Collection[Confined], overlays: Mapping[str, Overlay], published: Iterable[tuple[str, int]]
-) -> Table:
+    table: NftTable, tasks: Collection[Confined], overlays: Mapping[str, Overlay], published: Iterable[tuple[str, int]]
+) -> NftTable:
     """Adds the rules for these tasks to the host's table. `published`: protocols and ports that all nodes have."""
     if not tasks:
         return table

@@ -13,6 +13,7 @@ from typing import NamedTuple, Protocol
 from swarm.basics.clock import Clock
 from swarm.basics.errors import SwarmError
 from swarm.concurrency.timers import sleep_about
+from swarm.monitoring import table
 from swarm.monitoring.exposition import Histogram, Page
 from swarm.rules.traffic import BOUNDS, MAX_WINDOW, bucket_range
 from swarm.specs.https.routes import route_name
@@ -110,10 +111,12 @@ class Meter:
         taken, self._untaken = self._untaken, {}
         return taken
 
+    def proxies(self) -> int:
+        """How many proxies share the requests, this one included. 0 if this node counts none."""
+        return 0 if self._proxy.snapshot is None else max(1, self._proxy.snapshot.settings.proxies)
+
     async def add_metrics(self, page: Page) -> None:
         """Adds the totals of the routes that exist."""
-        from swarm.monitoring import table
-
         await self.read(MAX_AGE)
         if self._snapshot is not None:
             page.add(table.PROXY_UP, bool(self._proxy.pid))
@@ -123,8 +126,7 @@ class Meter:
                 page.add(
                     table.ROUTE_RESPONSES, responses.classes.get(digit, 0), route.service_name, route.name, f"{digit}xx"
                 )
-            if responses.latency:
-                page.put(table.ROUTE_LATENCY, _histogram(responses), route.service_name, route.name)
+            page.put(table.ROUTE_LATENCY, _histogram(responses), route.service_name, route.name)
 
     def _learn(self, snapshot: ProxySnapshot | None) -> None:
         if snapshot is self._snapshot:

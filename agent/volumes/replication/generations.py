@@ -14,12 +14,13 @@ from swarm.basics.errors import Conflict, FailedPrecondition
 from swarm.basics.names import superseded_volume
 from swarm.host.paths import exists
 from swarm.rules import volume_versions
-from swarm.rules.volume_versions import Relation, Source
+from swarm.rules.volume_versions import ContentsSource, Relation
 from swarm.v1 import types_pb2 as types
 
 from agent.host.disk import disk_error
 from agent.volumes.copies import About
-from agent.volumes.store import VolumeStore, is_empty
+from agent.volumes.inventory import is_empty
+from agent.volumes.store import VolumeStore
 
 SAME_AGE = 180.0  # seconds; the managers know the time of a copy without a version only roughly
 
@@ -52,16 +53,16 @@ async def _activate(store: VolumeStore, volume: types.Volume, clock: Clock) -> N
     place.parent.mkdir(parents=True, exist_ok=True)
     if volume.home.filled:
         _check_still_here(store, volume, own)
-    source = Source.OWN if volume.home.filled else volume_versions.choose(volume, own, copy)
-    if source is Source.OWN:
+    source = ContentsSource.OWN if volume.home.filled else volume_versions.choose(volume, own, copy)
+    if source is ContentsSource.OWN:
         await asyncio.to_thread(_record, store, volume, None if exists(place) else About())
         return
-    if source is Source.EMPTY:
+    if source is ContentsSource.EMPTY:
         await protect_copy(store, volume, on_primary(About(), volume, store.swarm.epoch()), clock)
     duplicate = ""
     async with store.unused(name), store.copies.hold(name, interrupt_after=0):
         await store.expected.discard(name)
-        copy = store.copies.complete(name) if source is Source.COPY else None
+        copy = store.copies.complete(name) if source is ContentsSource.COPY else None
         if copy is None or exists(store.copies.content(name)):  # else an earlier attempt has moved it
             if exists(place):
                 aside = superseded_name(store, name, clock.wall())
@@ -154,7 +155,7 @@ def _check_still_here(store: VolumeStore, volume: types.Volume, own: About | Non
 
 
 async def protect_copy(store: VolumeStore, volume: types.Volume, incoming: About, clock: Clock) -> None:
-    """Call this before `incoming` replaces this node's copy. Sets the copy aside if it has writes that would be lost.
+    """Sets this node's copy aside if `incoming` lacks some of its writes. Call this before `incoming` replaces it.
 
     Raises Conflict if no decision has discarded those, and other SwarmErrors."""
     name = volume.spec.name

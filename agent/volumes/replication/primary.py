@@ -45,7 +45,7 @@ if TYPE_CHECKING:  # most hosts send no copies
     from agent.volumes.blocks.patches import Baseline
     from agent.volumes.replication.capture import Quiesce
     from agent.volumes.replication.rounds import Round
-    from agent.volumes.replication.sets import Member
+    from agent.volumes.replication.sets import VolumeInSet
     from agent.volumes.replication.transfer import CopyTarget
 
 log = logging.getLogger(__name__)
@@ -114,7 +114,7 @@ class ReplicationState:
         self.cycles = [*self.cycles, cycle][-JUDGED_ROUNDS:]
 
     def shortest_interval(self) -> float:
-        """0 unless all recent rounds were expensive."""
+        """The seconds that must pass between rounds. 0 unless all recent rounds were expensive."""
         return min(self.cycles) if len(self.cycles) == JUDGED_ROUNDS else 0.0
 
 
@@ -128,7 +128,9 @@ async def _always(_: dispatcher.NodePeer) -> bool:
 
 @dataclass(eq=False)
 class PrimaryVolumes:
-    """`report` sends the node's description to the managers, with what `describe` adds. `answers` probes a peer's host."""
+    """Replicates the volumes whose primary node is this one.
+
+    `report` sends the node's description to the managers, with what `describe` adds. `answers` probes a peer's host."""
 
     store: VolumeStore
     freezer: Freezer
@@ -156,12 +158,12 @@ class PrimaryVolumes:
                 self.store.expected.add(used.name)
 
     def assigned(self) -> None:
-        """Call this after new assignments. It costs nothing on a node without volumes."""
+        """Looks for work after new assignments. It costs nothing on a node without volumes."""
         if self.used or self._reported or self._progress or self.mirror().every(types.Volume):
             self.changed()
 
     def changed(self) -> None:
-        """Call this when a volume has changed, or a copy has arrived."""
+        """Wakes the loop, because a volume has changed or a copy has arrived."""
         self._changed.beat()
 
     async def stop_copying(self, name: str) -> None:
@@ -188,7 +190,9 @@ class PrimaryVolumes:
         )
 
     async def make_last_copies(self, timeout: float) -> list[str]:
-        """For a shutdown, after the containers have stopped. Returns the volumes whose copies may lack writes."""
+        """Updates the copies at a shutdown, after the containers have stopped.
+
+        Returns the volumes whose copies may lack writes."""
         now = self.clock.monotonic()
 
         def copied() -> dict[str, ReplicationState]:
@@ -463,9 +467,11 @@ class PrimaryVolumes:
     def _freeze(self, names: Collection[str]) -> Quiesce:
         return lambda: self.freezer.frozen(lambda: sorted({user for name in names for user in self.store.users(name)}))
 
-    def _member(self, volume: types.Volume, progress: ReplicationState, set_round: str, receivers: set[str]) -> Member:
+    def _member(
+        self, volume: types.Volume, progress: ReplicationState, set_round: str, receivers: set[str]
+    ) -> VolumeInSet:
         """`receivers` are those of the whole round."""
-        from agent.volumes.replication.sets import Member
+        from agent.volumes.replication.sets import VolumeInSet
         from agent.volumes.replication.transfer import CopyTarget
 
         primary, peers = volume.home, self.mirror().peers
@@ -480,7 +486,7 @@ class PrimaryVolumes:
             for id_ in _receivers(volume)
             if id_ in peers
         }
-        return Member(partial(self._round, volume, progress, targets, set_round), targets)
+        return VolumeInSet(partial(self._round, volume, progress, targets, set_round), targets)
 
     async def _why_not_wait(self, volume: types.Volume, peer: dispatcher.NodePeer, others: Collection[str]) -> str:
         """See `CopyTarget`. A silent peer must not delay stopped tasks, or the `others` that get the same round."""

@@ -24,7 +24,7 @@ from orchestrator.core.volumes.backups.sets import volumes_with_backups
 from orchestrator.core.volumes.contents import awaited_node
 from orchestrator.core.volumes.copies import can_receive, can_run, demands_on, rank
 from orchestrator.core.volumes.homes import copies_of, is_lost, report_of, to_allow_users, users_of
-from orchestrator.core.volumes.members import Seat, seat_of, volumes_by_quorum
+from orchestrator.core.volumes.members import MemberSlot, member_using, volumes_by_quorum
 from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.slots import has_single_slot
 from orchestrator.core.volumes.usage import holders_of, services_using
@@ -33,7 +33,7 @@ from orchestrator.stacks.states import has_served
 
 
 def plan_restore(snapshot: Snapshot, request: RestoreStackRequest) -> StackRestore:
-    """Raises SwarmError."""
+    """Checks a request, and plans the restore of a stack. Raises SwarmError."""
     name, chosen = request.name, {each.name: each.backup for each in request.volumes}
     if not services_of(snapshot, name):
         raise NotFound(f'stack "{name}" has no services; deploy it first')
@@ -94,8 +94,8 @@ def _choose_nodes(snapshot: Snapshot, volumes: Sequence[Volume], wanted: str) ->
     """By volume. Those of one lost node go to one node, because a task may need several of them. But the members of a
     cluster go to different nodes, if they can."""
     chosen: dict[str, Node] = {}
-    homeless: dict[tuple[str, Seat | None], list[Volume]] = defaultdict(list)
-    seats = {each.spec.name: seat_of(snapshot, each) for each in volumes}
+    homeless: dict[tuple[str, MemberSlot | None], list[Volume]] = defaultdict(list)
+    members = {each.spec.name: member_using(snapshot, each) for each in volumes}
     for volume in volumes:
         if volume.home.next_node_id:
             raise FailedPrecondition(f'volume "{volume.spec.name}" moves to another node; wait until it has arrived')
@@ -104,15 +104,15 @@ def _choose_nodes(snapshot: Snapshot, volumes: Sequence[Volume], wanted: str) ->
             chosen[volume.spec.name] = holders[0]
         else:
             former = volume.home.node_id or next((node.id for node in holders), "")
-            homeless[former, seats[volume.spec.name]].append(volume)
+            homeless[former, members[volume.spec.name]].append(volume)
     if wanted and not homeless:
         move = swarmctl("service move SERVICE NODE")
         raise InvalidArgument(f"--node is for lost volumes, and none is lost; `{move}` moves the others")
-    for (former, seat), together in homeless.items():
+    for (former, member), together in homeless.items():
         nodes = [find_node(snapshot, wanted)] if wanted else _candidates(snapshot, former, together)
-        if seat is not None:
-            placed = {(other, chosen[name].id) for name, other in seats.items() if other and name in chosen}
-            crowd = Counter(node_id for other, node_id in placed if other.group == seat.group)
+        if member is not None:
+            placed = {(other, chosen[name].id) for name, other in members.items() if other and name in chosen}
+            crowd = Counter(node_id for other, node_id in placed if other.group == member.group)
             nodes = sorted(nodes, key=lambda node: crowd[node.id])
         chosen |= dict.fromkeys((each.spec.name for each in together), _first_fit(snapshot, nodes, together))
     return chosen

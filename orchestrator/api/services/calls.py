@@ -9,7 +9,7 @@ from functools import partial
 
 from swarm.audit.calls import acting_for, current_call
 from swarm.basics.errors import InvalidArgument, RegistrySilent, SwarmError
-from swarm.identity.authorization import is_member
+from swarm.identity.authorization import is_team_member
 from swarm.rpc.large import off_loop_if_large
 from swarm.rpc.servers import current_peer
 from swarm.rules.feature_levels import check_managers
@@ -26,7 +26,7 @@ from swarm.v1.traffic_pb2 import Traffic
 from orchestrator.api import lists, related, views
 from orchestrator.api.calls import Context, require_written
 from orchestrator.api.credentials import check_service_login, own_auth
-from orchestrator.api.images.resolving import Hosts, OwnImage, find_own
+from orchestrator.api.images.resolving import HostImages, OwnImage, find_own
 from orchestrator.api.images.trust import TrustCalls
 from orchestrator.api.listing import fitting
 from orchestrator.api.progress import comparison, needed_of_user, shown_progress, summarize, watched_progress
@@ -84,7 +84,7 @@ class ServiceCalls(TrustCalls):
         self, request: control_pb2.CheckImagesRequest, context: Context
     ) -> control_pb2.CheckImagesResponse:
         default = require_cluster(self.store.snapshot()).spec.default_registry
-        own = self._own_resolver([], for_team=is_member(current_peer()))
+        own = self._own_resolver([], for_team=is_team_member(current_peer()))
         lookup = ImageLookup(lambda image: self.resolve(image, ""), default, own, self._similar)
         response = await lookup.check(request.images)
         if request.HasField("routed"):
@@ -366,7 +366,7 @@ class ServiceCalls(TrustCalls):
             own=self._own_resolver(found, for_team=snapshot.teams.owner_of(request.spec.name) is not None),
             similar=self._similar,
             services=self._seen().services,
-            hosts=Hosts(snapshot, self.agent_channel, found, rights_of(snapshot, current_peer())),
+            hosts=HostImages(snapshot, self.agent_channel, found, rights_of(snapshot, current_peer())),
             asks_registry=not request.no_resolve_image,
             needs_registry=isinstance(request, control_pb2.UpdateServiceRequest) and request.needs_registry,
         )

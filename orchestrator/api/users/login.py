@@ -15,7 +15,7 @@ from dataclasses import KW_ONLY, dataclass
 
 from swarm.audit.calls import acting_for, current_call, record_login
 from swarm.basics.clock import Clock, seconds_of
-from swarm.basics.errors import FailedPrecondition, InvalidArgument, ResourceExhausted, Unauthenticated
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, ResourceExhausted, Unauthenticated, UserDisabled
 from swarm.basics.ids import IdSource
 from swarm.identity.peers import Role, peer_from_certificate
 from swarm.identity.tokens import new_secret
@@ -26,7 +26,7 @@ from swarm.v1.audit_pb2 import Actor
 from swarm.v1.users_pb2_grpc import UserLoginServicer, add_UserLoginServicer_to_server
 
 from orchestrator.api.calls import READ_TIMEOUT
-from orchestrator.api.forwarding.forwarder import Forwarder, Route
+from orchestrator.api.forwarding.forwarder import Forwarder, ServedBy
 from orchestrator.core.identity.authority import Subject, public_key_of_request
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.identity.signing import sign
@@ -59,11 +59,13 @@ class LoginService(UserLoginServicer):
         self._writing = asyncio.Lock()  # the second use of a proof must see the first
 
     def register(self, server: RpcServer, forwarder: Forwarder) -> None:
-        routes = {"GetLoginOptions": Route.ANYWHERE}
+        routes = {"GetLoginOptions": ServedBy.ANYWHERE}
         forwarder.register(server, add_UserLoginServicer_to_server, self, routes, admit=self.admit)
 
     async def admit(self, request: users.LogInRequest | users.StartLoginRequest) -> None:
-        """Raises ResourceExhausted. A valid token passes, so that nobody can lock out others behind the same address."""
+        """Limits the attempts to log in from one address.
+
+        Raises ResourceExhausted. A valid token passes, so that nobody can lock out others behind the same address."""
         caller = current_call().actor
         assert caller is not None
         address = ipaddress.ip_address(caller.origin)
@@ -107,6 +109,10 @@ class LoginService(UserLoginServicer):
         if request.HasField("job_token"):
             claims = await self._job_claims(request.job_token, now)
             return await self._log_in(request, lambda snapshot: logins.by_job(snapshot, claims, token, now), now)
+        if attempt := request.attempt:
+            return await self._log_in(
+                request, lambda snapshot: logins.by_attempt(snapshot, request.token, attempt, now), now
+            )
         return await self._log_in(request, lambda snapshot: logins.by_token(snapshot, request.token, token, now), now)
 
     async def _by_provider(self, request: users.LogInRequest, token: str, now: float) -> users.LogInResponse:
@@ -140,7 +146,7 @@ class LoginService(UserLoginServicer):
             login = decide(self.store.snapshot())
             name = login.user.spec.name
             if login.user.spec.disabled:
-                raise Unauthenticated(f"user {name!r} is disabled; ask an administrator")
+                raise UserDisabled(f"user {name!r} is disabled; ask an administrator")
             self._limit(self._certificates, f"user {name!r}")
             if login.changes:
                 with acting_for(Actor()):  # the audit log gets one record, below

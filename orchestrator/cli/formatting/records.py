@@ -20,7 +20,7 @@ _SPELLED = {"id": "ID", "ip": "IP", "ipam": "IPAM", "ips": "IPs", "cpus": "CPUs"
 _MISSING = object()
 
 
-class Part(dict[str, Any]):
+class RecordPart(dict[str, Any]):
     """An object whose keys are final. Fields that it lacks are searched in `whole`."""
 
     def __init__(self, fields: Mapping[str, Any], whole: Any = None) -> None:
@@ -31,11 +31,11 @@ class Part(dict[str, Any]):
         return len(self) > 0 or isinstance(self.whole, Fields)  # `Global: {}` says that a service is global
 
 
-class Record(Part):
+class TemplateRecord(RecordPart):
     """The object that a template starts from. A field that it does not have is an error."""
 
 
-def paired(shown: Mapping[str, Any], ours: Any = None, times: Container[str] = ()) -> Record:
+def paired(shown: Mapping[str, Any], ours: Any = None, times: Container[str] = ()) -> TemplateRecord:
     """Joins an object in Docker's JSON with ours. Docker's client prints the fields in `times` in Go's format."""
 
     def fields(value: Mapping[str, Any], own: Any) -> dict[str, Any]:
@@ -51,27 +51,27 @@ def paired(shown: Mapping[str, Any], ours: Any = None, times: Container[str] = (
         if not isinstance(value, dict):
             return value
         is_of_user = isinstance(own, UserKeys) or name == "Labels"
-        return UserKeys(sorted(value.items())) if is_of_user else Part(fields(value, own), own)
+        return UserKeys(sorted(value.items())) if is_of_user else RecordPart(fields(value, own), own)
 
-    return Record(fields(shown, ours), ours)
+    return TemplateRecord(fields(shown, ours), ours)
 
 
-def of_ours(document: Mapping[str, Any]) -> Record:
+def of_ours(document: Mapping[str, Any]) -> TemplateRecord:
     """The record of an object that Docker does not have. Its version and times are where Docker's objects have them."""
     fields = {_spelled(name): value for name, value in document.items() if name != "meta"}
     if meta := document.get("meta"):
         fields |= {**in_go_spelling(meta), "Version": {"Index": meta["version"]}}
-    return Record(fields, document)
+    return TemplateRecord(fields, document)
 
 
 def field_of(value: Any, name: str) -> Any:
-    """None if a part lacks the field. Raises InvalidArgument if a record lacks it."""
+    """The field that a template names. None if a part lacks the field. Raises InvalidArgument if a record lacks it."""
     if isinstance(value, Time):
         return value.member(name)
     found = _found(value, name)
     if found is _MISSING and name == "Label":  # `{{.Label "KEY"}}` in lists
         return lambda key: (labels_of(value) or {}).get(key, "")
-    if found is _MISSING and isinstance(value, Record):
+    if found is _MISSING and isinstance(value, TemplateRecord):
         known = ", ".join(f".{each}" for each in value)
         raise InvalidArgument(f"the format names .{name}, which is not there; there are {known}")
     return None if found is _MISSING else found
@@ -80,7 +80,7 @@ def field_of(value: Any, name: str) -> Any:
 def labels_of(value: Any) -> Mapping[str, str] | None:
     """The labels of an object, or of the object behind a row. None if its kind has none."""
     labels = _found(value, "Labels")
-    if not isinstance(labels, Mapping) and isinstance(value, Part):
+    if not isinstance(labels, Mapping) and isinstance(value, RecordPart):
         return labels_of(value.whole)
     return labels if isinstance(labels, Mapping) else None
 
@@ -91,7 +91,9 @@ def in_go_spelling(value: Any) -> Any:
         return list(map(in_go_spelling, value))
     if isinstance(value, UserKeys) or not isinstance(value, Mapping):
         return value
-    return {name if isinstance(value, Part) else _spelled(name): in_go_spelling(each) for name, each in value.items()}
+    return {
+        name if isinstance(value, RecordPart) else _spelled(name): in_go_spelling(each) for name, each in value.items()
+    }
 
 
 def _spelled(name: str) -> str:
@@ -108,5 +110,5 @@ def _found(value: Any, name: str) -> Any:
     for key in value:
         if key.replace("_", "").lower() == sought:
             return value[key]
-    others = [value.whole] if isinstance(value, Part) else [value.get(member) for member in _MEMBERS]
+    others = [value.whole] if isinstance(value, RecordPart) else [value.get(member) for member in _MEMBERS]
     return next((found for each in others if (found := _found(each, name)) is not _MISSING), _MISSING)

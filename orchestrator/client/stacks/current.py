@@ -15,7 +15,7 @@ from swarm.v1.types_pb2 import Cluster
 from orchestrator.client.calls import PAGE_SIZE, listed
 from orchestrator.stacks.messages import check_request
 from orchestrator.stacks.model import CurrentObjects, Stack
-from orchestrator.stacks.plan import Plan
+from orchestrator.stacks.plan import StackPlan
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
@@ -36,7 +36,9 @@ def read_current(managers: Caller[ControlStub], *wanted: control.Filter) -> Curr
 
 
 def read_swarm(managers: Caller[ControlStub], *wanted: control.Filter) -> tuple[CurrentObjects, Cluster]:
-    """As `read_current`, and the swarm's settings. It takes one round trip, and one for each further page."""
+    """Reads the objects as `read_current` does, and the swarm's settings.
+
+    It takes one round trip, and one for each further page."""
     lists = [(attrgetter("ListServices"), ""), (attrgetter("ListNetworks"), "")]
     lists += [(attrgetter("ListObjects"), kind) for kind in ("volume", "secret", "config")]
     *first_pages, settings = managers.call_all(
@@ -63,7 +65,7 @@ def read_swarm(managers: Caller[ControlStub], *wanted: control.Filter) -> tuple[
 
 
 def check_with_managers(
-    managers: Caller[ControlStub], stack: Stack, plan: Plan, built: Iterable[str] = ()
+    managers: Caller[ControlStub], stack: Stack, plan: StackPlan, built: Iterable[str] = ()
 ) -> control.CheckStackResponse:
     """What the managers would refuse, and which contents differ."""
     request = check_request(stack, plan, secrets.token_bytes(32))

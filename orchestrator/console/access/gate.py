@@ -14,8 +14,8 @@ from orchestrator.console import layout
 from orchestrator.console.access import browsers, site_login, webhooks
 from orchestrator.console.access.login import CALLBACK, Login
 from orchestrator.console.access.login_pages import refusal_page
-from orchestrator.console.access.managers import Managers
-from orchestrator.console.access.sessions import Sessions
+from orchestrator.console.access.managers import ManagerEndpoints
+from orchestrator.console.access.sessions import BrowserSessions
 
 log = logging.getLogger(__name__)
 
@@ -31,9 +31,9 @@ _STATUSES = {
 
 
 class Gate:
-    def __init__(self, managers: Managers, clock: Clock) -> None:
+    def __init__(self, managers: ManagerEndpoints, clock: Clock) -> None:
         self._managers, self._attempts = managers, browsers.Attempts(clock)
-        self.sessions = Sessions(managers, self._attempts, clock)
+        self.sessions = BrowserSessions(managers, self._attempts, clock)
         login = Login(managers, self.sessions, self._attempts)
         self._public = {
             ("GET", "/login"): login.begin,
@@ -68,7 +68,7 @@ class Gate:
             return file
         if public := self._public.get((request.method, request.path)):
             return await public(request)
-        session = await self.sessions.of(request)
+        session = await self.sessions.resumed(request)
         if session is None:
             return _to_login(request)
         if request.path == site_login.AUTHORIZE:

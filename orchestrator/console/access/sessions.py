@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import TypeVar
 
 from swarm.basics.clock import Clock
-from swarm.basics.errors import PermissionDenied, ResourceExhausted, SwarmError, Unauthenticated
+from swarm.basics.errors import PermissionDenied, ResourceExhausted, SwarmError, Unauthenticated, UserDisabled
 from swarm.http.messages import Document, Request
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsMaterial
@@ -24,8 +24,8 @@ from orchestrator.client.aio import AsyncCaller
 from orchestrator.client.session import Session
 from orchestrator.client.target import Endpoints
 from orchestrator.console.access.browsers import SESSION_COOKIE, Attempts, address_of, cookie_of
-from orchestrator.console.access.managers import CALL_TIMEOUT, Managers
-from orchestrator.console.site import Site
+from orchestrator.console.access.managers import CALL_TIMEOUT, ManagerEndpoints
+from orchestrator.console.site import UserSite
 
 CHECK_PERIOD = 2.0  # seconds
 CHECK_TIMEOUT = 5.0  # seconds
@@ -37,10 +37,12 @@ T = TypeVar("T")
 
 
 class BrowserSession:
-    def __init__(self, token: str, identity: Identity, tls: TlsMaterial, managers: Managers, clock: Clock) -> None:
+    def __init__(
+        self, token: str, identity: Identity, tls: TlsMaterial, managers: ManagerEndpoints, clock: Clock
+    ) -> None:
         self.token, self.identity = token, identity
         self.caller = AsyncCaller(lambda: managers.endpoints(tls))
-        self._site = Site(self._connect, user=identity.name)
+        self._site = UserSite(self._connect, user=identity.name)
         self._clock, self._expires_at = clock, tls.peer.expires_at
         self._managers, self._ca_pem = managers, managers.settings.ca_pem
         self.used_at = clock.monotonic()
@@ -69,7 +71,7 @@ class BrowserSession:
         return bool(found.rights == self.identity.rights)
 
     async def close(self) -> None:
-        """Call it when no request uses the session any more."""
+        """Closes the session's connections. Call it when no request uses the session any more."""
         self._site.close()
         await self.caller.close()
 
@@ -100,24 +102,34 @@ class BrowserSession:
         return None
 
 
-class Sessions:
-    def __init__(self, managers: Managers, attempts: Attempts, clock: Clock) -> None:
+class BrowserSessions:
+    def __init__(self, managers: ManagerEndpoints, attempts: Attempts, clock: Clock) -> None:
         self._managers, self._attempts, self._clock = managers, attempts, clock
         self._by_token: dict[str, BrowserSession] = {}
         self._dropped: list[tuple[float, BrowserSession]] = []  # with the time until which requests may use each
 
     async def of(self, request: Request) -> BrowserSession | None:
-        """The session of the request's cookie. None if it has none, or if that has ended."""
+        """The session of the request's cookie. None if it has none, or if that does not work."""
+        with suppress(UserDisabled):
+            return await self.resumed(request)
+        return None
+
+    async def resumed(self, request: Request) -> BrowserSession | None:
+        """Like `of`, but raises UserDisabled, after which the cookie may work again."""
         token = cookie_of(request, SESSION_COOKIE)
         if (session := self._by_token.get(token)) is not None:
             session.used_at = self._clock.monotonic()
         elif token:
-            with suppress(Unauthenticated):
+            try:
                 return await self.log_in(request, LogInRequest(token=token))
+            except UserDisabled:
+                raise
+            except Unauthenticated:
+                return None
         return session
 
     async def log_in(self, request: Request, proof: LogInRequest) -> BrowserSession:
-        """Raises the managers' errors, and ResourceExhausted after too many attempts."""
+        """Logs a browser in at the managers. Raises the managers' errors, and ResourceExhausted after too many attempts."""
         self._attempts.count(request)
         key = new_key_and_request("console")
         proof.csr_pem, proof.client_address = key.csr_pem, address_of(request)

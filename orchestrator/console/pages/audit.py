@@ -9,7 +9,7 @@ from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.overview_pb2 import ListAuditResponse
 
 from orchestrator.console.health import BAD, DONE, GOOD, WAIT
-from orchestrator.console.markup import Markup, Page, breakable, moment, tag
+from orchestrator.console.markup import Markup, Page, breakable, moment, prose, tag
 from orchestrator.console.pages.parts import Row, block, heading, link_button, pill, table
 from orchestrator.wording.audit import details
 
@@ -19,7 +19,7 @@ _KINDS = {"change": DONE, "access": WAIT, "login": GOOD, "refusal": BAD}
 
 
 def audit_page(found: ListAuditResponse, wanted: Mapping[str, str]) -> Page:
-    """`wanted` has the filters."""
+    """The page of the audit log. `wanted` has the filters."""
     rows = {str(record.number): _row(record, wanted) for record in found.records}
     older = link_button("Older", _path(wanted, before=str(found.records[-1].number))) if found.has_more else None
     return Page(
@@ -57,6 +57,6 @@ def _row(record: AuditRecord, wanted: Mapping[str, str]) -> Row:
         tag("a", breakable(actor.user), href=_path(wanted, user=actor.user)) if actor.user else actor.role,
         actor.origin,
         moment(record.at.seconds, "date"),
-        details(record),
+        prose(details(record)),
     )
     return Row(cells)

@@ -17,7 +17,7 @@ from orchestrator.console.health import BAD, Health, badge_of
 from orchestrator.console.markup import Markup, Page, Region, breakable, join, prose, tag
 from orchestrator.console.pages.charts import service_charts
 from orchestrator.console.pages.differences import difference_list
-from orchestrator.console.pages.overview import counted, short_name, sign_of
+from orchestrator.console.pages.overview import counted, short_name, sign_of, since_and_logs
 from orchestrator.console.pages.parts import (
     READ_ONLY,
     Row,
@@ -90,10 +90,11 @@ def state(details: ServiceDetails, traffic: Traffic | None) -> Markup:
         routes_line(summary.service, traffic),
         tag("p", f"Uses {used} of memory", class_="note") if used else None,
         tag("p", f"It {problem}", class_="problem") if problem else None,
+        tag("p", since_and_logs(found), class_="note") if found else None,
         tag("p", prose(found.advice), class_="note") if found and found.advice else None,
         tag("p", f"Last change: {update.message}", class_="note") if update.message not in problem else None,
         curve.draw(details.health, details.now, span),
-        tag("p", tag("span", words.ago(span)), tag("span", "now"), class_="axis", aria_hidden="true"),
+        curve.axis(span),
         id="now",
         class_="card",
     )
@@ -137,7 +138,7 @@ def actions(details: ServiceDetails) -> dict[str, Markup]:
         text = tag("input", name="image", value=image, required=True, size=32, spellcheck="false")
         forms["image"] = form("image", name, "Update…", tag("label", "Image ", text))
         forms["restart"] = form("restart", name, "Restart…")
-        if service.previous_revision_id:
+        if details.can_roll_back:
             forms["rollback"] = form("rollback", name, "Roll back…")
     forms["run"] = form("start", name, "Start…") if service.stopped else form("stop", name, "Stop…")
     forms["remove"] = form("remove", service.id, "Remove…")
@@ -161,8 +162,8 @@ def canary_card(details: ServiceDetails, traffic: Traffic | None) -> Markup | No
         for side, image, id_ in sides
     }
     forms = (
-        form("promote", name, "Promote…", canary=canary.revision),
-        form("rollback", name, "End canary…", canary=canary.revision),
+        form("promote", name, "Promote…"),
+        form("end-canary", name, "End canary…"),
     )
     facts = f"{words.short_image(canary.image)} · {details.summary.canary_running}/{canary.tasks} tasks{share}"
     return tag(

@@ -35,13 +35,13 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.controllers.disruption import serves
-from orchestrator.core.controllers.majority import needed_members, standings_of
+from orchestrator.core.controllers.majority import health_of_members, needed_members
 from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.controllers.separation import separations
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.queries.node_filters import Demand, Refusals, whole_demand
-from orchestrator.core.queries.quorums import is_member, peers_of
+from orchestrator.core.queries.quorums import forms_quorum, peers_of
 from orchestrator.core.queries.tallies import NodeTally, tally
 from orchestrator.core.scheduler.members import destination_of
 from orchestrator.core.scheduler.spread import BranchKey, branches_of
@@ -60,7 +60,7 @@ class Move(NamedTuple):
 
 
 @dataclass
-class Plan:
+class MovePlan:
     """Planned moves. The parallelism of each service's updates allows those in `begin` now; those in `later` must wait."""
 
     begin: list[Move] = field(default_factory=list)
@@ -71,42 +71,58 @@ class Plan:
 
 def plan_moves(
     snapshot: Snapshot, services: Iterable[Service], now: float, *, with_volumes: Collection[str] = ()
-) -> Plan:
+) -> MovePlan:
     """Plans moves until no further one would help. `now` is the wall-clock time.
 
     `with_volumes`: the ids of the services whose slots may also move with their volumes, to get away from their peers."""
     services = list(services)
-    tallies = {node.id: tally(snapshot, node) for node in snapshot.nodes}
-    for service in snapshot.services:
-        for _, tasks in snapshot.tasks.slots(service.id):
-            if len(tasks) <= 1:
-                continue
-            for task in [task for task in tasks if is_live(task)][:-1]:
-                _leave(tallies, task)  # count only its successor
-    plan = Plan()
+    tallies = _settled_tallies(snapshot)
+    plan = MovePlan()
     movable = [found for service in services if (found := _Movable.of(snapshot, service, tallies, now)) is not None]
     plan.under_way = any(found.under_way for found in movable)
     for own in (True, False):  # first spread each service, which often spreads the total load too
-        moved = True
-        while moved:
-            moved = False
-            for found in movable:
-                move = found.best(own=own)
-                if move is not None:
-                    found.apply(move)
-                    (plan.begin if found.room > 0 else plan.later).append(move)
-                    found.room -= 1
-                    moved = True
+        while _plan_round(movable, plan, own=own):
+            pass
     waiting = {move.task.service_id for move in plan.later} - {move.task.service_id for move in plan.begin}
     plan.holds = [found.hold(snapshot) for found in movable if found.missing and found.service.id in waiting]
+    for group in _groups_to_separate(snapshot, services, with_volumes):
+        _separate(snapshot, group, with_volumes, plan, now)
+    return plan
+
+
+def _settled_tallies(snapshot: Snapshot) -> dict[str, NodeTally]:
+    """What each node runs once the running replacements are over: of several tasks in a slot, only the newest counts."""
+    tallies = {node.id: tally(snapshot, node) for node in snapshot.nodes}
+    for service in snapshot.services:
+        for _, tasks in snapshot.tasks.slots(service.id):
+            if len(tasks) > 1:
+                for task in list(filter(is_live, tasks))[:-1]:
+                    _leave(tallies, task)
+    return tallies
+
+
+def _plan_round(movable: Iterable[_Movable], plan: MovePlan, *, own: bool) -> bool:
+    """Adds the best move of each service to the plan. Returns whether there was any."""
+    moved = False
+    for found in movable:
+        if (move := found.best(own=own)) is not None:
+            found.apply(move)
+            (plan.begin if found.room > 0 else plan.later).append(move)
+            found.room -= 1
+            moved = True
+    return moved
+
+
+def _groups_to_separate(
+    snapshot: Snapshot, services: Iterable[Service], with_volumes: Collection[str]
+) -> Iterable[list[Service]]:
+    """The idle services that may move to get away from their peers, grouped by these peers."""
     groups: dict[str, list[Service]] = {}
     for service in services:
         peers = peers_of(snapshot, service)
-        if peers and (is_member(snapshot, service) or service.id in with_volumes) and _is_idle(service):
+        if peers and (forms_quorum(snapshot, service) or service.id in with_volumes) and _is_idle(service):
             groups.setdefault(peers[0].id, []).append(service)
-    for group in groups.values():
-        _separate(snapshot, group, with_volumes, plan, now)
-    return plan
+    return groups.values()
 
 
 def _is_idle(service: Service) -> bool:
@@ -114,18 +130,18 @@ def _is_idle(service: Service) -> bool:
 
 
 def _separate(
-    snapshot: Snapshot, group: Sequence[Service], with_volumes: Collection[str], plan: Plan, now: float
+    snapshot: Snapshot, group: Sequence[Service], with_volumes: Collection[str], plan: MovePlan, now: float
 ) -> None:
     """Adds the moves of some services that are peers."""
     state = ServiceState(snapshot, group[0], snapshot.revisions[group[0].revision_id], now)
-    standings = standings_of(state)
-    members = [each.member for each in standings]
+    member_health = health_of_members(state)
+    members = [each.member for each in member_health]
     allowed = {each.id for each in group if each.id in with_volumes or not keeps_data(each.spec.task)}
     is_moving = any(each.is_healthy and destination_of(snapshot, each) != each.node_id for each in members)
     plan.under_way |= is_moving
     movable = [each for each in members if each.service.id in allowed]
     for number, found in enumerate(separations(snapshot, members, movable, now)):
-        needed = needed_members(standings, [found.member.id])
+        needed = needed_members(member_health, [found.member.id])
         may_begin = not (number or is_moving or needed)
         (plan.begin if may_begin else plan.later).append(Move(found.task, found.node_id, found.has_volumes))
         if not number and (missing := [each.member.name for each in needed if not each.is_changing]):
@@ -156,7 +172,12 @@ class _Movable:
     @classmethod
     def of(cls, snapshot: Snapshot, service: Service, tallies: dict[str, NodeTally], now: float) -> _Movable | None:
         revision = snapshot.revisions.get(service.revision_id)
-        if revision is None or not _is_idle(service) or is_member(snapshot, service) or not mode_of(service).may_move:
+        if (
+            revision is None
+            or not _is_idle(service)
+            or forms_quorum(snapshot, service)
+            or not mode_of(service).may_move
+        ):
             return None
         state = ServiceState(snapshot, service, revision, now)
         spec = state.whole_spec

@@ -91,7 +91,9 @@ class ImageHolders:
         return earliest(self._wakes.values())
 
     def step(self, snapshot: Snapshot, now: float) -> list[Change]:
-        """`now` is the wall-clock time. Call `touch_all` if the changes are not committed."""
+        """Decides which nodes hold the images that are due, and removes expired images.
+
+        `now` is the wall-clock time. Call `touch_all` if the changes are not committed."""
         images = catalog.table(snapshot)
         due = {*self._short, *self._wakes, *images.ids()} if self._touched is None else self._touched
         due |= {id_ for id_, at in self._wakes.items() if at <= now}
@@ -214,7 +216,7 @@ def _reported(snapshot: Snapshot, variant: ImageVariant, now: float) -> Iterator
                 yield ImageHolder(node_id=node.id, since=timestamp(now))
 
 
-def _arrange(nodes: _Nodes, image: Image, variant: ImageVariant, now: float) -> float | None:
+def _arrange(nodes: _Nodes, image: Image, variant: ImageVariant, now: float) -> float | None:  # noqa: C901
     """Adds and releases holders of the variant. Returns when to look again."""
     snapshot, wanted = nodes.snapshot, _wanted(nodes.snapshot, image)
     good = _good(snapshot, variant)[:wanted]

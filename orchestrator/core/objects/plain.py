@@ -36,6 +36,7 @@ from orchestrator.validation import trust
 from orchestrator.validation.files import MAX_CONFIG_BYTES, MAX_OBJECT_NAME, MAX_SECRET_BYTES, check_file_spec
 from orchestrator.validation.sources import check_source_spec
 from orchestrator.validation.teams import check_team_name, check_team_spec
+from orchestrator.validation.users import check_user_name
 
 
 def _accept(*_: Any) -> None:
@@ -111,7 +112,7 @@ PLAIN: dict[Kind[Any], Checks] = {
     ),
     kinds.LOGIN: Checks(logins.check_registry, spec=logins.check_login_spec, creation=logins.check_room),
     kinds.USER: Checks(
-        user_specs.check_user_name,
+        check_user_name,
         spec=user_specs.check_user_spec,
         creation=user_specs.check_teams_exist,
         update=lambda snapshot, _, spec: user_specs.check_teams_exist(snapshot, spec),
@@ -126,7 +127,7 @@ PLAIN: dict[Kind[Any], Checks] = {
 
 
 def create_object(snapshot: Snapshot, kind: Kind[Any], spec: Packed, *, ids: IdSource) -> list[Change]:
-    """Raises InvalidArgument, AlreadyExists."""
+    """Checks the spec, and creates an object of this kind. Raises InvalidArgument, AlreadyExists."""
     created = kind.message(id=ids(), spec=spec_of(kind, spec))
     if kind.versioned:
         created.number = 1
@@ -139,7 +140,9 @@ def create_object(snapshot: Snapshot, kind: Kind[Any], spec: Packed, *, ids: IdS
 def update_object(
     snapshot: Snapshot, kind: Kind[Any], request: control_pb2.UpdateObjectRequest, *, ids: IdSource
 ) -> list[Change]:
-    """Raises NotFound, Conflict (another version), InvalidArgument."""
+    """Checks the new spec, and updates an object of this kind.
+
+    Raises NotFound, Conflict (another version), InvalidArgument."""
     stored = find(snapshot, kind, request.reference)
     name = stored.spec.name
     if snapshot.table(kind).is_outdated(stored):
@@ -179,7 +182,9 @@ def _users(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> Uses:
 
 
 def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]:
-    """Raises InUse, and what the kind's `removal` check raises."""
+    """Removes all versions of an object, and the objects that depend on it.
+
+    Raises InUse, and what the kind's `removal` check raises."""
     versions, uses = snapshot.table(kind).versions(obj.spec.name), _users(snapshot, kind, obj)
     check_removable(snapshot, f'{kind.name} "{obj.spec.name}"', uses, obj.spec.labels.get(STACK_LABEL, ""))
     PLAIN[kind].removal(snapshot, obj)

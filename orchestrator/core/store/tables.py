@@ -25,6 +25,8 @@ from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     NODE_ROLE_MANAGER,
     PUBLISH_MODE_HOST,
+    UPDATE_STATE_ROLLBACK_STARTED,
+    UPDATE_STATE_UPDATING,
     Cluster,
     Image,
     Network,
@@ -285,6 +287,12 @@ class VolumeTable(Table[Volume]):
     def in_set(self, copy_set: str) -> tuple[Volume, ...]:
         return self._find("set", copy_set)
 
+    def ids_in_set(self, copy_set: str) -> tuple[str, ...]:
+        return self._index.get(("set", copy_set), ())
+
+    def ids_with_copy_on(self, node_id: str) -> tuple[str, ...]:
+        return self._index.get(("copy", node_id), ())
+
     def namesakes(self, name: str) -> tuple[Volume, ...]:
         return self._find("namesake", name)
 
@@ -340,28 +348,36 @@ class ServiceTable(Table[Service]):
     def being_removed(self) -> tuple[Service, ...]:
         return self._find("being removed", True)
 
+    def updating(self) -> tuple[Service, ...]:
+        """The services whose update or rollback is in progress."""
+        return self._find("updating", True)
+
     def in_stack(self, stack: str) -> tuple[Service, ...]:
         """The services of a stack, including those that are being removed."""
         return self._find("stack", stack)
 
     def depending_on(self, stack: str, name: str) -> tuple[Service, ...]:
-        """Those of `in_stack` that wait for the service of this name."""
+        """The stack's services that wait for the service of this name."""
         return self._find("dependency", (stack, name))
 
+    def is_awaited(self, name: str) -> bool:
+        """Whether any service depends on the service of this name."""
+        return ("awaited", name) in self._index
+
     def with_host_name(self, stack: str, name: str) -> tuple[Service, ...]:
-        """Those of `in_stack` to which this name leads."""
+        """The stack's services to which this name leads."""
         return self._find("host name", (stack, name))
 
     def mentioning(self, stack: str, host: str, port: int) -> tuple[Service, ...]:
-        """Those of `in_stack` whose command or variables have this address."""
+        """The stack's services whose command or variables have this address."""
         return self._find("mention", (stack, host, port))
 
     def with_configs(self, stack: str) -> tuple[Service, ...]:
-        """Those of `in_stack` that mount any config."""
+        """The stack's services that mount any config."""
         return self._find("configs", stack)
 
     def with_config(self, stack: str, config_id: str) -> tuple[Service, ...]:
-        """Those of `in_stack` that mount this config."""
+        """The stack's services that mount this config."""
         return self._find("config", (stack, config_id))
 
     def routed(self) -> tuple[Service, ...]:
@@ -407,6 +423,9 @@ class ServiceTable(Table[Service]):
         keys: list[IndexKey] = [("virtual ip", (vip.network_id, vip.address)) for vip in obj.virtual_ips]
         if stack := obj.spec.labels.get(STACK_LABEL):
             keys += _stack_keys(stack, obj.spec)
+        keys += [("awaited", each.service) for each in obj.spec.depends_on]
+        if obj.update_status.state in (UPDATE_STATE_UPDATING, UPDATE_STATE_ROLLBACK_STARTED):
+            keys.append(("updating", True))
         if obj.removing:
             return [*keys, ("removing", obj.spec.name), ("being removed", True)]
         keys += [("name", obj.spec.name), ("lower name", obj.spec.name.lower())]

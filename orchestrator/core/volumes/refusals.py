@@ -25,7 +25,9 @@ _NEVER_MOVES = (
 
 
 def why_not_leave(snapshot: Snapshot, node: Node, empty: Collection[str] = ()) -> str:
-    """`empty`: the volumes that have no files now, although tasks use them."""
+    """Why the node must not leave: it has data that no other node has.
+
+    `empty`: the volumes that have no files now, although tasks use them."""
     return _refusal(snapshot, node, [each for each in only_on(snapshot, node) if each.name not in empty])
 
 
@@ -50,7 +52,8 @@ def _refusal(snapshot: Snapshot, node: Node, found: Sequence[NodeData]) -> str:
         ways.append(f"`{swarmctl('status')}` says how to continue with what is left of {remnant.name}")
     is_down, drain = node.status.state == NODE_STATE_DOWN, swarmctl("node drain {}", reference(snapshot, node))
     if not all(each.is_directory for each in found):
-        ways.append(f"{'bring it back, and ' * is_down}move its volumes with `{drain}`")
+        move = f"move its volumes with `{drain}`"
+        ways.append(f"bring it back, and {move}" if is_down else move)
     if directory := next((each for each in found if each.is_directory), None):
         release = swarmctl("volume promote --empty {}", directory.name)
         label = swarmctl("service update --label-add {} {}", f"{FRESH_LABEL}=true", directory.services[0])

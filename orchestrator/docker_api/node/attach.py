@@ -17,7 +17,7 @@ from typing import Any
 
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
 from swarm.concurrency.cancellation import cancel_and_wait
-from swarm.http.messages import Document, Pairs, Stream
+from swarm.http.messages import Document, MultiMap, Stream
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.client import detach_keys
@@ -26,9 +26,9 @@ from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node import lookup
 from orchestrator.docker_api.node.logs import lines_before
 from orchestrator.docker_api.node.monitor import Attachment, connect, resize_terminal
-from orchestrator.docker_api.router import Routes, frame, raw_stream
+from orchestrator.docker_api.router import HttpRoutes, frame, raw_stream
 
-routes = Routes()
+routes = HttpRoutes()
 KEYS = "ctrl-p,ctrl-q"
 ATTACH_TIMEOUT = 10.0  # seconds
 EXIT_TIMEOUT = 10.0  # seconds from the end of the output until the node shows the exit
@@ -47,12 +47,12 @@ async def attach_browser(call: Call) -> Document:
     headers = websocket.acceptance(call.request, "POST /containers/NAME/attach")
     if call.api < (1, 42):  # these versions always attach all streams
         every = dict.fromkeys(("stdin", "stdout", "stderr"), "1")
-        call = replace(call, request=replace(call.request, query=Pairs({**call.query, **every}.items())))
+        call = replace(call, request=replace(call.request, query=MultiMap({**call.query, **every}.items())))
     carry, _ = await _prepare(call, framed=False)
     return websocket.carried(headers, carry)
 
 
-async def _prepare(call: Call, *, framed: bool) -> tuple[Callable[[Stream], Awaitable[None]], bool]:
+async def _prepare(call: Call, *, framed: bool) -> tuple[Callable[[Stream], Awaitable[None]], bool]:  # noqa: C901
     """Returns the function that relays the streams, and whether the container has a terminal."""
     keys = detach_keys.keys(call.query.get("detachKeys") or KEYS)
     wanted = {number for number, name in ((1, "stdout"), (2, "stderr")) if call.flag(name)}

@@ -11,7 +11,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
-from swarm.host import footprint
 from swarm.http.messages import Document
 from swarm.images.limits import check_archive_size
 from swarm.rules.filters import is_true
@@ -38,9 +37,9 @@ from orchestrator.docker.parts import Json
 from orchestrator.docker.times import moment
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import state_of
-from orchestrator.docker_api.router import Routes, streamed
+from orchestrator.docker_api.router import HttpRoutes, streamed
 
-routes = Routes()
+routes = HttpRoutes()
 TAR = "application/x-tar"
 CHANGE_TIMEOUT = 300.0  # seconds for changes of the store, which may wait for pulls
 MESSAGE_BYTES = 512 << 10  # of an uploaded archive, at least
@@ -133,7 +132,7 @@ async def check_platform(call: Call, name: str) -> None:
 
 
 def refuse_other_platform(call: Call) -> None:
-    """For requests that make an image. Raises InvalidArgument."""
+    """Raises InvalidArgument if a request would make an image for another platform."""
     if _wants_other_platform(call):
         raise InvalidArgument(
             f"this host makes images for its own platform only, not for {call.query['platform'][:80]}"
@@ -301,7 +300,7 @@ async def save(call: Call) -> Document:
     names = [call.name] if call.name else [name for text in call.query.every("names") for name in text.split(",")]
 
     async def parts() -> AsyncGenerator[bytes, None]:
-        with known(", ".join(names)), footprint.streaming():
+        with known(", ".join(names)):
             async for chunk in call.node.images.Save(node.SaveImageRequest(references=map(as_typed, names))):
                 yield chunk.data
 

@@ -21,9 +21,9 @@ from orchestrator.docker.loose import read_array
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker.plugins import as_docker, shown_plugin
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.router import Routes, document_of, error_response
+from orchestrator.docker_api.router import HttpRoutes, document_of, error_response
 
-routes = Routes()
+routes = HttpRoutes()
 CALL_TIMEOUT = 90.0  # seconds; the managers ask the registry and the nodes
 
 
@@ -50,7 +50,7 @@ async def privileges(call: Call) -> object:
 
 @routes.add("GET", "/plugins/{image}/json")
 async def inspect(call: Call) -> Json:
-    """`docker inspect` asks here for any name, and continues only after a 404."""
+    """Shows a plugin. `docker inspect` asks here for any name, and continues only after a 404."""
     try:
         return shown_plugin(
             (await call.managers.control.GetPlugin(plugins.GetPluginRequest(reference=call.name))).plugin

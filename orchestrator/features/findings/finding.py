@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, NewType
 
 from swarm.basics.clock import timestamp
-from swarm.rpc.silence import Silence
+from swarm.rpc.silence import SilenceCause
 from swarm.text.advice import without_arrow
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.site_certificates_pb2 import SiteProblem
 from swarm.v1.system_pb2 import Running
-from swarm.v1.types_pb2 import HostProblem
+from swarm.v1.types_pb2 import HostProblem, Notice
 
 from orchestrator.core.consensus import ConsensusStatus, Member
 from orchestrator.core.store.faults import STRICT, Fault, Faults
@@ -117,13 +117,25 @@ class Observed:
     failing: Mapping[str, Failing] = field(default_factory=dict)  # by service id
     unscraped: Mapping[str, Unscraped] = field(default_factory=dict, kw_only=True)  # by service id
     reached_at: Mapping[str, float] = field(default_factory=dict)  # node id → when that manager was last reachable
-    silences: Mapping[str, Silence] = field(default_factory=dict, kw_only=True)  # by the id of a silent node
+    silences: Mapping[str, SilenceCause] = field(default_factory=dict, kw_only=True)  # by the id of a silent node
     answers: Answers = field(default_factory=dict)  # only without a leader
     # Of this manager, by its node id. Its agent reports them too, but a failed loop may keep that report from the store.
     problems: Mapping[str, Sequence[HostProblem]] = field(default_factory=dict)
     faults: Sequence[Fault] = ()  # of the control loop and the assignments
     own_faults: Faults = STRICT  # guards the computation of these findings
     compared: Mapping[Member, Compared] = field(default_factory=dict)  # only on the leader
+
+
+Key = tuple[str, str, str]
+# One outage of a service may pass through several of these kinds.
+_OUTAGE = frozenset(
+    ("down", "lacks-tasks", "stalled", "crashing", "waits-for-data", "update-paused", "not-listening", "server-errors")
+)
+
+
+def key_of(found: Finding | Notice) -> Key:
+    """What identifies a problem."""
+    return found.type, found.name, "" if found.type == "service" and found.kind in _OUTAGE else found.kind
 
 
 def most_urgent_first(findings: Iterable[Finding]) -> list[Finding]:
@@ -143,7 +155,8 @@ def finding(
 ) -> Finding:
     """`problem` completes a sentence that begins with type and name. `swarm.text.advice` makes the commands in `advice`.
 
-    `kind` never changes: it identifies the finding in alerts and notifications. `since` is a wall-clock time, or 0."""
+    `kind` never changes: it identifies the finding in alerts and notifications. `since` is a wall-clock time. If
+    the state does not hold it, leave it out: `dates` adds it."""
     name, problem = without_arrow(name), without_arrow(problem)  # nodes write parts of both
     made = Finding(
         type=type_, name=name, kind=kind, problem=problem, advice=advice, severity=severity, note=severity == NOTE

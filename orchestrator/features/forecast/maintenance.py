@@ -14,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Maintenance, Shortage
 
 from orchestrator.core.consensus import ConsensusStatus
-from orchestrator.core.controllers.disruption import Holder, holding_on
+from orchestrator.core.controllers.disruption import BlockingSlot, holding_on
 from orchestrator.core.controllers.progress import TaskCounts
 from orchestrator.core.images import catalog
 from orchestrator.core.images.holders import missing_holders
@@ -33,7 +33,7 @@ from orchestrator.features.forecast.report import loss_of
 
 
 def maintenance_of(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now: float) -> Maintenance:
-    """`now` is the wall-clock time."""
+    """What the swarm lacks now, and what holds back the maintenance of a node. `now` is the wall-clock time."""
     copies, images = list(_missing_copies(snapshot, node)), list(_missing_images(snapshot, node))
     last_ones = [each.problem for each in (*copies, *images) if each.involves_node]
     return Maintenance(
@@ -110,7 +110,7 @@ def _holds(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now
             yield _why_held(task, holding)
 
 
-def _why_held(task: types.Task, holding: Sequence[Holder]) -> str:
+def _why_held(task: types.Task, holding: Sequence[BlockingSlot]) -> str:
     name, first = name_of_task(task), holding[0]
     if not first.is_serving:
         return f"{name} must not stop while {first.name} does not serve"

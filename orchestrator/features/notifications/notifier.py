@@ -28,10 +28,11 @@ from orchestrator.core.queries.lookup import find
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Snapshot, Store, Transactions, Update, copy_of, kinds
 from orchestrator.core.store.threads import in_thread
+from orchestrator.features.findings.finding import Key, key_of
 from orchestrator.features.findings.observer import Observer
 from orchestrator.features.findings.teams import member_of, seen_findings
 from orchestrator.features.notifications import messages, webhook
-from orchestrator.features.notifications.settling import Changes, Debouncer, Key, key_of, notable
+from orchestrator.features.notifications.settling import Debouncer, SettledChanges, notable
 
 log = logging.getLogger(__name__)
 
@@ -59,7 +60,9 @@ class _Receiver:
 
 @dataclass(eq=False)
 class Notifier:
-    """`post` sends a body to a URL. It raises SwarmError if the receiver does not accept it."""
+    """Notifies the receiver of new and ended problems.
+
+    `post` sends a body to a URL. It raises SwarmError if the receiver does not accept it."""
 
     store: Store
     transactions: Transactions
@@ -147,7 +150,7 @@ class Notifier:
         receiver.failure = ""
         await self._record(receiver)
 
-    def _after(self, known: dict[Key, types.Notice], changes: Changes) -> dict[Key, types.Notice]:
+    def _after(self, known: dict[Key, types.Notice], changes: SettledChanges) -> dict[Key, types.Notice]:
         over = set(map(key_of, changes.over))
         left = {key: notice for key, notice in known.items() if key not in over}
         for found in changes.appeared:

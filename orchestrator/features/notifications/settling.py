@@ -9,18 +9,10 @@ from typing import NamedTuple
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Notice
 
+from orchestrator.features.findings.finding import Key, key_of
+
 DEBOUNCE_DELAY = 30.0  # seconds that a problem must last, or be resolved, before a notification
 MAX_NOTICES = 200
-Key = tuple[str, str, str]
-# One outage of a service may pass through several of these kinds.
-_OUTAGE = frozenset(
-    ("down", "lacks-tasks", "stalled", "crashing", "waits-for-data", "update-paused", "not-listening", "server-errors")
-)
-
-
-def key_of(found: Finding | Notice) -> Key:
-    """What identifies a problem."""
-    return found.type, found.name, "" if found.type == "service" and found.kind in _OUTAGE else found.kind
 
 
 def notable(findings: Iterable[Finding]) -> dict[Key, Finding]:
@@ -32,7 +24,7 @@ def notable(findings: Iterable[Finding]) -> dict[Key, Finding]:
     return found
 
 
-class Changes(NamedTuple):
+class SettledChanges(NamedTuple):
     appeared: list[Finding]
     over: list[Notice]
 
@@ -43,17 +35,19 @@ class Debouncer:
 
     _since: dict[Key, float] = field(default_factory=dict)
 
-    def changes(self, found: Mapping[Key, Finding], known: Mapping[Key, Notice], now: float) -> Changes:
-        """`now` is a monotonic time. Newer differences are batched with the first one that has lasted long enough."""
+    def changes(self, found: Mapping[Key, Finding], known: Mapping[Key, Notice], now: float) -> SettledChanges:
+        """The problems that have appeared or ended for long enough.
+
+        `now` is a monotonic time. Newer differences are batched with the first one that has lasted long enough."""
         loops = {key for key, finding in found.items() if finding.kind == "crashing"}  # these have lasted already
         self._since = {
             key: self._since.get(key, now - DEBOUNCE_DELAY / 2 if key in loops else now)
             for key in found.keys() ^ known.keys()
         }
         if not any(now - since >= DEBOUNCE_DELAY for since in self._since.values()):
-            return Changes([], [])
+            return SettledChanges([], [])
         reported = {key for key, since in self._since.items() if now - since >= DEBOUNCE_DELAY / 2}
-        return Changes(
+        return SettledChanges(
             [finding for key, finding in found.items() if key in reported],
             [notice for key, notice in known.items() if key in reported],
         )

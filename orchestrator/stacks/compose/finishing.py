@@ -122,7 +122,7 @@ def derived_name(entry: Node, stack: str, key: str) -> Node:
     return replace(entry, value=f"{stack}_{key}", is_derived=True)
 
 
-def _check_references(key: str, service: Node, model: Mapping[str, Node], problems: Problems) -> None:
+def _check_references(key: str, service: Node, model: Mapping[str, Node], problems: Problems) -> None:  # noqa: C901
     def declared(kind: str) -> Mapping[str, Node]:
         return model[kind].value if kind in model else {}
 
@@ -153,7 +153,7 @@ def no_service(key: str) -> str:
 
 
 def dependencies(services: Mapping[str, Node]) -> dict[str, set[str]]:
-    """For each service, those that it depends on. Leaves out those that are missing."""
+    """The services that each service depends on. Leaves out those that are missing."""
     return {
         name: {other for other in service.value.get("depends_on", Node({})).value if other in services}
         for name, service in services.items()

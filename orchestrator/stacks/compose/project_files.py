@@ -44,7 +44,7 @@ Flags = Iterator[tuple[str, Sequence[str]]]  # of `service create`
 
 
 @dataclass(frozen=True)
-class Files:
+class FileAccess:
     """The user's files. The functions take absolute paths, and raise InvalidArgument, or MissingInput for a file
     that they cannot read."""
 
@@ -81,7 +81,7 @@ class Deployed:
         return has_run_so and not self.mount(service, target).target
 
     def mount(self, service: str, target: str) -> types.Mount:
-        """Empty if the service has none there."""
+        """The service's mount at this target, or an empty one."""
         mounts = (mount for spec in self.services if spec.name == service for mount in spec.task.container.mounts)
         return next((mount for mount in mounts if Path(mount.target) == Path(target)), types.Mount())
 
@@ -136,7 +136,7 @@ class ProjectFiles:
 
     project: Project
     builds: Sequence[Build]
-    files: Files
+    files: FileAccess
     deployed: Callable[[], Deployed]
     problems: Problems
     secrets: dict[str, types.FileSpec] = field(default_factory=dict)  # by name
@@ -146,7 +146,7 @@ class ProjectFiles:
     )  # by service: the targets of writable mounts that it lacks
 
     def labels(self, service: str) -> dict[str, str]:
-        """Those that the service gets for its mounts."""
+        """The labels that the service gets for its mounts."""
         return {PROJECT_PATHS_LABEL: ":".join(sorted(self.dropped[service]))} if service in self.dropped else {}
 
     def has_volume(self, mount: Node, service: MountingService) -> bool:

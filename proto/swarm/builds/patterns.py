@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from swarm.basics.errors import InvalidArgument
+from swarm.text.decoding import decoded, unix_lines
 
 Entry = tuple[str, os.stat_result]  # a path and its lstat
 
@@ -42,10 +43,11 @@ def ignore_file_names(dockerfile: str) -> tuple[str, ...]:
 
 
 def read_ignore_file(data: bytes) -> list[str]:
-    """The cleaned patterns. Raises InvalidArgument if the file is not UTF-8 text."""
-    if b"\0" in data:
-        raise InvalidArgument("the ignore file is not UTF-8 text; save it as UTF-8")
-    lines = re.split(r"[\r\n]", data.decode("utf-8-sig", "surrogateescape"))
+    """The cleaned patterns. Like paths, they may have any bytes but null. Raises InvalidArgument."""
+    text = decoded(data, "the ignore file", "surrogateescape")
+    if "\0" in text:
+        raise InvalidArgument("the ignore file has a null byte; save it as UTF-8")
+    lines = unix_lines(text).split("\n")
     return [_clean_pattern(line) for line in lines if line.strip() and not line.startswith("#")]
 
 
@@ -74,7 +76,9 @@ def _unescape(source: str) -> str:
 
 
 class PatternList:
-    """Raises InvalidArgument if a pattern is malformed. `origin` says where the patterns are from."""
+    """Patterns that select files, as in a `.dockerignore`.
+
+    Raises InvalidArgument if a pattern is malformed. `origin` says where the patterns are from."""
 
     def __init__(self, patterns: Sequence[str], origin: str) -> None:
         cleaned = [_clean_pattern(pattern) for pattern in patterns if pattern.strip()]
@@ -195,7 +199,7 @@ def follow(root: str, path: str, ignored: PatternList | None = None, visited: li
 
 
 def lstat(path: str) -> os.stat_result | None:
-    """None if the file does not exist."""
+    """The status of a file or link, or None if it does not exist."""
     try:
         return os.lstat(path)
     except (FileNotFoundError, NotADirectoryError):
@@ -281,7 +285,7 @@ def walk(
             del withheld[-1:]
 
 
-def select(root: Path, patterns: Sequence[str], ignored: Ignored | None = None) -> Iterator[Entry]:
+def select(root: Path, patterns: Sequence[str], ignored: Ignored | None = None) -> Iterator[Entry]:  # noqa: C901
     """Lists what the sources of COPY need, with or without `--parents`. Raises OSError, InvalidArgument.
 
     That is the matches, their contents, their parents, and the links that lead to them. The list is sorted, so a directory

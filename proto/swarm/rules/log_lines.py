@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from swarm.text.escaping import plain_line
 from swarm.text.regular_expressions import any_of
 from swarm.v1 import control_pb2 as control
 
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 MAX_BATCH_BYTES = 512 << 10  # of the lines in one message; a single line may be longer
 
 
-class Source(NamedTuple):
+class LineSource(NamedTuple):
     """The origin of a line. `notice`: a message that replaces the line; `missing`: expected lines are missing; `whole`: the
     line ended with a line feed."""
 
@@ -43,7 +44,7 @@ class Line(NamedTuple):
     """A line without its line feed. `at`: nanoseconds since the epoch; 0 for most notices."""
 
     at: int
-    source: Source
+    source: LineSource
     text: bytes
 
 
@@ -51,11 +52,13 @@ Filter = Callable[[list[Line]], list[Line]]
 
 
 def grep_filter(grep: str) -> Filter:
-    """Keeps the lines in which the RE2 expression occurs, and notices. Raises InvalidArgument."""
+    """Keeps the lines in which the RE2 expression occurs, and notices. Raises InvalidArgument.
+
+    It searches the text that users read, without colours and other escape sequences."""
     if not grep:
         return lambda lines: lines
     search = any_of([grep], f"cannot search for {grep[:80]!r}").search
-    return lambda lines: [line for line in lines if line.source.notice or search(line.text)]
+    return lambda lines: [line for line in lines if line.source.notice or search(plain_line(line.text).encode())]
 
 
 @dataclass
@@ -63,7 +66,7 @@ class LineWriter:
     """Makes the messages of one call, in the fastest form that its caller reads."""
 
     request: control.ServiceLogsRequest | TaskLogsRequest
-    _positions: dict[Source, int] = field(default_factory=dict, init=False)  # of the sources that the caller has
+    _positions: dict[LineSource, int] = field(default_factory=dict, init=False)  # of the sources that the caller has
 
     def records(self, lines: Sequence[Line]) -> Iterator[control.LogRecord]:
         """A notice is a message of its own."""
@@ -91,14 +94,14 @@ class LineWriter:
 class LineReader:
     """Reads the messages of one call, in any form."""
 
-    _sources: list[Source] = field(default_factory=list, init=False)
+    _sources: list[LineSource] = field(default_factory=list, init=False)
 
     def lines(self, record: control.LogRecord) -> list[Line]:
         if not record.HasField("columns"):
             return lines_of(record)
         columns = record.columns
         self._sources += [
-            Source(each.task_id, each.task_name, each.node_id, each.node_name, each.stream, whole=not each.partial)
+            LineSource(each.task_id, each.task_name, each.node_id, each.node_name, each.stream, whole=not each.partial)
             for each in columns.sources
         ]
         return list(map(Line, columns.at, [self._sources[origin] for origin in columns.origins], columns.lines))
@@ -139,19 +142,19 @@ def _single(line: Line) -> control.LogRecord:
 def lines_of(record: control.LogRecord) -> list[Line]:
     """The lines of a message, for a caller that has not asked for columns."""
     if not record.runs:
-        source = Source(
+        source = LineSource(
             record.task_id, record.task_name, record.node_id, record.node_name, record.stream, record.notice, record.missing
         )  # fmt: skip
         return [Line(record.at.ToNanoseconds(), source, record.line)]
     found: list[Line] = []
     for run in record.runs:
         whole = run.lines.endswith(b"\n")
-        source = Source(run.task_id, run.task_name, run.node_id, run.node_name, run.stream, whole=whole)
+        source = LineSource(run.task_id, run.task_name, run.node_id, run.node_name, run.stream, whole=whole)
         found += [Line(at, source, text) for at, text in zip(run.at, run.lines.split(b"\n"), strict=False)]
     return found
 
 
-async def in_order(logs: Sequence[AsyncIterator[list[Line]]]) -> AsyncGenerator[list[Line], None]:
+async def in_order(logs: Sequence[AsyncIterator[list[Line]]]) -> AsyncGenerator[list[Line], None]:  # noqa: C901
     """Merges logs by time. The lines of one log keep their order."""
     waiting: dict[int, list[Line]] = {}  # by the number of the log
     starts: list[tuple[int, int]] = []  # heaps of the first and the last time of these lines, each with the number

@@ -67,7 +67,9 @@ SAMPLE = Values({name: _SAMPLE_TEXT for name in PLACEHOLDERS if name != ".Servic
 def values_of(
     task: types.Task, spec: types.ServiceSpec, node: types.NodeDescription, partner: types.Task | None = None
 ) -> Values:
-    """`spec` is the spec of the task's revision. `node` is the node that runs the task. A sidecar has the index and the
+    """The values of a task's placeholders.
+
+    `spec` is the spec of the task's revision. `node` is the node that runs the task. A sidecar has the index and the
     address of its `partner`, and may ask for its id."""
     peer = partner or task
     return Values(
@@ -102,14 +104,13 @@ class _Group:
     def member(self, name: str) -> object:
         path, values = f"{self.path}.{name}", self.values
         if path == ".Service.Labels":
-            return defaultdict(lambda: _SAMPLE_TEXT * values.is_sample, values.labels)
+            return defaultdict(lambda: _SAMPLE_TEXT if values.is_sample else "", values.labels)
         if path in values.plain:
             return values.plain[path]
         if any(each.startswith(f"{path}.") for each in values.plain):
             return _Group(path, values)
-        raise ValueError(
-            f"{path[:40]} is not a placeholder" + f" ({self.path} has {self._members()})" * bool(self.path)
-        )
+        hint = f" ({self.path} has {self._members()})" if self.path else ""
+        raise ValueError(f"{path[:40]} is not a placeholder{hint}")
 
     def _members(self) -> str:
         paths = (each for each in (*self.values.plain, ".Service.Labels") if each.startswith(f"{self.path}."))
@@ -235,13 +236,15 @@ def expanded_file(data: bytes, subject: str, values: Values, lookup: Lookup, bud
 def expanded_command(container: types.ContainerSpec, values: Values, lookup: Lookup, budget: Budget) -> list[str]:
     """The words of a templated command and its arguments; otherwise none. See `expanded_file`."""
     words = (*container.command, *container.args) if container.templated_command else ()
-    return [
+    return [  # a secret with invalid bytes must keep giving the password that its service knows
         expanded_file(word.encode(), "the command", values, lookup, budget).decode(errors="replace") for word in words
     ]
 
 
 def expanded_host_name(template: str, values: Values) -> str:
-    """Empty if the template chooses no name. Raises InvalidArgument, also if the result is not a valid host name."""
+    """The host name that a template gives a task.
+
+    Empty if the template chooses no name. Raises InvalidArgument, also if the result is not a valid host name."""
     name = _evaluated(template, values, Budget(MAX_NAME_STEPS, MAX_NAME_CHARACTERS), "the host name")
     if name not in ("", template) and not is_host_name(name):
         reason = (

@@ -6,12 +6,13 @@ import base64
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from swarm.basics.errors import InvalidArgument
+from swarm.text.decoding import decoded
 
 from agent.images.build.client import BuildClient
 
 
 async def for_download(url: str, client: BuildClient) -> str:
-    """Empty if there are no credentials."""
+    """The Authorization header for a download. Empty if there are no credentials."""
     host = urlsplit(url).hostname
     if header := _from_url(url) or await _secret(client, f"HTTP_AUTH_HEADER_{host}"):
         return header
@@ -20,7 +21,7 @@ async def for_download(url: str, client: BuildClient) -> str:
 
 
 async def for_git(url: str, client: BuildClient) -> str:
-    """Empty if there are no credentials."""
+    """The Authorization header for a Git repository. Empty if there are no credentials."""
     if header := _from_url(url):
         return header
     for suffix in (f".{urlsplit(url).netloc}", ""):
@@ -49,7 +50,7 @@ def _basic(credentials: bytes) -> str:
 
 
 async def _secret(client: BuildClient, secret_id: str) -> str:
-    text = (await client.secret(secret_id) or b"").decode("utf-8-sig", "replace").strip()
+    text = decoded(await client.secret(secret_id) or b"", f"the secret {secret_id}").strip()
     if not (text.isascii() and text.isprintable()):
         raise InvalidArgument(f"the secret {secret_id} must be one line of ASCII text")
     return text

@@ -27,7 +27,7 @@ from agent.images.build.graph import Copy, MakeDirectory, Selection, Text
 _PIECE = 16 << 20  # between two checkpoints
 
 
-class Place(NamedTuple):
+class CopyDestination(NamedTuple):
     """What a copy reads from the tree below it. Its own files may change both, for example with another /etc/passwd."""
 
     destination: str
@@ -35,7 +35,9 @@ class Place(NamedTuple):
 
 
 async def copy(operation: Copy, sources: Sequence[Path], target: Path) -> None:
-    """`sources` has the root of each of the operation's sources. Raises SwarmError; `target` is then half written."""
+    """Executes a COPY or an ADD in `target`.
+
+    `sources` has the root of each of the operation's sources. Raises SwarmError; `target` is then half written."""
     with file_errors([target, *sources]):
         copier = await in_thread(lambda _: _Copier(operation, str(target), _owner(operation, target)))
         for selection, root in zip(operation.sources, sources, strict=True):
@@ -45,17 +47,19 @@ async def copy(operation: Copy, sources: Sequence[Path], target: Path) -> None:
                 await unpacking.unpack(archive, target / destination, copier.owner, operation.mode)
 
 
-async def place_of_patch(operation: Copy, below: Path) -> Place:
-    """`below` is the tree without the base. Raises SwarmError."""
+async def place_of_patch(operation: Copy, below: Path) -> CopyDestination:
+    """The destination and the owner of a copy that is made as a patch.
 
-    def work(_: Checkpoint) -> Place:
-        return Place(follow(str(below), clean(operation.destination)), _owner(operation, below))
+    `below` is the tree without the base. Raises SwarmError."""
+
+    def work(_: Checkpoint) -> CopyDestination:
+        return CopyDestination(follow(str(below), clean(operation.destination)), _owner(operation, below))
 
     with file_errors([below]):
         return await in_thread(work)
 
 
-async def copy_patch(operation: Copy, patch: Patch, place: Place, source: Path, target: Path) -> None:
+async def copy_patch(operation: Copy, patch: Patch, place: CopyDestination, source: Path, target: Path) -> None:
     """Like `copy`, if `target` has the base of the patch."""
 
     def work(checkpoint: Checkpoint) -> None:
@@ -72,7 +76,7 @@ def _owner(operation: Copy, root: Path) -> Owner | None:
 
 
 async def make_directory(operation: MakeDirectory, target: Path) -> None:
-    """Raises SwarmError."""
+    """Creates the operation's directory and its parents in `target`. Raises SwarmError."""
 
     def work(_: Checkpoint) -> None:
         owner = None

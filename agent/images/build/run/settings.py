@@ -36,7 +36,7 @@ class StepSettings:
 
 
 def step_settings(options: BuildOptions, network: Path | None) -> StepSettings:
-    """Raises InvalidArgument."""
+    """What the build's options mean for the containers of its steps. Raises InvalidArgument."""
     hosts = tuple(fields.host(text, "--add-host") for text in options.hosts)
     if any(line.split()[0] == HOST_GATEWAY for line in hosts):
         raise InvalidArgument(
@@ -67,7 +67,7 @@ def step_settings(options: BuildOptions, network: Path | None) -> StepSettings:
         cpu_limits,
         dropped,
         options.limits,
-        ("memory",) * options.memory_by_default + ("pids",) * options.limits.pids_by_default,
+        (("memory",) if options.memory_by_default else ()) + (("pids",) if options.limits.pids_by_default else ()),
     )
 
 

@@ -27,14 +27,14 @@ _MAX_HINTS = 250_000  # 2 MB, so that they fit into one message
 
 @dataclass(frozen=True)
 class Limits:
-    """Of the files of one context that a build uses."""
+    """The limits for the files of one context that a build uses."""
 
     files: int = 500_000
     size_bytes: int = MAX_CONTEXT_BYTES
     list_bytes: int = 100 << 20
 
     def check(self, *, files: int = 0, size_bytes: int = 0, list_bytes: int = 0) -> None:
-        """Raises ResourceExhausted."""
+        """Raises ResourceExhausted if one of the amounts is over its limit."""
         if files > self.files:
             excess = f"{self.files:,} files"
         elif size_bytes > self.size_bytes:
@@ -80,13 +80,13 @@ class IncomingList:
             self._limits.check(files=self._count, list_bytes=len(self.listing))
 
 
-class Changes(NamedTuple):
+class ListingChanges(NamedTuple):
     removed: list[FileEntry]  # of the old list; files come before their directory
     added: list[int]  # positions in the new list. A changed file is removed and added
 
 
 def check_entries(entries: Sequence[FileEntry]) -> None:
-    """Raises InvalidArgument."""
+    """Raises InvalidArgument unless the client's list describes a valid tree of files."""
     paths, directories = set[bytes](), {b""}
     for entry in entries:
         path = entry.path
@@ -114,7 +114,7 @@ def _refusal(entry: FileEntry, problem: str) -> InvalidArgument:
     return InvalidArgument(f"{os.fsdecode(entry.path[:200])!r} in the build context {problem}")
 
 
-def changes(old: Sequence[FileEntry], new: Sequence[FileEntry]) -> Changes:
+def changes(old: Sequence[FileEntry], new: Sequence[FileEntry]) -> ListingChanges:
     """What turns a copy of `old` into one of `new`. Directories stay, even if their mode or time differs."""
     left = {entry.path: entry for entry in old}
     added = []
@@ -124,7 +124,7 @@ def changes(old: Sequence[FileEntry], new: Sequence[FileEntry]) -> Changes:
             del left[entry.path]
         else:
             added.append(position)
-    return Changes(list(reversed(left.values())), added)
+    return ListingChanges(list(reversed(left.values())), added)
 
 
 def forget_content(entry: FileEntry) -> None:

@@ -23,11 +23,12 @@ from swarm.rules.volume_versions import contains, is_left_behind
 from swarm.v1.types_pb2 import HeldVolume, Volume
 
 from agent.volumes.copies import About, copied_to
+from agent.volumes.replication.comparison.leftovers import Leftover
+from agent.volumes.replication.comparison.sender import Comparison
 from agent.volumes.store import VolumeStore
 
 if TYPE_CHECKING:  # most hosts send no copies
     from agent.volumes.replication.capture import Quiesce
-    from agent.volumes.replication.comparison.sender import Comparison
     from agent.volumes.replication.rounds import Round
     from agent.volumes.replication.transfer import CopyTarget
 
@@ -39,7 +40,7 @@ CHECK_INTERVAL = 60.0  # seconds until an idle node looks for a comparison that 
 NEVER = float("inf")
 
 
-class Job(Protocol):
+class ComparisonJob(Protocol):
     """A comparison of a copy, or of a leftover."""
 
     volume: str
@@ -58,7 +59,9 @@ class _Failure:
 
 @dataclass(eq=False)
 class Comparisons:
-    """`changed` is called when a comparison has ended, or waits for a round."""
+    """Schedules the comparisons of this node's volumes with their copies.
+
+    `changed` is called when a comparison has ended, or waits for a round."""
 
     store: VolumeStore
     clock: Clock
@@ -67,14 +70,16 @@ class Comparisons:
     def __post_init__(self) -> None:
         self._copies: dict[str, dict[str, Comparison]] = {}  # by the ids of the volume and of the copy's node
         self._volumes: Mapping[str, Volume] = {}  # by id
-        self._leftovers: dict[str, tuple[object, Job]] = {}  # by name, each with the state that it is about
-        self._failures: WeakKeyDictionary[Job, _Failure] = WeakKeyDictionary()
+        self._leftovers: dict[str, tuple[object, ComparisonJob]] = {}  # by name, each with the state that it is about
+        self._failures: WeakKeyDictionary[ComparisonJob, _Failure] = WeakKeyDictionary()
         self._wake = Pulse()
 
     # ---------------------------------------------------------------------------------------------------------- copies
 
     def follow(self, volumes: Iterable[Volume]) -> None:
-        """Call this with the volumes whose primary node is this one, whenever they may have changed."""
+        """Adapts the comparisons to the current volumes.
+
+        Call this with the volumes whose primary node is this one, whenever they may have changed."""
         self._volumes = {each.id: each for each in volumes if not each.home.conflict}
         self._copies = {id_: each for id_, each in self._copies.items() if id_ in self._volumes}
         for id_, comparisons in self._copies.items():
@@ -101,9 +106,9 @@ class Comparisons:
         return quiesced
 
     async def after_round(self, volume: Volume, targets: Mapping[str, CopyTarget], made: Round, began: float) -> None:
-        """Call this before the volume's next round. `began` is monotonic. It can be cancelled."""
-        from agent.volumes.replication.comparison.sender import Comparison
+        """Advances the comparisons of a volume's copies.
 
+        Call this before the volume's next round. `began` is monotonic. It can be cancelled."""
         name, primary = volume.spec.name, volume.home
         for node_id, target in targets.items():
             is_complete, record = node_id not in made.problems, made.comparisons.get(node_id)
@@ -143,7 +148,9 @@ class Comparisons:
     # ------------------------------------------------------------------------------------------------------- leftovers
 
     async def find_leftovers(self) -> None:
-        """Call this now and then. A leftover is compared once, unless it or its successor's comparison changes."""
+        """Finds the leftovers that need a comparison.
+
+        Call this now and then. A leftover is compared once, unless it or its successor's comparison changes."""
         store = self.store
         wanted = {aside: (name, store.path(name), self._remove_duplicate) for aside, name in store.duplicates.items()}
         states: dict[str, object] = dict.fromkeys(wanted)
@@ -152,8 +159,6 @@ class Comparisons:
             wanted[name], states[name] = (name, store.copies.content(name), partial(self._note_compared, about)), state
         known = {old: each for old, each in self._leftovers.items() if old in states and each[0] == states[old]}
         for old in wanted.keys() - known.keys():
-            from agent.volumes.replication.comparison.leftovers import Leftover
-
             name, successor, if_same = wanted[old]
             known[old] = states[old], Leftover(name, store.path(old), successor, partial(if_same, old))
             self._wake.beat()
@@ -196,7 +201,7 @@ class Comparisons:
                 await self._work_on(job)
             self.changed()
 
-    async def _work_on(self, job: Job) -> None:
+    async def _work_on(self, job: ComparisonJob) -> None:
         async with aclosing(job.steps()) as steps:
             began = self.clock.monotonic()
             async for _ in steps:
@@ -208,19 +213,19 @@ class Comparisons:
                     return
                 began = self.clock.monotonic()
 
-    def _next(self) -> Job | None:
+    def _next(self) -> ComparisonJob | None:
         staying = (id_ for id_, each in self._volumes.items() if not each.home.HasField("leaving_since"))
-        jobs: list[Job] = [job for _, job in self._leftovers.values()]
+        jobs: list[ComparisonJob] = [job for _, job in self._leftovers.values()]
         jobs += (each for id_ in staying for each in self._copies.get(id_, {}).values())
         now = self.clock.monotonic()
         ready = (each for each in jobs if self._retry_at(each) <= now and each.has_work())
         return max(ready, key=lambda each: each.is_urgent, default=None)
 
-    def _retry_at(self, job: Job) -> float:
+    def _retry_at(self, job: ComparisonJob) -> float:
         return self._failures[job].retry_at if job in self._failures else -NEVER
 
     @asynccontextmanager
-    async def _noting_failure(self, job: Job) -> AsyncIterator[None]:
+    async def _noting_failure(self, job: ComparisonJob) -> AsyncIterator[None]:
         try:
             yield
         except (SwarmError, OSError, RuntimeError) as error:  # the last if the host has no thread left

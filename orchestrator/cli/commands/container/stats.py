@@ -17,7 +17,7 @@ from orchestrator.cli import completion
 from orchestrator.cli.container_host import ContainerHost, check_running, container_named
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
-from orchestrator.cli.formatting.records import Record
+from orchestrator.cli.formatting.records import TemplateRecord
 from orchestrator.cli.invocation import ContainerOrTask, OnNode, session
 from orchestrator.cli.objects.like_docker import docker_rows
 from orchestrator.cli.progress.all_nodes import answers
@@ -42,7 +42,7 @@ def top(context: typer.Context, target: ContainerOrTask, *, node: OnNode = "") -
     client = session(context)
     if found := container_named(client, node, target):
         check_running(found[1])
-    response = Usage(client, node, [target]).sample(processes=True)
+    response = UsageReader(client, node, [target]).sample(processes=True)
     for notice in response.notices:
         output.note(notice)
     rows = [
@@ -81,7 +81,7 @@ def stats(
     options: StatsFlags,
 ) -> None:
     """Show the resource usage of running tasks and containers: CPU, memory, network, disk and processes."""
-    usage = Usage(session(context), options.node, targets or [])
+    usage = UsageReader(session(context), options.node, targets or [])
     if options.format == "table" and output.is_terminal():
         before = _first_table(usage, clear=not options.no_stream)
         if options.no_stream:
@@ -107,7 +107,7 @@ def stats(
         before = now
 
 
-def _first_table(usage: Usage, *, clear: bool) -> inside.LookResponse:
+def _first_table(usage: UsageReader, *, clear: bool) -> inside.LookResponse:
     """Prints the rows of each node as soon as it has sent both samples. Returns the second sample."""
     now = inside.LookResponse()
     with closing(usage.parts()) as earlier:
@@ -132,7 +132,7 @@ def _first_table(usage: Usage, *, clear: bool) -> inside.LookResponse:
     return now
 
 
-class Usage:
+class UsageReader:
     """The resource usage of the targets: containers of one host, and tasks. Without targets: all tasks, and all
     containers of the host."""
 
@@ -218,7 +218,7 @@ def rows(before: Iterable[inside.TaskUsage], now: Iterable[inside.TaskUsage]) ->
 
 def records(
     before: Iterable[inside.TaskUsage], now: Iterable[inside.TaskUsage], as_typed: Mapping[str, str]
-) -> list[Record]:
+) -> list[TemplateRecord]:
     """The rows with Docker's field names, for templates and JSON."""
     tasks = sorted(now, key=lambda task: task.task_name)
     found = []
@@ -229,7 +229,9 @@ def records(
             "Container": as_typed.get(task.task_id, identity),
             **dict(zip(FIELDS, row, strict=True)),
         }
-        found.append(Record({**fields, "MemUsage": docker_rows.memory_usage(task.memory_bytes, task.memory_limit)}))
+        found.append(
+            TemplateRecord({**fields, "MemUsage": docker_rows.memory_usage(task.memory_bytes, task.memory_limit)})
+        )
     return found
 
 

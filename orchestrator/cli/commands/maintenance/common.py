@@ -11,10 +11,10 @@ from swarm.basics.clock import seconds_of
 from swarm.specs.syntax import quantities
 from swarm.v1.overview_pb2 import Forecast, ForecastRequest, Maintenance, MaintenanceRequest
 
-from orchestrator.cli.formatting.forecasts import get_forecast
 from orchestrator.cli.formatting.plans import is_confirmed
 from orchestrator.cli.invocation import new_session
 from orchestrator.client import tunnels
+from orchestrator.client.forecasts import get_forecast
 from orchestrator.client.session import Session
 
 
@@ -27,7 +27,7 @@ class MaintenanceFlags:
     ] = "15m"
 
     def timeout(self) -> float:
-        """In seconds. Raises InvalidArgument."""
+        """The value of --wait-timeout in seconds. Raises InvalidArgument."""
         return seconds_of(quantities.duration(self.wait_timeout, "--wait-timeout"))
 
     def is_confirmed(self) -> bool:

@@ -11,7 +11,8 @@ from typing import Annotated
 import typer
 from swarm.basics.clock import rfc3339_fixed
 from swarm.basics.errors import Unavailable
-from swarm.rules.log_lines import Line, Source, grep_filter
+from swarm.rules.log_lines import Line, LineSource, grep_filter
+from swarm.rules.long_lines import whole_lines
 from swarm.specs.syntax.quantities import count
 from swarm.text.escaping import visible, visible_output
 from swarm.v1 import control_pb2 as control
@@ -105,7 +106,7 @@ def target_logs(context: typer.Context, target: ContainerOrTask, *, options: Tar
             getattr(request, name).CopyFrom(getattr(wanted, name))
     printer = Printer(replace(options, raw=True), colour=False)
     caller, method = host.logs
-    for line in resumed_logs(caller, request, method):
+    for line in whole_lines(resumed_logs(caller, request, method)):
         printer.show(line)
 
 
@@ -130,12 +131,12 @@ def access_logs(
 
 
 def show_logs(context: typer.Context, subject: control.ServiceLogsRequest, options: LogFlags) -> None:
-    """`subject` selects the services or the task."""
+    """Prints logs. `subject` selects the services or the task."""
     request = _request(options)
     request.MergeFrom(subject)
     printer = Printer(options, colour=output.is_terminal())
     is_missing = False
-    for line in resumed_logs(session(context).control(), request):
+    for line in whole_lines(resumed_logs(session(context).control(), request)):
         printer.show(line)
         is_missing |= line.source.missing
     if is_missing:
@@ -165,7 +166,7 @@ class Printer:
         self._colour = colour
         self._colours: dict[str, int] = {}
         self._width = 0
-        self._prefixes: dict[Source, str] = {}
+        self._prefixes: dict[LineSource, str] = {}
 
     def show(self, line: Line) -> None:
         stdout, stderr = sys.stdout, sys.stderr
@@ -183,7 +184,7 @@ class Printer:
         if self._options.follow or self._options.sort is False or stream is stderr:
             stream.flush()
 
-    def _prefix(self, source: Source) -> str:
+    def _prefix(self, source: LineSource) -> str:
         if self._options.raw:
             return ""
         if source not in self._prefixes:
@@ -198,7 +199,7 @@ class Printer:
             self._prefixes[source] = f"{padded} | "
         return self._prefixes[source]
 
-    def _label(self, source: Source) -> str:
+    def _label(self, source: LineSource) -> str:
         options = self._options
         identity = source.task_id if options.no_trunc else source.task_id[:12]
         if options.no_resolve:

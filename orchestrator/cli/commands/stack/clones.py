@@ -69,7 +69,7 @@ class CloneFlags:
     ] = None
 
 
-def clone_request(flags: CloneFlags, stack: Stack) -> control.DeployStackRequest:
+def clone_request(flags: CloneFlags, stack: Stack) -> control.DeployStackRequest:  # noqa: C901
     """The fields that the flags, `x-release` and `x-clone` set. Prints warnings. Raises InvalidArgument."""
     request = control.DeployStackRequest(
         policy=stack.policy, no_rehearsal=flags.no_rehearse, joined_commands=stack.joined_commands
@@ -142,7 +142,7 @@ def as_planned(
 
 
 def stored_stack(managers: Managers, name: str) -> stacks.Stack:
-    """Empty if there is none."""
+    """The stack as the managers store it, or an empty one."""
     with suppress(NotFound):
         return managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=name)).stack
     return stacks.Stack()

@@ -28,7 +28,7 @@ WITHOUT_REGISTRY = "add `--resolve-image changed` to keep the running versions"
 
 
 @dataclass
-class Attempt:
+class DeploymentAttempt:
     """How far a deployment has come. The history gets `failure`, because an error may quote the user's variables."""
 
     stack: str = ""
@@ -36,7 +36,7 @@ class Attempt:
 
 
 @contextmanager
-def recording_failure(context: typer.Context, attempt: Attempt, *, is_request: bool) -> Iterator[None]:
+def recording_failure(context: typer.Context, attempt: DeploymentAttempt, *, is_request: bool) -> Iterator[None]:
     """So `deploy || stack rollback` keeps the good release. The leader records the failures of pushes itself."""
     try:
         yield
@@ -103,7 +103,7 @@ def submit(
 
 
 def git_commit(directory: str) -> str:
-    """As in `Release.commit`. Empty without Git or a repository."""
+    """The directory's commit, as in `Release.commit`. Empty without Git or a repository."""
     command = ["git", "-c", "core.fsmonitor=", "describe", "--always", "--dirty", "--abbrev=40", "--exclude=*"]
     try:
         done = subprocess.run(command, cwd=directory, capture_output=True, timeout=GIT_TIMEOUT, check=True)

@@ -17,8 +17,9 @@ from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import some_of
 from swarm.v1 import system_pb2 as system
 from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import BackupPlan
 
-from orchestrator.cli.commands.system.acceptance.results import Outcome, explanations, rows, totals
+from orchestrator.cli.commands.system.acceptance.results import CheckOutcome, explanations, rows, totals
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.findings import EXIT_PROBLEMS, finding_lines, text_width
 from orchestrator.cli.formatting.messages import as_json
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
 TIMEOUT = 90.0  # seconds
 STEP_TIMEOUTS = (5, 3600)  # seconds; the least and the most
 COLUMNS = ("NODE", "CHECK", "PROBLEM", "ADVICE")
-_STYLES = {Outcome.PASSED: "green", Outcome.FAILED: "red", Outcome.NOT_CHECKED: "yellow"}
+_STYLES = {CheckOutcome.PASSED: "green", CheckOutcome.FAILED: "red", CheckOutcome.NOT_CHECKED: "yellow"}
 
 
 def _option(flag: str, metavar: str, text: str, **limits: Any) -> Any:
@@ -54,7 +55,7 @@ class FullFlags:
     timeout: Annotated[str | None, _option("--timeout", "DURATION", "For each step of --full; default 30s")] = None
 
     def parsed(self) -> Options | None:
-        """None without --full. Raises InvalidArgument."""
+        """The options of the full check, or None without --full. Raises InvalidArgument."""
         if not self.full:
             for name, value in asdict(self).items():
                 if name != "full" and value is not None:
@@ -64,7 +65,6 @@ class FullFlags:
         from swarm.specs.networking.domains import parse_domain
         from swarm.specs.storage.backups import check_plan
         from swarm.specs.syntax.quantities import duration
-        from swarm.v1.types_pb2 import BackupPlan
 
         from orchestrator.cli.commands.system.acceptance.plan import Options
 
@@ -172,7 +172,7 @@ def _run_full(context: typer.Context, request: system.DiagnoseRequest, options: 
         )  # fmt: skip
     for line in textwrap.wrap(" ".join(notes), text_width(), break_on_hyphens=False):
         output.note(line)
-    if any(each.outcome != Outcome.PASSED for each in results):
+    if any(each.outcome != CheckOutcome.PASSED for each in results):
         raise typer.Exit(EXIT_PROBLEMS)
 
 

@@ -239,6 +239,7 @@ class LeaderSide:
             return
         self._liveness.heard(node_id, self._hub.clock.monotonic(), via)
         self._fitness.heard(node_id, self._hub.clock.monotonic())
+        self._acknowledgements.heard(node_id)
         if node_id in self._down:  # the node was only slow
             self._down.discard(node_id)
             self._acknowledgements.expect(node_id, self._hub.mirrors.index)
@@ -307,7 +308,9 @@ class LeaderSide:
             gone = self._slow_nodes.gone if is_sparse(self._hub.snapshot) else set()
             for node_id in self._liveness.expire(now, slow, gone):
                 why = (
-                    "its host does not answer" if node_id in gone else f"no heartbeat for {self._liveness.timeout:g} s"
+                    "its host does not answer"
+                    if node_id in gone
+                    else f"no heartbeat within {self._liveness.timeout:g} s"
                 )
                 log.warning("node %s: %s; it is down", node_id, why)
                 self._down.add(node_id)
@@ -317,6 +320,7 @@ class LeaderSide:
             for node_id in [node_id for node_id, until in self._expected.items() if until <= now]:
                 del self._expected[node_id]
                 self._acknowledgements.drop(node_id)
+            self._acknowledgements.tick(alive=self._slow_nodes.answering)
             self._judge(now)
             if now >= next_beat:
                 next_beat = now + LEADER_BEAT - TICK / 2

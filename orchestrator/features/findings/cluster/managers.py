@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import some_of
-from swarm.rpc.silence import Silence
+from swarm.rpc.silence import SilenceCause
 from swarm.rules.task_causes import why_unfit
 from swarm.text.advice import quotation, swarmctl
 from swarm.v1 import types_pb2 as types
@@ -68,7 +68,7 @@ def has_expired(node: types.Node, now: float) -> bool:
     return 0 < seconds_of(node.description.certificate_expires_at) <= now
 
 
-def way_back(node: types.Node | None, now: float, silence: Silence | None = None) -> str:
+def way_back(node: types.Node | None, now: float, silence: SilenceCause | None = None) -> str:
     """The advice for a node that does not answer."""
     if silence:
         return advice_for(silence)
@@ -89,7 +89,9 @@ def to_give_up(snapshot: Snapshot, node_id: str) -> str:
     commands = remove if idle else f"{replace}; or: {remove}"  # a replacement refuses until no such data is left
     if need := next(filter(None, (why_needed(snapshot, volume_named(snapshot, name)) for name in names)), ""):
         return f"{need}. To give up the data that only that host has in {some_of(names + idle)}: {remove}"
-    data = "the data that only that host has" + f" in {some_of(idle)}" * bool(idle)
+    data = "the data that only that host has"
+    if idle:
+        data += f" in {some_of(idle)}"
     if names:
         return f"first follow the advice for {some_of(names)}. Then give up {data}: {commands}"
     return f"give up {data}: {commands}" if idle else commands

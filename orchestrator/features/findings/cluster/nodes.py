@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from swarm.basics.clock import is_ahead, seconds_of
 from swarm.basics.names import DISK_FULL, MEMORY_RAN_OUT, NO_MEMORY_RESERVE
-from swarm.rpc.silence import Silence
+from swarm.rpc.silence import SilenceCause
 from swarm.rules.task_causes import has_left, has_only_lost_tunnels, is_out_of_service
 from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
@@ -16,7 +16,7 @@ from swarm.v1.overview_pb2 import Finding
 from orchestrator.core.controllers.losses import FLAP_WINDOW, FLAPS
 from orchestrator.core.queries.advice import reference, reported_advice
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.store.history import History
+from orchestrator.core.store.history import EventHistory
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.node_data import listed, only_on
 from orchestrator.features.findings.cluster.addresses import if_moved
@@ -27,7 +27,7 @@ from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING
 CONNECT_GRACE_PERIOD = 60.0  # seconds in which a new node opens its first session
 
 
-def losses(history: History, now: float) -> Counter[str]:
+def losses(history: EventHistory, now: float) -> Counter[str]:
     """How often each node went down recently, by node id."""
     return Counter(
         event.id
@@ -72,7 +72,7 @@ def _of_node(snapshot: Snapshot, observed: Observed, node: types.Node) -> Iterat
         )
 
 
-def node_state(snapshot: Snapshot, node: types.Node, now: float, silence: Silence | None = None) -> Finding | None:
+def node_state(snapshot: Snapshot, node: types.Node, now: float, silence: SilenceCause | None = None) -> Finding | None:
     """Whether the node is down, has left, has not connected yet, or is cloned."""
     name, message = node_name(node), node.status.message
     severity, since = WARNING, seconds_of(node.status.since)

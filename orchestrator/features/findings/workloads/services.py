@@ -22,7 +22,7 @@ from orchestrator.core.controllers.progress import Counts, TaskCounts
 from orchestrator.core.controllers.runs import is_skipped
 from orchestrator.core.controllers.stall_reason import is_of_earlier_run, stall_reason
 from orchestrator.core.queries.advice import origin_of
-from orchestrator.core.queries.quorums import is_member
+from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
 from orchestrator.core.services.crashes import crash_loop, has_steady_task, late_crashes, newest_failed
 from orchestrator.core.services.verdicts import crashing_release
@@ -44,7 +44,7 @@ MOVED_FOR = 86400.0  # seconds for which data that stayed on another node is men
 
 
 def service_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) -> Iterator[Finding]:
-    """`now` is the wall-clock time."""
+    """Reports the problems of services. `now` is the wall-clock time."""
     counts = TaskCounts(snapshot)
     for service in sorted(snapshot.services, key=lambda service: service.spec.name):
         if not service.removing and not service.spec.task.HasField("one_off"):
@@ -60,7 +60,7 @@ def service_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) ->
                     yield _canary(snapshot, counts, service, now)
 
 
-def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Iterator[Finding]:
+def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Iterator[Finding]:  # noqa: C901
     name, found = service.spec.name, counts.of(service)
     tasks = [task for task in snapshot.tasks.of_service(service.id) if not task.canary]
     current = [task for task in tasks if not is_of_earlier_run(service, task)]
@@ -120,7 +120,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
         yield from _progress(snapshot, service, tasks, found, now)
     yield from abandoned_findings(service, tasks, found)
     may_be_held = found.healthy < found.left or service.spec.mode.HasField("global")  # `left` omits drained nodes
-    if (may_be_held or is_member(snapshot, service)) and (hold := lasting_hold(snapshot, service, now)):
+    if (may_be_held or forms_quorum(snapshot, service)) and (hold := lasting_hold(snapshot, service, now)):
         yield finding("service", name, "held", f"waits: {hold.reason}", hold.advice)
     yield from _history(snapshot, service, tasks, now)
 

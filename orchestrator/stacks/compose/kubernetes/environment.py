@@ -9,11 +9,12 @@ from dataclasses import dataclass
 from decimal import Decimal
 
 from swarm.specs.containers.secret_variables import SCHEME
+from swarm.text.decoding import has_invalid_bytes
 
 from orchestrator.stacks.compose.kubernetes.document import Keys, literal
 from orchestrator.stacks.compose.kubernetes.fields import Field
 from orchestrator.stacks.compose.kubernetes.pods import Pod
-from orchestrator.stacks.compose.kubernetes.sources import Entry
+from orchestrator.stacks.compose.kubernetes.sources import KeyEntry
 from orchestrator.stacks.compose.nodes import Node
 
 MILLI = Decimal("0.001")
@@ -100,10 +101,12 @@ class Environment:
         return {name: self._container["env"].put(written(value)) for name, value in self._values.items()}
 
     def of_services(self) -> Node:
-        """Also if there are none, because the key marks the services of manifests."""
+        """The variables with the addresses of Services.
+
+        It is there even if empty, because the key marks the services of manifests."""
         pod = self._pod
         return self._container.put(
-            pod.service_variables.given(pod.workload, self._container) if self._has_links else {}
+            pod.service_variables.of_container(pod.workload, self._container) if self._has_links else {}
         )
 
     def command(self) -> Keys:
@@ -116,26 +119,30 @@ class Environment:
         return {**{key: list(map(written, line)) for key, line in words.items()}, "x-templated-command": is_late}
 
     def probe(self, command: Field) -> list[str]:
-        """As in Kubernetes, the command of a probe gets only the values that are written in the files."""
+        """The expanded command of a probe. As in Kubernetes, it gets only the values that are written in the files."""
         return [_as_text(self._parts(word, late=False)) for word in command.entries()]
 
-    def _set(self, name: str, value: Value | Entry | None) -> None:
-        if isinstance(value, Entry):
+    def _set(self, name: str, value: Value | KeyEntry | None) -> None:
+        if isinstance(value, KeyEntry):
             value = self._of_entry(name, value)
         if value is not None:
             self._values.pop(name, None)  # nodes fill in secrets in this order
             self._values[name] = value
 
-    def _of_entry(self, name: str, entry: Entry) -> Value:
+    def _of_entry(self, name: str, entry: KeyEntry) -> Value:
         if entry.section == "secrets":
             if (entry.data or b"").endswith((b"\n", b"\r")):
                 entry.at.warn("a variable does not get the line break at the end of this value")
             return _secret(name, entry.add_to(self._pod.document))
         if entry.data is None:
             entry.at.refuse("the files do not have this ConfigMap; add its manifest with another --compose-file")
-        return (entry.data or b"").decode(errors="replace")
+        text = (entry.data or b"").decode(errors="surrogateescape")
+        if has_invalid_bytes(text):
+            entry.at.refuse("a variable must be text in UTF-8; mount this value as a file")
+            return ""
+        return text
 
-    def _value(self, variable: Field) -> Value | Entry | None:
+    def _value(self, variable: Field) -> Value | KeyEntry | None:
         source = variable["valueFrom"]
         for kind, reference in (("Secret", source["secretKeyRef"]), ("ConfigMap", source["configMapKeyRef"])):
             if reference:

@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 
 from swarm.basics.errors import InvalidArgument
 
-from orchestrator.stacks.compose.kubernetes.verdicts import Place, Verdict, names_below
+from orchestrator.stacks.compose.kubernetes.verdicts import FieldPath, FieldVerdict, names_below
 from orchestrator.stacks.compose.nodes import Entrance, Gap, Node, Problems, plain
 from orchestrator.stacks.compose.shapes import TRUTHS
 from orchestrator.stacks.compose.syntaxes import from_base64
@@ -47,7 +47,7 @@ class Field:
 
     @property
     def exists(self) -> bool:
-        """Also if it is empty."""
+        """Whether the manifest has the field, even if it is empty."""
         return self._node.value is not None
 
     def peek(self) -> Any:
@@ -112,7 +112,7 @@ class Field:
         return text
 
     def number(self, default: int = 0) -> int:
-        """As in Kubernetes, a leading 0 means octal."""
+        """The value as a whole number. As in Kubernetes, a leading 0 means octal."""
         text = self.text(str(default))
         if re.fullmatch(r"0o?[0-7]{1,11}|0|[1-9][0-9]{0,11}", text):
             return int(text, 8 if text.startswith("0") else 10)
@@ -127,7 +127,7 @@ class Field:
         return 0
 
     def size(self) -> int:
-        """In bytes. 0 for Docker's spelling of megabytes, which means something else here."""
+        """The value in bytes. 0 for Docker's spelling of megabytes, which means something else here."""
         if found := re.fullmatch("([1-9][0-9]{0,5})m", self.text()):
             self.warn(f"ignored: m means thousandths of a byte; write {found[1]}Mi")
             return 0
@@ -174,7 +174,7 @@ class Field:
     def gap(
         self, message: str, services: Collection[str] | None, opens: Callable[[Entrance], bool] | None = None
     ) -> None:
-        """Without the field, these services would lose a protection or data."""
+        """Records that these services would lose a protection or data without the field."""
         self.accept()
         self._problems.gaps.append(Gap(self.put(None), message, services, opens))
 
@@ -184,7 +184,11 @@ class Field:
         self._problems.harmless.add(name)
 
     def report_unread(
-        self, place: Place, services: Collection[str] | None, inherited: Verdict | None = None, advice: str = ""
+        self,
+        place: FieldPath,
+        services: Collection[str] | None,
+        inherited: FieldVerdict | None = None,
+        advice: str = "",
     ) -> None:
         """Gives each part that nobody has read its verdict. It goes only as deep as the reader or the table does."""
         if self._is_read or _is_empty(self._node):
@@ -202,7 +206,7 @@ class Field:
                 near = [] if name in known else difflib.get_close_matches(name, missed, 1, cutoff=0.85)
                 child.report_unread(place.child(name), services, verdict, f"do you mean {near[0]}?" if near else "")
 
-    def _report(self, verdict: Verdict | None, advice: str, services: Collection[str] | None) -> None:
+    def _report(self, verdict: FieldVerdict | None, advice: str, services: Collection[str] | None) -> None:
         if verdict is None and advice:
             self.gap(f"this field would have no effect; {advice}", services)
         elif verdict is None:

@@ -9,19 +9,19 @@ from orchestrator.stacks.compose.kubernetes.document import Document, Keys
 from orchestrator.stacks.compose.kubernetes.fields import Field
 from orchestrator.stacks.compose.kubernetes.objects import Object, Objects
 from orchestrator.stacks.compose.kubernetes.service_variables import ServiceVariables
-from orchestrator.stacks.compose.kubernetes.sources import Sources
+from orchestrator.stacks.compose.kubernetes.sources import KeySources
 
 PROTOCOLS = {"TCP": "tcp", "UDP": "udp"}
 
 
 @dataclass(eq=False)
 class Pod:
-    """`service` is the Compose service of its main container, and `key` the name of that."""
+    """The pod of a workload. `service` is the Compose service of its main container, and `key` the name of that."""
 
     workload: Object
     key: str
     objects: Objects
-    sources: Sources
+    sources: KeySources
     document: Document
     service_variables: ServiceVariables
     service: Keys = field(default_factory=dict)

@@ -52,7 +52,7 @@ _SEGMENT = re.compile(r"[A-Za-z0-9._~@+-]+")
 
 
 def route_name(route: Route) -> str:
-    """`shop.example.com/api`. It is unique in the swarm."""
+    """The route's name, such as `shop.example.com/api`. It is unique in the swarm."""
     return route.domain + route.path
 
 
@@ -246,7 +246,7 @@ def _quoting(text: str, where: str) -> Iterator[None]:
         raise InvalidArgument(f"{where} {quoted!r}: {error}") from None
 
 
-def _parsed(text: str, *, removes: bool = False) -> Stated:
+def _parsed(text: str, *, removes: bool = False) -> Stated:  # noqa: C901
     """With `removes`, a guard may have an empty value."""
     if len(text) > MAX_TEXT or re.search("[0-9]{300}", text):  # Python refuses to convert very long numbers
         raise InvalidArgument(f"it is too long; at most {MAX_TEXT} characters and 300 digits in a row are allowed")
@@ -424,7 +424,7 @@ class Routes(Many):
         )
 
     def _written(self, texts: Sequence[str], where: str, before: RouteTable, context: SettingContext) -> list[Route]:
-        for text in texts:  # only here, so that a stored route of such a name can still be read and removed
+        for text in texts:  # only here, so that a stored route with a refused name can still be read and removed
             if text.strip().lower().replace("_", "-") in _OPTIONS:
                 raise InvalidArgument(f"{where} {text!r}: this is an option, and {_NO_DOMAIN}")
         routes = [
@@ -435,7 +435,9 @@ class Routes(Many):
         return routes
 
     def without(self, items: list[Any], word: str, context: SettingContext) -> list[Any]:
-        """`shop.example.com` removes all routes of this domain, and `shop.example.com/` only the one without a path."""
+        """The routes without those that `word` names.
+
+        `shop.example.com` removes all routes of this domain, and `shop.example.com/` only the one without a path."""
         named = parse_route(word, f"--{self.rm}")
         paths = (named.path,) if named.path or word.partition(",")[0].endswith("/") else None
         left = [route for route in items if route.domain != named.domain or (paths and route.path not in paths)]

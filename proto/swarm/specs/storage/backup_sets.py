@@ -38,7 +38,11 @@ def as_tags(label: BackupSet) -> list[str]:
     tags = [tag_of(label), *(f"with={name}" for name in label.volumes)]
     if label.release:
         tags += [f"release={label.release}", f"release-id={label.release_id}"]
-    return tags + ["drift"] * label.has_drift + [PARTIAL] * label.is_partial
+    if label.has_drift:
+        tags.append("drift")
+    if label.is_partial:
+        tags.append(PARTIAL)
+    return tags
 
 
 def set_of(backup: Backup) -> BackupSet:
@@ -70,7 +74,7 @@ def sets_in(listed: Listed) -> list[Found]:
 
 
 def choose(listed: Listed, until: float = float("inf")) -> dict[str, Backup]:
-    """For each volume: its backup in the newest complete set up to this time, or else its newest backup up to then."""
+    """Chooses for each volume its backup in the newest complete set up to this time, or else its newest backup up to then."""
     sets = [each for each in sets_in(listed) if each.label.at.seconds <= until]
     sets.sort(key=lambda each: each.is_complete)
     return {name: backup for each in sets for name, backup in each.backups.items()}

@@ -21,9 +21,12 @@ SECONDS = 1800
 
 def history(now: int) -> Iterator[str]:
     """Each service gets 6 requests a second. shop_web gets them through two proxies, until m1 takes over."""
-    route = 'swarm_route_responses_total{{service="{0}",route="{0}",code="2xx",instance="{1}"}}'.format
+    route = (
+        'swarm_route_responses_total{{service="{0}",route="{0}",code="2xx",job="swarm-agent",instance="{1}"}}'.format
+    )
     for at in range(7, SECONDS, 15):
         values = {'up{job="swarm-agent",instance="m1"}': 1, 'up{job="swarm-agent",instance="m2"}': int(at < LOST)}
+        values['process_start_time_seconds{job="swarm-agent",instance="m1"}'] = 0
         values[route("shop.db", "m1")] = 6 * at
         values[route("shop_web", "m1")] = 6 * at - 3 * min(at, LOST)
         if at < LOST:
@@ -43,4 +46,4 @@ async def test_a_line_has_its_true_value_or_a_gap(programs: Path, tmp_path: Path
         assert {round(value, 2) for value in line.values if not math.isnan(value)} == {6}
         gaps = {step * found.step for step, value in enumerate(line.values) if math.isnan(value)}
         assert (LOST + 30 in gaps) == (line.name == "shop_web")
-        assert not gaps & {LOST, LOST + 60, OUTAGE.start, OUTAGE.stop + 70, SECONDS}
+        assert not gaps & {LOST, LOST + 75, OUTAGE.start, OUTAGE.stop + 70, SECONDS}

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
+from asyncinotify import Inotify, Mask
 
 from agent.host import inotify
 from agent.logs import reading
@@ -70,6 +73,13 @@ def test_an_endless_line_is_given_out_in_pieces() -> None:
     text = record(1, "x" * 8192, tag="P").encode().strip()
     found = [line for _ in range(2 * reading.MAX_LINE // 8192) if (line := joiner.feed(text)) is not None]
     assert [len(line.line) for line in found] == [reading.MAX_LINE, reading.MAX_LINE]
+    assert [line.line for line in joiner.unfinished()] == [b""], "readers learn that no further piece comes"
+
+
+async def test_the_tail_counts_a_long_line_once(tmp_path: Path) -> None:
+    path = tmp_path / "log"
+    path.write_text(record(1, "old") + record(2, "x" * 8192, tag="P") * 70 + record(2, "end") + record(3, "new"))
+    assert "".join(await collect(path, tail=2)) == "x" * 8192 * 70 + "endnew"
 
 
 @pytest.mark.parametrize("broken", [b"", b"stdout F x", b"yesterday stdout F x", b"2026-01-01T00:00:00Z nowhere F x"])
@@ -187,19 +197,14 @@ async def test_following_waits_for_a_log_that_comes_later_and_ends_with_its_dire
     assert [line async for line in lines] == []
 
 
-@pytest.mark.parametrize("has_instances_left", [True, False])
-async def test_followers_share_one_inotify_instance_or_poll(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_instances_left: bool
-) -> None:
-    opened: list[int] = []
-    init = inotify.libc.inotify_init1
+async def test_followers_share_one_inotify_instance(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    opened: list[Inotify] = []
 
-    def counted(flags: int) -> int:
-        opened.append(init(flags) if has_instances_left else -1)
+    def counted() -> Inotify:
+        opened.append(Inotify())
         return opened[-1]
 
-    monkeypatch.setattr(inotify.libc, "inotify_init1", counted)
-    monkeypatch.setattr(inotify, "POLL_PERIOD", 0.01)
+    monkeypatch.setattr(inotify, "Inotify", counted)
     logs = [tmp_path / name / "log" for name in "abc"]
     for log in logs:
         log.parent.mkdir()
@@ -216,4 +221,20 @@ async def test_followers_share_one_inotify_instance_or_poll(
             await leaving.aclose()
         exited.set()
         assert [batch for follower in followers async for batch in follower] == []
-    assert len(opened) == 1 or not has_instances_left
+    (instance,) = opened
+    await idle()
+    with pytest.raises(ValueError, match="closed"):
+        instance.add_watch(tmp_path, Mask.MODIFY)
+
+
+async def test_without_inotify_a_follower_polls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(inotify, "Inotify", Mock(side_effect=OSError(errno.EMFILE, "Too many open files")))
+    monkeypatch.setattr(inotify, "POLL_PERIOD", 0.01)
+    (tmp_path / "log").write_text(record(1, "one"))
+    lines = read(tmp_path / "log", follow=True)
+    assert (await anext(lines)).line == b"one"
+    waiting = asyncio.ensure_future(anext(lines))
+    await idle()
+    (tmp_path / "log").write_text(record(1, "one") + record(2, "two"))
+    assert (await waiting).line == b"two"
+    await lines.aclose()

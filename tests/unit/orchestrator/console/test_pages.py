@@ -126,7 +126,7 @@ def test_a_crowded_swarm_shows_only_signs() -> None:
 def test_the_headline_counts_the_problems() -> None:
     finding = Finding(type="service", name="web", problem="keeps failing", advice="swarmctl service logs web")
     ill = words_in(overview(cluster(findings=[finding])).html())
-    assert "1 problem" in ill and "service web keeps failing swarmctl service logs web" in ill
+    assert "1 problem" in ill and "service web keeps failing logs swarmctl service logs web" in ill
     assert "The swarm is healthy" in words_in(overview(cluster()).html())
     assert "Forecast: without m1, web" in words_in(overview(cluster(forecast="without m1, web")).html())
     unknown = cluster(findings=None)
@@ -158,10 +158,10 @@ def test_a_service_says_what_is_wrong_with_it() -> None:
     page = overview(cluster(services=[paused, done, starting, summary("failing", 1, 1)], findings=findings))
     rows = {id_: words_in(html) for id_, html in page.regions()["services"].children.items()}
     assert rows == {
-        "s-paused": "! paused 2/2 needs attention update paused has stopped changing",
+        "s-paused": "! paused 2/2 needs attention 15 minutes ago now update paused has stopped changing · logs",
         "s-done": "■ done 1 completed completed",
         "s-starting": "… starting 1/2 starting",
-        "s-failing": "✕ failing 1/1 failing keeps failing: exit code 3",
+        "s-failing": "✕ failing 1/1 failing 15 minutes ago now keeps failing: exit code 3 · logs",
     }
     assert "Health unknown" in service_page(ServiceDetails(NOW, summary("web", 1, 1), findings=None)).html()
 
@@ -222,7 +222,7 @@ def test_what_happened_before_the_curve_begins_is_not_drawn() -> None:
 
 
 async def test_a_lost_manager_is_reported_until_it_answers() -> None:
-    answers: list[int | Exception] = [1, Unavailable("no manager is reachable"), 1]
+    answers: list[int | Exception] = [1, Unavailable("no manager is reachable; run `status`"), 1]
 
     async def state() -> object:
         answer = answers.pop(0)
@@ -235,7 +235,7 @@ async def test_a_lost_manager_is_reported_until_it_answers() -> None:
 
     async with aclosing(page_events(state, page, overview(cluster()), pause=0)) as events:
         found = [json.loads((await anext(events)).removeprefix(b"data: ")) for _ in range(3)]
-    assert [event["notice"] for event in found] == ["", "no manager is reachable", ""]
+    assert [event["notice"] for event in found] == ["", "no manager is reachable; run “status”", ""]
     assert found[0]["regions"] == {}  # the browser has this page already
 
 
@@ -247,9 +247,12 @@ def test_routes_are_shown_with_their_requests() -> None:
     counted = {"shop": ServiceTraffic(routes={"shop.test": responses})}
     traffic = Traffic(services=counted, seconds=60, missing=['node "<i>" does not answer'])
     front = overview(cluster(services=[shop]), "", traffic).html()
-    assert "shop.test, *.shop.test/&lt;b&gt; · 10/s, 10 % 5xx, p95 24 ms" in words_in(front)
+    assert "shop.test, *.shop.test/&lt;b&gt; · 10/s, 0 % 4xx, 10 % 5xx, p95 ~20 ms" in words_in(front)
     page = service_page(ServiceDetails(NOW, shop), traffic).html()
-    assert "Route shop.test · 10/s, 10 % 5xx, p95 24 ms Route *.shop.test/&lt;b&gt; · no requests" in words_in(page)
+    assert (
+        "Route shop.test · 10/s, 0 % 4xx, 10 % 5xx, p95 ~20 ms Route *.shop.test/&lt;b&gt; · no requests"
+        in words_in(page)
+    )
     assert "&lt;i&gt;" in page and 'href="https://shop.test"' in page
     assert "no requests" not in service_page(ServiceDetails(NOW, shop), None).html(), "nothing is known"
     assert "Healthy" in page
@@ -259,3 +262,26 @@ def test_the_page_of_a_node_names_what_only_it_has() -> None:
     assert "Only this node has" not in node_page(NodeDetails(types.Node(id="n1"))).html()
     details = NodeDetails(types.Node(id="n1"), only_here="the volume data")
     assert "Only this node has the volume data." in node_page(details).html()
+
+
+def test_a_failing_service_comes_first_with_its_time_and_its_logs() -> None:
+    crashing = Finding(type="service", name="web", problem="keeps failing", severity="critical", since=timestamp(NOW))
+    services = [summary("api", 1, 1), summary("db", 1, 0), summary("web", 1, 0)]
+    regions = overview(cluster(services=services, findings=[crashing])).regions()
+    rows = regions["services"].children
+    assert list(rows) == ["s-web", "s-api", "s-db"] and "15 minutes ago now" in words_in(rows["s-web"])
+    own_page = service_page(ServiceDetails(NOW, services[-1], findings=[crashing])).regions()["state"]
+    for html in (regions["headline"].html(), rows["s-web"], own_page.html()):
+        assert "since 14 Nov, 22:13:20" in words_in(html) and 'href="logs?of=web"' in html
+
+
+def test_a_nodes_page_says_how_long_it_has_been_down() -> None:
+    status = types.NodeStatus(state=types.NODE_STATE_DOWN, since=timestamp(NOW), message="no heartbeat within 3 s")
+    page = node_page(NodeDetails(types.Node(id="n1", status=status)), now=NOW + 35)
+    assert "Went down 30 seconds ago" in words_in(page.html())
+
+
+def test_without_a_leader_the_number_of_ready_nodes_is_unknown() -> None:
+    leaderless = cluster()
+    leaderless.info.leader_id = ""
+    assert "Nodes ready ? of 2" in words_in(overview(leaderless).html())

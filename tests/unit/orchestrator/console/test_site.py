@@ -10,10 +10,10 @@ from collections.abc import Iterator
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path
-from urllib.parse import urlencode, urlsplit
+from urllib.parse import parse_qsl, urlencode, urlsplit
 
 import pytest
-from swarm.http.messages import Document, Pairs, Request, sent
+from swarm.http.messages import Document, MultiMap, Request, sent
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.client.objects import change_service, get_service
@@ -21,7 +21,9 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Endpoints, Target
 from orchestrator.console.guard import Guard
 from orchestrator.console.layout import SECTIONS
-from orchestrator.console.site import Site
+from orchestrator.console.site import UserSite
+from orchestrator.core.store import Remove, kinds
+from tests.support.confirmations import fields_of, text
 from tests.unit.orchestrator.api.support import ServedApi, web
 
 HOST = "127.0.0.1:8080"
@@ -31,7 +33,7 @@ FRONT = "/place/"
 class Browser:
     """Sends requests to the site, with the cookie that it got."""
 
-    def __init__(self, guard: Guard, site: Site) -> None:
+    def __init__(self, guard: Guard, site: UserSite) -> None:
         self.handle = partial(guard.handle, site)
         self.headers = {"host": HOST}
 
@@ -43,11 +45,18 @@ class Browser:
         return answer
 
     async def get(self, path: str, **query: str) -> Document:
-        return await self.handle(Request("GET", FRONT + path, Pairs(query), Pairs(self.headers)))
+        return await self.handle(Request("GET", FRONT + path, MultiMap(query), MultiMap(self.headers)))
+
+    async def ask(self, **form: str) -> Document:
+        """The page that follows a button."""
+        moved = await self.get("change", **form)
+        return await self.get("change", **dict(parse_qsl(urlsplit(moved.headers["Location"]).query)))
 
     async def post(self, path: str, origin: str = f"http://{HOST}", **form: str) -> Document:
         headers = {**self.headers, "origin": origin}
-        return await self.handle(Request("POST", FRONT + path, Pairs(), Pairs(headers), sent(urlencode(form).encode())))
+        return await self.handle(
+            Request("POST", FRONT + path, MultiMap(), MultiMap(headers), sent(urlencode(form).encode()))
+        )
 
 
 @pytest.fixture
@@ -65,12 +74,7 @@ def guard() -> Guard:
 
 @pytest.fixture
 def browser(served: ServedApi, guard: Guard) -> Browser:
-    return Browser(guard, Site(lambda: Session(Target(host=served.host).find()), now=served.api.clock.wall))
-
-
-def text(document: Document) -> str:
-    assert isinstance(document.body, bytes)
-    return document.body.decode()
+    return Browser(guard, UserSite(lambda: Session(Target(host=served.host).find()), now=served.api.clock.wall))
 
 
 def replicas(served: ServedApi) -> int:
@@ -95,7 +99,7 @@ async def test_the_cookie_is_for_this_dashboard_only(browser: Browser, guard: Gu
     """Browsers send cookies to all ports of a host. Another user may listen at one of them."""
     opened = await browser.open(guard.link(8080))
     assert opened.headers["Set-Cookie"] == "swarm-8080=session; Path=/place/; HttpOnly; SameSite=Strict"
-    outside = await browser.handle(Request("GET", "/", Pairs(), Pairs(browser.headers)))
+    outside = await browser.handle(Request("GET", "/", MultiMap(), MultiMap(browser.headers)))
     assert outside.status.startswith("401")
 
 
@@ -113,7 +117,7 @@ async def test_a_page_that_another_place_links_to_asks_again_for_itself(browser:
 
 async def test_other_sites_cannot_use_the_browser(browser: Browser, guard: Guard, served: ServedApi) -> None:
     await browser.open(guard.link(8080))
-    form = {"change": "scale", "of": "web", "replicas": "5"}
+    form = fields_of(text(await browser.ask(change="scale", of="web", replicas="5")))
     assert (await browser.post("change", "https://example.org", **form)).status.startswith("403")
     assert replicas(served) == 2
     browser.headers |= {"sec-websocket-key": "key", "origin": "http://127.0.0.1:8081"}
@@ -125,18 +129,17 @@ async def test_other_sites_cannot_use_the_browser(browser: Browser, guard: Guard
 
 async def test_a_change_is_asked_for_and_then_made(browser: Browser, guard: Guard, served: ServedApi) -> None:
     await browser.open(guard.link(8080))
-    form = {"change": "scale", "of": "web", "replicas": "5"}
-    question = text(await browser.get("change", **form))
+    question = text(await browser.ask(change="scale", of="web", replicas="5"))
     assert "Scale web to 5?" in question and "Replicas: 2 → 5" in question
     assert replicas(served) == 2
-    done = await browser.post("change", **form)
+    done = await browser.post("change", **fields_of(question))
     assert (done.status, done.headers["Location"]) == ("303 See Other", "service?name=web")
     assert replicas(served) == 5
 
 
 async def test_a_refused_change_says_why(browser: Browser, guard: Guard) -> None:
     await browser.open(guard.link(8080))
-    refused = await browser.get("change", change="rollback", of="web")
+    refused = await browser.ask(change="rollback", of="web")
     assert refused.status.startswith("409") and "not have a previous spec to return to" in text(refused)
     assert "incomplete" in text(await browser.get("change", change="format"))
     assert (await browser.get("service", name="none")).status.startswith("404")
@@ -173,7 +176,7 @@ async def test_lines_resume_after_a_lost_connection(browser: Browser, guard: Gua
 
 
 async def test_an_open_page_says_that_no_manager_runs(guard: Guard) -> None:
-    browser = Browser(guard, Site(lambda: Session(Endpoints((), ()))))
+    browser = Browser(guard, UserSite(lambda: Session(Endpoints((), ()))))
     await browser.open(guard.link(8080))
     events = (await browser.get("live/")).body
     assert not isinstance(events, bytes)
@@ -219,17 +222,32 @@ async def test_a_malformed_address_gets_a_sentence(browser: Browser, guard: Guar
     assert (await browser.get("service", name="web", span="1y")).status == "200 OK"
 
 
+async def test_events_of_an_unknown_service_say_so(browser: Browser, guard: Guard, served: ServedApi) -> None:
+    await browser.open(guard.link(8080))
+    unknown = await browser.get("events", of="wob")
+    assert unknown.status.startswith("404") and "wob" in text(unknown)
+    assert "no longer exists" not in text(await browser.get("events", of="web"))
+    served.commit([Remove(kinds.SERVICE, get_service(served.session.control(), "web").id)])
+    assert "no longer exists" in text(await browser.get("events", of="web"))
+
+
+async def test_an_address_in_another_browser_says_how_to_open_it(browser: Browser) -> None:
+    refused = await browser.get("logs", of="web")
+    assert refused.status.startswith("401") and "append what follows the last /" in text(refused)
+
+
 async def test_a_restart_keeps_the_image(browser: Browser, guard: Guard, served: ServedApi) -> None:
     await browser.open(guard.link(8080))
     before = get_service(served.session.control(), "web").spec.task
     served.api.images["nginx:1"] = "sha256:" + "7" * 64
-    assert "Restart web?" in text(await browser.get("change", change="restart", of="web"))
-    await browser.post("change", change="restart", of="web")
+    question = text(await browser.ask(change="restart", of="web"))
+    assert "Restart web?" in question
+    await browser.post("change", **fields_of(question))
     after = get_service(served.session.control(), "web").spec.task
     assert (after.force_update, after.container) == (1, before.container)
 
 
-@pytest.mark.parametrize(("change", "image"), [("promote", "nginx:3"), ("rollback", "nginx:1")])
+@pytest.mark.parametrize(("change", "image"), [("promote", "nginx:3"), ("end-canary", "nginx:1")])
 async def test_a_decision_is_about_the_canary_that_the_user_saw(
     browser: Browser, guard: Guard, served: ServedApi, change: str, image: str
 ) -> None:
@@ -237,11 +255,13 @@ async def test_a_decision_is_about_the_canary_that_the_user_saw(
     managers = served.session.control()
     change_service(managers, "web", lambda _: web(image="nginx:2"), canary_tasks=1)
     page = text(await browser.get("service", name="web"))
-    assert "Promote…" in page and 'name="canary" value="2"' in page and "Restart…" not in page
+    assert "Promote…" in page and "Restart…" not in page
+    stale = fields_of(text(await browser.ask(change=change, of="web")))
     change_service(managers, "web", lambda _: web(image="nginx:3"), canary_tasks=1)
-    assert "has changed meanwhile" in text(await browser.post("change", change=change, of="web", canary="2"))
-    assert "nginx:3" in text(await browser.get("change", change=change, of="web", canary="3"))
-    for status in ("303", "409"):  # a second click must not roll back the service
-        assert (await browser.post("change", change=change, of="web", canary="3")).status.startswith(status)
+    assert "Canary of service web: revision 2 → revision 3" in text(await browser.post("change", **stale))
+    question = text(await browser.ask(change=change, of="web"))
+    assert "nginx:3" in question
+    for _ in "12":  # a second click must not roll back the service
+        assert (await browser.post("change", **fields_of(question))).status.startswith("303")
     service = get_service(managers, "web")
     assert service.spec.task.container.image == image and not service.HasField("canary")

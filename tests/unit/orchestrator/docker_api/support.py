@@ -6,12 +6,12 @@ import json
 from typing import Any, NamedTuple
 from urllib.parse import parse_qsl
 
-from swarm.http.messages import Document, Pairs, Request, sent
+from swarm.http.messages import Document, MultiMap, Request, sent
 
 from orchestrator.client.target import Endpoint
 from orchestrator.docker_api.apis import api_of_swarm
 from orchestrator.docker_api.remote import Managers
-from orchestrator.docker_api.router import DockerApi, Routes
+from orchestrator.docker_api.router import DockerApi, HttpRoutes
 from tests.unit.orchestrator.api.support import ServedApi
 
 
@@ -35,7 +35,7 @@ class Answer(NamedTuple):
     json: Any
 
 
-def api_with(routes: Routes, node: Any = None) -> DockerApi:
+def api_with(routes: HttpRoutes, node: Any = None) -> DockerApi:
     """An API with a fake node, whose services are objects with asynchronous methods."""
     return DockerApi([routes], Managers(lambda: []), node)
 
@@ -45,9 +45,9 @@ async def document(
 ) -> Document:
     path, _, rest = path.partition("?")
     content = b"" if body is None else json.dumps(body).encode()
-    pairs = Pairs([*parse_qsl(rest), *query.items()])
+    pairs = MultiMap([*parse_qsl(rest), *query.items()])
     return await api.answer(
-        Request(method, path, pairs, Pairs({"content-type": "application/json", **(headers or {})}), sent(content))
+        Request(method, path, pairs, MultiMap({"content-type": "application/json", **(headers or {})}), sent(content))
     )
 
 

@@ -14,6 +14,7 @@ import pytest
 from swarm.basics.errors import Unavailable
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
+from swarm.v1 import control_pb2 as control
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import ArchivedLog
@@ -27,7 +28,9 @@ from agent.services import system as services
 from orchestrator.api.nodes import parts
 from orchestrator.api.nodes.diagnosis import GROUP, partners, tunnel_findings
 from orchestrator.cli import main
+from orchestrator.cli.commands.system import disk
 from orchestrator.cli.formatting import output
+from orchestrator.client.image_users import ImageUsers
 from orchestrator.core.store import Create
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.unit.orchestrator.api.support import ServedApi
@@ -137,6 +140,13 @@ def test_every_node_says_what_takes_its_space(run: Run) -> None:
     assert run("system", "df", "w9")[0] != 0
 
 
+def test_an_image_that_only_other_nodes_run_is_in_use(run: Run, node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    node.host.images.rootfs.clear()
+    tasks = [control.TaskNames(task="shop.1", image="web:latest")]
+    monkeypatch.setattr(disk, "read_image_users", lambda _: ImageUsers(tasks))
+    assert "in the swarm: shop.1" in run("system", "df", "-v", "w1")[1]
+
+
 def test_pruning_removes_only_what_no_task_needs(run: Run, node: Node) -> None:
     code, out, _ = run("system", "prune", "--force", "--all", "--filter", "node=w1")
     assert code == 0 and node.host.images.calls[-1] == "prune every=True"
@@ -199,7 +209,7 @@ def test_the_doctor_reports_problems_and_repairs_networks(
     async def check_host(*_: object) -> list[Finding]:
         return [checks.finding("programs", "conmon is missing", "install it")]
 
-    monkeypatch.setattr("agent.node.checks.check_host", check_host)
+    monkeypatch.setattr(services, "check_host", check_host)
     node.host.data_plane.differences = ["the devices of network back are missing"]
     node.host.data_plane.programs = {("tcp", 22): "sshd (pid 812)"}
     node.host.clock.now = 1_700_000_000.0 + 30
@@ -239,7 +249,7 @@ def test_a_terminal_gets_all_answers(
 ) -> None:
     monkeypatch.setattr(output, "is_terminal", lambda stream=None: True)
     monkeypatch.setattr(parts, "PART_INTERVAL", 0.001)
-    monkeypatch.setattr(checks, "check_host", lambda *_: asyncio.sleep(0, []))
+    monkeypatch.setattr(services, "check_host", lambda *_: asyncio.sleep(0, []))
     _, out, err = run(*words)
     assert shown in out and (out + err).count('node "host1" does not answer') == 1
 
@@ -256,9 +266,9 @@ async def test_parts_name_the_nodes_that_are_missing(monkeypatch: pytest.MonkeyP
         for node in nodes[:1:-1]:
             found((node, "late"))
 
-    coming = parts.Question(nodes, ask).parts()
+    coming = parts.NodeQuestion(nodes, ask).parts()
     first = await anext(coming)
-    assert first == parts.Part(
+    assert first == parts.AnswerBatch(
         [(nodes[0], "early")], ['node "w2" does not answer: it is down'], "w3, w4, w5 and 1 more"
     )
     proceed.set()

@@ -6,11 +6,11 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
-from swarm.rpc.silence import Silence
+from swarm.rpc.silence import SilenceCause
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.consensus import Leadership
-from orchestrator.core.store.history import History
+from orchestrator.core.store.history import EventHistory
 from orchestrator.features.findings import observer
 from tests.support.clock import ManualClock
 from tests.unit.orchestrator.features.findings.test_findings import NOW, managers, node, swarm, three
@@ -32,12 +32,14 @@ async def watched(workers: int, *, leads: bool = True) -> tuple[list[str], dict[
         leadership=lambda: Leadership(1, "m1", is_leader=leads, ready=leads),
     )
 
-    async def examine(address: str) -> Silence:
+    async def examine(address: str) -> SilenceCause:
         called.append(address)
-        return {"m3:7946": Silence(clock_ahead=-3 * 86400), "w1:7946": Silence(True)}.get(address, Silence())
+        return {"m3:7946": SilenceCause(clock_ahead=-3 * 86400), "w1:7946": SilenceCause(True)}.get(
+            address, SilenceCause()
+        )
 
     watcher = observer.Observer(
-        SimpleNamespace(snapshot=lambda: snapshot, history=History()), consensus, ManualClock(NOW)
+        SimpleNamespace(snapshot=lambda: snapshot, history=EventHistory()), consensus, ManualClock(NOW)
     )
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(watcher.watch_silent_nodes(examine), 3.5 * observer.SILENCE_INTERVAL)
