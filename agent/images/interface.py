@@ -126,7 +126,7 @@ class Removed:
     is_deleted: bool  # users see it no more; its files stay while containers use them
 
 
-class Result(str):
+class PushResult(str):
     """The last item of a push's progress: the image's digest in the registry."""
 
 

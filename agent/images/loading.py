@@ -26,7 +26,7 @@ from agent.images.registry.sources import restricts_images
 from agent.images.storage.buildah import PULL_TIMEOUT
 from agent.images.storage.directory import Storage
 from agent.images.storage.importing import ImageParts, store_image
-from agent.images.storage.layers import Record
+from agent.images.storage.layers import ImageRecord
 from agent.images.storage.placing import Unpacked, place_images
 from agent.images.storage.spans import Span
 from agent.images.storage.unpacking import Unusual, unpack
@@ -86,7 +86,7 @@ async def _load_listed(storage: Storage, archive: Path, images: Sequence[Listed]
     return [name for id_, image in zip(ids, images, strict=True) for name in image.names or _shown(layers.by_id(id_))]
 
 
-def _shown(record: Record | None) -> list[str]:
+def _shown(record: ImageRecord | None) -> list[str]:
     return [] if record is None else list(record.visible_names or [f"sha256:{record.id}"])
 
 

@@ -12,7 +12,7 @@ from swarm.concurrency.cancellation import run_shielded
 from swarm.images.documents import digest_of
 
 from agent.host import disk
-from agent.images.interface import Result
+from agent.images.interface import PushResult
 from agent.images.storage.buildah import PULL_TIMEOUT, RETRY_OPTIONS
 from agent.images.storage.directory import Storage
 from agent.images.storage.importing import ImageParts, add_image
@@ -32,7 +32,7 @@ class Outgoing:
         self._reserve, self._discard = reserve, discard
 
     async def push(self, stored_id: str, reference: str, auth: str) -> AsyncGenerator[str, None]:
-        """Yields progress, and last a `Result`. `stored_id` is hexadecimal."""
+        """Yields progress, and last a `PushResult`. `stored_id` is hexadecimal."""
         wanted = self._storage.reference(reference)
         digest_file = self._buildah.temporary / f"digest-{secrets.token_hex(16)}"
         try:
@@ -43,7 +43,7 @@ class Outgoing:
                     words.append(f"docker://{wanted.pullable}")
                     async for line in self._storage.stream(words, f"image {wanted}", PULL_TIMEOUT):
                         yield line
-            yield Result(digest_file.read_text().strip())
+            yield PushResult(digest_file.read_text().strip())
         except InternalError:  # neither the registry nor the disk's room is at fault
             layers, _ = await self._storage.open()
             layers.suspects.update(one.id for one in layers.of_images(filter(None, [layers.by_id(stored_id)])))

@@ -35,7 +35,7 @@ Probe = Callable[[], Awaitable[str]]  # returns why the registry accepts no conn
 
 
 @dataclass(frozen=True)
-class Step:
+class PullStep:
     """A line of buildah's output, or a problem of the pull. An empty `problem` means that the problem is solved."""
 
     line: str = ""
@@ -113,7 +113,7 @@ class Pulls:
 
 async def watched(
     lines: AsyncGenerator[str, None], wanted: Reference, probe: Probe, *, stall_timeout: float = STALL_TIMEOUT
-) -> AsyncGenerator[Step, None]:
+) -> AsyncGenerator[PullStep, None]:
     """Yields the output of a pull and its problems. Raises Unavailable if `probe` cannot reach the registry."""
     subject = f"image {wanted}"
     answered, problem = False, ""
@@ -125,7 +125,7 @@ async def watched(
                     await asyncio.wait({upcoming}, timeout=stall_timeout)
                 if not answered and not upcoming.done():
                     problem = f"{subject}: the registry {wanted.registry} has not answered yet"
-                    yield Step(problem=problem)
+                    yield PullStep(problem=problem)
                     reason = await _unless(upcoming, probe())
                     if reason:
                         raise Unavailable(f"{subject}: the registry cannot be reached: {reason}")
@@ -135,15 +135,15 @@ async def watched(
                 await asyncio.gather(upcoming, return_exceptions=True)
             if line is None:
                 return
-            yield Step(line=line)
+            yield PullStep(line=line)
             if _RETRYING.search(line):
                 problem = f"{explain(subject, line)}; trying again"
-                yield Step(problem=problem)
+                yield PullStep(problem=problem)
             elif line.startswith(PULLED):
                 answered = True
                 if problem:
                     problem = ""
-                    yield Step(problem="")
+                    yield PullStep(problem="")
 
 
 async def _next(lines: AsyncGenerator[str, None]) -> str | None:

@@ -21,7 +21,7 @@ from agent.images.build.builder import Builder
 from agent.images.interface import MayPrune, Pruned, Removed, StoredImage
 from agent.images.storage import lookup, pruning
 from agent.images.storage.directory import Storage, disk_error
-from agent.images.storage.layers import KEPT, Layers, Record
+from agent.images.storage.layers import KEPT, ImageRecord, Layers
 from agent.images.storage.pruning import replaceable, unneeded
 from agent.images.storage.rootfs import RootFilesystems
 
@@ -76,7 +76,7 @@ class Removal:
                 await self._remove_names(layers, record, names)
             return Removed(f"sha256:{record.id}", tuple(names), is_deleted=last)
 
-    async def _remove_names(self, layers: Layers, record: Record, names: Collection[str]) -> None:
+    async def _remove_names(self, layers: Layers, record: ImageRecord, names: Collection[str]) -> None:
         if known := [name for name in names if name not in record.pins]:
             await self._storage.remove_names(known)
         if len(known) < len(names):
@@ -85,7 +85,7 @@ class Removal:
             except OSError as error:
                 raise disk_error(error, self._storage.directory) from error
 
-    async def remove_kept(self, layers: Layers, filesystems: RootFilesystems, record: Record) -> None:
+    async def remove_kept(self, layers: Layers, filesystems: RootFilesystems, record: ImageRecord) -> None:
         """Deletes an image that was removed while containers used it, if no container uses it any more."""
         try:
             async with scratch(self._buildah.temporary) as aside, self._in_use_lock:
@@ -98,7 +98,7 @@ class Removal:
         """See `ImageStore`."""
         layers, _ = await self._storage.open()
 
-        def choose(used: Collection[str]) -> list[Record]:
+        def choose(used: Collection[str]) -> list[ImageRecord]:
             chosen = unneeded(layers.records(), used, layers.parents(), every=every)
             return [record for record in chosen if allowed(record.created_at, layers.labels(record))]
 
@@ -124,7 +124,7 @@ class Removal:
         `of_tasks` are the digests of the images of this node's tasks, also of exited ones."""
         layers, _ = await self._storage.open()
 
-        def choose(used: Collection[str]) -> list[Record]:
+        def choose(used: Collection[str]) -> list[ImageRecord]:
             ours = [one for one in _replaceable(layers, used) if one.pins or layers.is_deployed(one.id)]
             return pruning.surplus(ours, set(filter(None, map(layers.by_digest, of_tasks))), layers.last_used, now)
 
@@ -146,7 +146,7 @@ class Removal:
 
     async def _prune(
         self,
-        choose: Callable[[Collection[str]], list[Record]],
+        choose: Callable[[Collection[str]], list[ImageRecord]],
         held: Callable[[], Collection[str]],
         is_enough: Callable[[], bool] = lambda: False,
         step: int = STEP,
@@ -181,7 +181,7 @@ class Removal:
         return {*filesystems.image_users(), *held, *self._storage.holds.awaited}
 
 
-def _replaceable(layers: Layers, used: Collection[str]) -> list[Record]:
+def _replaceable(layers: Layers, used: Collection[str]) -> list[ImageRecord]:
     deployed = partial(layers.deployed_names, until=time.time() - PASSING_ON)
     found = replaceable(layers.records(), used, layers.parents(), layers.last_used, deployed)
     return [record for record in found if not layers.is_pulled(record.id)]

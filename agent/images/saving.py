@@ -16,7 +16,7 @@ from swarm.specs.images.references import parse_image_reference
 
 from agent.images.reference import Reference, image_id
 from agent.images.storage import layer_archives, lookup
-from agent.images.storage.layers import Layers, Record
+from agent.images.storage.layers import ImageRecord, Layers
 
 Names = Mapping[str, Reference]  # by the name as the user wrote it, with its tag
 
@@ -35,12 +35,12 @@ def archive_of(layers: Layers, images: Mapping[str, Names]) -> AsyncGenerator[by
     return layer_archives.on_threads(layer_archives.in_pieces(_parts(layers, images)), bytes)
 
 
-def _meant(layers: Layers, text: str, parse: lookup.Parse) -> list[tuple[Record, Names]]:
+def _meant(layers: Layers, text: str, parse: lookup.Parse) -> list[tuple[ImageRecord, Names]]:
     """A repository without a tag stands for all of its tags. An image that is named by its id or digest gets no name."""
     if not image_id(text) and not (written := parse_image_reference(text)).tag and not written.digest:
         prefix = f"{parse(text).name}:"
         tagged = sorted((name, record.id, record) for record in layers.records() for name in record.visible_names)
-        found: list[tuple[Record, Names]] = [
+        found: list[tuple[ImageRecord, Names]] = [
             (record, {f"{text}:{name.removeprefix(prefix)}": parse(name)})
             for name, _, record in tagged
             if name.startswith(prefix) and "@" not in name

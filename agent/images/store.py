@@ -54,12 +54,12 @@ from agent.images.interface import (
 from agent.images.messages import NoVariant, explain_login
 from agent.images.outgoing import Outgoing
 from agent.images.peers.documents import leads_to
-from agent.images.peers.peers import Origin, Peers
+from agent.images.peers.peers import ImageOrigin, Peers
 from agent.images.peers.progress import OnProgress, progress_lines
-from agent.images.pulls import OnStall, Pulls, Step, unreachable, uses_proxy_or_mirror, watched
+from agent.images.pulls import OnStall, Pulls, PullStep, unreachable, uses_proxy_or_mirror, watched
 from agent.images.reference import Reference
 from agent.images.registry.credentials import OwnLogins, auth_of, check_auth, no_logins
-from agent.images.registry.sources import Source, restricts_images, sources_of
+from agent.images.registry.sources import PullSource, restricts_images, sources_of
 from agent.images.removal import Removal
 from agent.images.signatures.finding import Signature
 from agent.images.signatures.verifier import Verifier
@@ -69,7 +69,7 @@ from agent.images.storage.directory import Storage
 from agent.images.storage.importing import ImageParts, add_image
 from agent.images.storage.indexes import push_index
 from agent.images.storage.layer_archives import configuration, documents
-from agent.images.storage.layers import Layers, Record
+from agent.images.storage.layers import ImageRecord, Layers
 from agent.images.storage.usage import disk_usage
 from agent.images.teams.access import TeamAccess
 
@@ -183,7 +183,7 @@ class BuildahImages:
             await pull(on_stall)
             self.peers.sources["registry"] += 1
         else:
-            origin = Origin(pull, partial(self._allows_peers, wanted, auth), bool(team), team if auth else "")
+            origin = ImageOrigin(pull, partial(self._allows_peers, wanted, auth), bool(team), team if auth else "")
             async with self.teams.getting(wanted, auth, team) if team else nullcontext():
                 await self.peers.obtain(wanted, origin, on_stall)
 
@@ -306,7 +306,7 @@ class BuildahImages:
             return [(id_, {"os": "linux", "architecture": architecture}) for architecture, id_ in own.image_ids.items()]
         return await self._registries.variants(*self._registry_access(wanted, auth))
 
-    def _registry_access(self, wanted: Reference, auth: str) -> tuple[Sequence[Source], FindLogin, TlsFiles | None]:
+    def _registry_access(self, wanted: Reference, auth: str) -> tuple[Sequence[PullSource], FindLogin, TlsFiles | None]:
         tls = self._tls if wanted.registry == self._buildah.default_registry and self._tls.exists() else None
 
         async def find_login(registry: str) -> LoginSpec | None:
@@ -368,7 +368,7 @@ class BuildahImages:
             digest, record.id, documents(layers, record).values(), os.uname().machine
         )
 
-    async def _pull_steps(self, wanted: Reference, auth: str, *, team: str) -> AsyncIterator[Step]:
+    async def _pull_steps(self, wanted: Reference, auth: str, *, team: str) -> AsyncIterator[PullStep]:
         """Pulls. May try again with the host's login, and for the 32-bit architecture that this host also runs."""
         architecture, tried_host = "", False
         while True:
@@ -386,7 +386,7 @@ class BuildahImages:
                 if architecture or not (architecture := also_runs(os.uname().machine)):
                     raise
 
-    async def _pull_once(self, wanted: Reference, auth: str, architecture: str) -> AsyncGenerator[Step, None]:
+    async def _pull_once(self, wanted: Reference, auth: str, architecture: str) -> AsyncGenerator[PullStep, None]:
         with self._buildah.auth_file(await self.logins.file(wanted.registry, auth)) as credentials:
             words = ["pull", "--policy", "always", *RETRY_OPTIONS, *self._buildah.policy_options()]
             words += ["--arch", architecture] if architecture else []
@@ -397,7 +397,7 @@ class BuildahImages:
                     yield step
         await self.storage.sync()
 
-    async def _pull_for_team(self, wanted: Reference, auth: str, team: str) -> AsyncGenerator[Step, None]:
+    async def _pull_for_team(self, wanted: Reference, auth: str, team: str) -> AsyncGenerator[PullStep, None]:
         from agent.images.teams.pulling import TeamPull  # loads zstd
 
         async def pull(on_progress: OnProgress) -> None:
@@ -409,7 +409,7 @@ class BuildahImages:
 
         async with aclosing(progress_lines(pull)) as lines:
             async for line in lines:
-                yield Step(line)
+                yield PullStep(line)
 
     @cached_property
     def _registries(self) -> Registries:
@@ -575,5 +575,5 @@ class BuildahImages:
         return self._outgoing.save(references)
 
 
-async def _nameless_results(layers: Layers, records: Sequence[Record]) -> list[Record]:
+async def _nameless_results(layers: Layers, records: Sequence[ImageRecord]) -> list[ImageRecord]:
     return await asyncio.to_thread(lambda: [one for one in records if not one.names and layers.is_build_result(one)])

@@ -101,7 +101,9 @@ class NodeContainersService(NodeContainersServicer):
     async def WriteFiles(
         self, requests: AsyncIterator[containers.WriteFilesRequest], context: Any
     ) -> containers.WriteFilesResponse:
-        """`keep_owner` gives the files to the container's user, if it has one. That is Docker's rule."""
+        """Unpacks an archive in a container.
+
+        `keep_owner` gives the files to the container's user, if it has one. That is Docker's rule."""
         options = (await first_request(requests)).options
         container, controller = self._find(options.reference)
         view, pieces = await controller.files(), (request.data async for request in requests)

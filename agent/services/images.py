@@ -28,7 +28,7 @@ from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host.disk import scratch
 from agent.images.build.interface import BuildingStore
-from agent.images.interface import CacheRecord, Result, StoredImage
+from agent.images.interface import CacheRecord, PushResult, StoredImage
 from agent.images.reference import is_image_id
 from agent.services import archives
 
@@ -78,7 +78,7 @@ class ImagesService(ImagesServicer):
         """
         digest = ""
         async for line in self._images.push(reference, auth):
-            if isinstance(line, Result):
+            if isinstance(line, PushResult):
                 digest = str(line)
             else:
                 yield node.ImageProgress(line=line)

@@ -56,7 +56,9 @@ class TaskLog:
     masks: Masks = field(default_factory=Masks)
 
     def masked(self, secrets: Path) -> TaskLog:
-        """Without the secrets in that directory. Once they are gone, only the last lines are left. Raises OSError."""
+        """This log with the secrets of that directory masked.
+
+        Once they are gone, only the last lines are left. Raises OSError."""
         masks, end = Masks.load(secrets), masked_end(self.path)  # in this order, because a release may come between
         return replace(self, path=end) if end.exists() else replace(self, masks=masks)
 
@@ -81,7 +83,7 @@ class Searched:
     keep: Filter
 
     async def lines(self, *, tail: int | None = None, **limits: Any) -> AsyncGenerator[list[Line], None]:
-        """`tail` counts the kept lines only, so it needs the whole log."""
+        """The lines that match the search. `tail` counts the kept lines only, so it needs the whole log."""
         if tail == 0:
             return
         newest: deque[list[Line]] = deque(maxlen=tail)

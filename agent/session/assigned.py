@@ -34,7 +34,7 @@ PROXY_TIMEOUT = 5.0  # seconds that acknowledgements wait for the proxy
 NETWORKS_TIMEOUT = 1.0  # seconds that a change of the proxy waits for the networks that lead to its new tasks
 
 
-class Source(Enum):
+class AssignmentSource(Enum):
     """Where the current assignments come from."""
 
     DISK = auto()
@@ -81,13 +81,13 @@ class Assigned:
         self._disk_changed = Pulse()  # a write has ended, or the disk began to hang
         self._is_disk_hung = False
         self._is_unwritten = False  # the file lacks a set, because the disk hung
-        self._source = Source.DISK
+        self._source = AssignmentSource.DISK
         self.refusing = False  # all tasks are stopping, so ignore new assignments: nothing would stop their tasks
 
     @property
     def is_confirmed(self) -> bool:
         """Whether a manager has sent the assignments to this process. Those from the disk may be days old."""
-        return self._source is not Source.DISK
+        return self._source is not AssignmentSource.DISK
 
     async def load(self) -> None:
         """Applies what an earlier agent process stored. Raises OSError."""
@@ -105,7 +105,7 @@ class Assigned:
         if self.mirror.epoch != epoch:
             self.networks.restart()
             self.watermark.restart()
-        self._source = Source.SESSION
+        self._source = AssignmentSource.SESSION
         self.watermark.set_session(is_open=True)
         was_behind = self._file.behind
         try:
@@ -126,8 +126,8 @@ class Assigned:
             self._submit_networks()
 
     def session_over(self) -> None:
-        if self._source is Source.SESSION:
-            self._source = Source.EARLIER_SESSION
+        if self._source is AssignmentSource.SESSION:
+            self._source = AssignmentSource.EARLIER_SESSION
         self._acknowledge(0)
         self.watermark.set_session(is_open=False)
         self.mirror.drop_parts()
@@ -171,11 +171,11 @@ class Assigned:
         if self.refusing:  # it was set after the assignments came
             return
         mirror = self.mirror
-        if self._source is not Source.DISK:  # the disk has no routes, and the proxy must keep its own
+        if self._source is not AssignmentSource.DISK:  # the disk has no routes, and the proxy must keep its own
             self.proxy.submit(mirror)
         self._submit_networks()
         self.interest.update(mirror.large, routed_large_services(mirror))
-        self.objects.update(mirror, complete=self._source is not Source.DISK)
+        self.objects.update(mirror, complete=self._source is not AssignmentSource.DISK)
         if not self._is_unwritten:
             self._apply_tasks(mirror)
 
@@ -184,7 +184,7 @@ class Assigned:
         self.networks.submit(mirror.revision, mirror.index, lambda: mirror.network_view(self._me()))
 
     def _networks_applied(self, index: int) -> None:
-        if self._source is Source.SESSION:
+        if self._source is AssignmentSource.SESSION:
             self._acknowledge(self.proxy.confirmed(index))
-        if self._source is not Source.DISK and index >= self.mirror.index:
+        if self._source is not AssignmentSource.DISK and index >= self.mirror.index:
             self.ready.set()

@@ -91,7 +91,7 @@ class TaskRecords:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
 
     def write(self, record: TaskRecord) -> None:
-        """Raises ResourceExhausted if the record cannot be written."""
+        """Stores a task's record. Raises ResourceExhausted if it cannot be written."""
         path = self._directory / record.task_id
         data = json.dumps(_encode(record), separators=(",", ":")).encode() + b"\n"
         try:

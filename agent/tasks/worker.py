@@ -573,7 +573,9 @@ class TaskWorker:
         self._post(events.CleanedUp())
 
     async def keep_anonymous_data(self) -> None:
-        """Call this before anything removes the volumes of the stopped task. Raises OSError, SwarmError."""
+        """Keeps the anonymous volumes to which the task has written.
+
+        Call this before anything removes the volumes of the stopped task. Raises OSError, SwarmError."""
         await self._anonymous.look(self.task, self.spec, has_stopped=True)
 
     async def _release(self) -> None:

@@ -70,7 +70,7 @@ def distrust(incoming: Path, complete: Path) -> None:
 
 
 def remove_unverified(incoming: Path) -> None:
-    """Call this after a successful pass. Blocks. Raises OSError."""
+    """Removes the files that no pass has verified. Call this after a successful pass. Blocks. Raises OSError."""
     for path, status in _files(incoming):
         if status.st_mtime_ns == UNVERIFIED * 10**9:
             times = path.parent.lstat()

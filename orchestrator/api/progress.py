@@ -49,7 +49,9 @@ def watched_progress(
 def needed_of_user(
     snapshot: Snapshot, service: types_pb2.Service, request: control_pb2.WatchServiceRequest, now: float
 ) -> str:
-    """`ServiceProgress.awaits_user`. A release waits for all the services that decide it."""
+    """What a rollout needs from a user (`ServiceProgress.awaits_user`).
+
+    A release waits for all the services that decide it."""
     release = snapshot.releases.numbered(service.spec.labels.get(STACK_LABEL, ""), request.release)
     others = (snapshot.services.by_name(each.name) for each in (release.services if release else ()) if each.decides)
     return awaits_user(snapshot, [service, *filter(None, others)], now)

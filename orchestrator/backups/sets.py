@@ -25,7 +25,7 @@ from orchestrator.core.volumes.backups.dates import next_date
 from orchestrator.core.volumes.backups.schedule import repository_of
 from orchestrator.core.volumes.backups.sets import DueSet
 from orchestrator.features.delivery.releases.contents import captured, drift, stack_of
-from orchestrator.stacks.states import has_run
+from orchestrator.stacks.states import has_ever_served
 
 
 class VolumeOutcome(NamedTuple):
@@ -119,7 +119,7 @@ def _repositories(snapshot: Snapshot, due: DueSet, volumes: Sequence[Volume]) ->
 def _label(snapshot: Snapshot, due: DueSet, now: float) -> BackupSet:
     label = BackupSet(at=timestamp(int(next_date(due.volumes, now))), is_partial=due.is_partial)
     label.volumes.extend(each.spec.name for each in due.volumes)
-    if ran := list(filter(has_run, snapshot.releases.of_stack(due.stack))):
+    if ran := list(filter(has_ever_served, snapshot.releases.of_stack(due.stack))):
         label.release, label.release_id = ran[-1].number, ran[-1].id
         label.has_drift = any(drift(stack_of(snapshot, ran[-1]), captured(snapshot, due.stack)))
     return label

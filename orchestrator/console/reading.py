@@ -179,7 +179,7 @@ def _forecast(connections: Managers) -> str:
 
 
 def read_service(connections: Managers, reference: str, usage: Usage, now: float) -> ServiceDetails:
-    """Raises NotFound."""
+    """Reads what a service's page shows. Raises NotFound."""
     managers = connections.control
     summary = read_summary(managers, reference)
     id_ = summary.service.id
@@ -208,7 +208,7 @@ def read_service(connections: Managers, reference: str, usage: Usage, now: float
 
 
 def read_node(connections: Managers, reference: str, usage: Usage) -> NodeDetails:
-    """Raises NotFound."""
+    """Reads what a node's page shows. Raises NotFound."""
     managers = connections.control
     node = managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=reference)).node
     members = managers.call(lambda stub: stub.ListNodes, control.ListRequest(page_size=1))
@@ -228,7 +228,7 @@ def _only_on(connections: Managers, node_id: str) -> str:
 
 
 def read_stack(connections: Managers, name: str, curves: CurveReader, now: float) -> StackDetails:
-    """Raises NotFound."""
+    """Reads what a stack's page shows. Raises NotFound."""
     managers = connections.control
     services = read_services(managers, control.Filter(key="label", value=f"{STACK_LABEL}={name}"))
     history = managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=name))
@@ -254,12 +254,12 @@ def read_release(managers: Caller[ControlStub], stack: str, number: int) -> Rele
 
 
 def read_summary(managers: Caller[ControlStub], reference: str) -> control.ServiceSummary:
-    """Raises NotFound."""
+    """Reads the summary of a service. Raises NotFound."""
     return managers.call(lambda stub: stub.GetService, control.GetRequest(reference=reference)).summary
 
 
 def read_task(managers: Caller[ControlStub], reference: str) -> NamedTask:
-    """Raises NotFound."""
+    """Reads a task with the names of its service and node. Raises NotFound."""
     found = managers.call(lambda stub: stub.GetTask, control.GetRequest(reference=reference))
     return NamedTask(found.task, found.names)
 
@@ -291,7 +291,7 @@ def _health(managers: Caller[ControlStub], *service_ids: str) -> dict[str, Point
 
 
 def read_findings(connections: Managers) -> Sequence[overview.Finding] | None:
-    """As in `status`: those of the leader, or of any manager if there is no leader. None if they are unknown."""
+    """Reads the findings of the leader, or of any manager if there is no leader. None if they are unknown."""
     _, _, leader_id = state_index(connections)
     request = overview.GetStatusRequest(stale=not leader_id)
     with suppress(Unavailable):  # the leader was lost a moment ago
@@ -319,7 +319,7 @@ def _networks(service: types.Service, names: Mapping[str, str]) -> set[str]:
 
 
 def without_past_runs(tasks: Sequence[NamedTask]) -> list[NamedTask]:
-    """Without the tasks that exited in earlier runs of jobs. Managers keep them for their logs."""
+    """Leaves out the tasks that exited in earlier runs of jobs. Managers keep them for their logs."""
     newest: dict[str, int] = {}
     for task, _ in tasks:
         newest[task.service_id] = max(task.run, newest.get(task.service_id, 0))

@@ -49,7 +49,7 @@ def _head(id_: str, meta: types.Meta) -> Json:
 def node(
     each: types.Node, members: Iterable[control.RaftMemberInfo] = (), cluster: types.Cluster | None = None
 ) -> Json:
-    """`members`: the managers as the leader sees them. `TLSInfo` needs the `cluster`."""
+    """The node as Docker's API shows it. `members`: the managers as the leader sees them. `TLSInfo` needs the `cluster`."""
     described, member = each.description, next((one for one in members if one.node_id == each.id), None)
     plugins = {**drivers(), "Volume": _volume_drivers(described)}
     found = {
@@ -161,7 +161,7 @@ def with_prefix(address: str, of: types.Network | None) -> str:
 
 
 def task(each: types.Task, spec: types.ServiceSpec, networks: Networks) -> Json:
-    """`spec`: that of the task's revision."""
+    """The task as Docker's API shows it. `spec`: that of the task's revision."""
     found = {
         **_head(each.id, each.meta),
         "Labels": {},
@@ -235,7 +235,7 @@ def _driver_options(each: types.Network) -> dict[str, str]:
 
 
 def predefined_networks() -> list[types.Network]:
-    """`host` and `none`: services may name them, but the managers have no objects for them."""
+    """The networks `host` and `none`. Services may name them, but the managers have no objects for them."""
     return [
         types.Network(id=name, spec=types.NetworkSpec(name=name, driver={"none": "null"}.get(name, name)))
         for name in PREDEFINED_NETWORKS
@@ -291,7 +291,7 @@ def event(each: types.Event) -> Json:
 
 
 def described(info: control.GetInfoResponse, cluster: types.Cluster, nodes: Iterable[types.Node]) -> Json:
-    """For `docker info`. The host is that of the manager that responded."""
+    """The swarm's part of `docker info`. The host is that of the manager that responded."""
     known = {each.id: each for each in nodes}
     here = known.get(info.node_id, types.Node()).description
     managers = [each for each in known.values() if each.role == types.NODE_ROLE_MANAGER]

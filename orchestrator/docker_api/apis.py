@@ -8,7 +8,7 @@ from orchestrator.docker_api import system
 from orchestrator.docker_api.buildkit import endpoints as buildkit
 from orchestrator.docker_api.node import archives, attach, build, containers, images, logs, networks, usage, volumes
 from orchestrator.docker_api.node import events as node_events
-from orchestrator.docker_api.remote import LocalDaemon, Managers
+from orchestrator.docker_api.remote import LocalDaemon, RemoteManagers
 from orchestrator.docker_api.router import DockerApi
 from orchestrator.docker_api.swarm import cluster, events, files, nodes, plugins, services
 from orchestrator.docker_api.swarm import logs as service_logs
@@ -27,12 +27,12 @@ _NODE_ROUTES = (
 )  # fmt: skip
 
 
-def api_of_node(managers: Managers, node: LocalDaemon) -> DockerApi:
+def api_of_node(managers: RemoteManagers, node: LocalDaemon) -> DockerApi:
     """The containers, images, volumes and networks of one node, and the swarm's objects if it is a manager."""
     return DockerApi((*_COMMON_ROUTES, *_NODE_ROUTES), managers, node)
 
 
-def api_of_swarm(managers: Managers) -> DockerApi:
+def api_of_swarm(managers: RemoteManagers) -> DockerApi:
     """The swarm's objects, and the tasks of all nodes as containers."""
     from orchestrator.docker_api.swarm import task_containers  # nodes do not need it
 

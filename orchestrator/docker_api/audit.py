@@ -11,7 +11,7 @@ from swarm.http.messages import Request
 from swarm.identity.peers import LOCAL_PEER, Peer
 from swarm.v1.overview_pb2 import ReportAuditRequest
 
-from orchestrator.docker_api.remote import Managers, acting
+from orchestrator.docker_api.remote import RemoteManagers, acting
 
 log = logging.getLogger(__name__)
 
@@ -32,7 +32,7 @@ def account_of(request: Request, client: Peer) -> Account | None:
     return Account(on_this_host(user), ORIGIN)
 
 
-async def report_refusal(managers: Managers, client: Peer, request: Request, error: SwarmError) -> None:
+async def report_refusal(managers: RemoteManagers, client: Peer, request: Request, error: SwarmError) -> None:
     """Does nothing unless `error` refuses a client of the TCP port."""
     if not (client.relayed and isinstance(error, PermissionDenied | Unauthenticated)):
         return

@@ -24,7 +24,7 @@ from orchestrator.docker.parts import parsing
 from orchestrator.docker.times import moment
 
 if TYPE_CHECKING:
-    from orchestrator.docker_api.remote import LocalDaemon, Managers
+    from orchestrator.docker_api.remote import LocalDaemon, RemoteManagers
 
 MAX_BODY_BYTES = MAX_MESSAGE_BYTES  # of a request that is not an upload; no daemon would take more
 BODY_TIMEOUT = 60.0  # seconds for such a body to arrive
@@ -40,7 +40,7 @@ class Call:
     """A request, and what its handler needs."""
 
     request: Request
-    managers: Managers
+    managers: RemoteManagers
     host: LocalDaemon | None = None  # None: this API is about the whole swarm
     name: str = ""  # the variable part of the route's path
     api: tuple[int, int] = NEWEST  # the version that the client asked for

@@ -125,7 +125,7 @@ async def state_of(node: LocalDaemon) -> LocalState:
     return await node.membership.GetState(GetStateRequest())
 
 
-class Managers:
+class RemoteManagers:
     """The managers of the swarm, if this host can ask them."""
 
     control: ControlAsyncStub = _lazy("control_pb2_grpc", "ControlStub")
@@ -156,7 +156,7 @@ class Managers:
             check_managers(request, self._level)
 
 
-class ManagersHere(Managers):
+class ManagersHere(RemoteManagers):
     """The manager on this host, which forwards what only the leader can do. There may be none."""
 
     def __init__(self, socket: Path, node: LocalDaemon) -> None:

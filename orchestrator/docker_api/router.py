@@ -33,7 +33,7 @@ from orchestrator.client.aio import served_account
 from orchestrator.docker.info import ENGINE_VERSION, NEWEST, OLDEST, version_text
 from orchestrator.docker_api.audit import account_of, report_refusal
 from orchestrator.docker_api.call import JSON, Call
-from orchestrator.docker_api.remote import LocalDaemon, Managers, acting
+from orchestrator.docker_api.remote import LocalDaemon, RemoteManagers, acting
 
 log = logging.getLogger(__name__)
 
@@ -91,7 +91,7 @@ class HttpRoutes:
 class DockerApi:
     """Handles requests. If two routes match a path, the first wins."""
 
-    def __init__(self, routes: Iterable[HttpRoutes], managers: Managers, node: LocalDaemon | None = None) -> None:
+    def __init__(self, routes: Iterable[HttpRoutes], managers: RemoteManagers, node: LocalDaemon | None = None) -> None:
         self.routes = [route for each in routes for route in each.all]
         self._managers, self._node = managers, node
 

@@ -40,7 +40,7 @@ from swarm.v1.types_pb2 import Cluster
 from swarm.v1.users_pb2 import RightsRequest
 
 from orchestrator.docker_api.audit import report_refusal
-from orchestrator.docker_api.remote import Managers, acting
+from orchestrator.docker_api.remote import RemoteManagers, acting
 from orchestrator.docker_api.router import error_response_for
 
 log = logging.getLogger(__name__)
@@ -69,7 +69,12 @@ class TlsListener:
     certificate of the swarm's CA, which clients must be from."""
 
     def __init__(
-        self, server: HttpServer, managers: Managers, own: TlsFiles, authority: Path, times: CheckTimes = DEFAULT_TIMES
+        self,
+        server: HttpServer,
+        managers: RemoteManagers,
+        own: TlsFiles,
+        authority: Path,
+        times: CheckTimes = DEFAULT_TIMES,
     ) -> None:
         self._server, self._certificates = server, _Certificates(managers, times)
         self._managers, self._own, self._authority = managers, own, authority
@@ -159,7 +164,7 @@ class TlsListener:
 class _Certificates:
     """Checks the certificates of clients as the managers do. All connections share the managers' response."""
 
-    def __init__(self, managers: Managers, times: CheckTimes) -> None:
+    def __init__(self, managers: RemoteManagers, times: CheckTimes) -> None:
         self._managers, self._times = managers, times
         self._asking = asyncio.Lock()
         self._cluster, self._asked_at = Cluster(), float("-inf")

@@ -47,7 +47,7 @@ def has_served(release: Release) -> bool:
     return release.state == RELEASE_STATE_SERVED
 
 
-def has_run(release: Release) -> bool:
+def has_ever_served(release: Release) -> bool:
     """Whether it has served, even if its tasks have kept crashing since."""
     return has_served(release) or release.is_crashing
 

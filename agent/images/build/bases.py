@@ -15,13 +15,13 @@ from agent.images.build import platforms
 from agent.images.build.client import BuildClient
 from agent.images.build.graph import BaseImage
 from agent.images.build.keys import digest_of
-from agent.images.build.progress import Progress, StepReport
-from agent.images.build.snapshots import Snapshot
+from agent.images.build.progress import BuildReporter, StepReport
+from agent.images.build.snapshots import BuildSnapshot
 from agent.images.reference import PUBLIC_REGISTRY, Reference, image_id
 from agent.images.registry.credentials import auth_of
 from agent.images.storage import lookup
 from agent.images.storage.directory import Storage
-from agent.images.storage.layers import Layers, Record
+from agent.images.storage.layers import ImageRecord, Layers
 from agent.images.teams.access import TeamAccess
 
 
@@ -55,7 +55,7 @@ class BaseImages:
         self,
         store: BaseStore,
         client: BuildClient,
-        progress: Progress,
+        progress: BuildReporter,
         variants: dict[tuple[str, str, str], str],
         *,
         user: str,
@@ -73,7 +73,7 @@ class BaseImages:
         self._team = team  # its id, in a member's build; that must neither get nor learn of the images of others
         self.ids: set[str] = set()  # of the images that were resolved
 
-    async def resolve(self, image: BaseImage, stages: Collection[str]) -> Snapshot:
+    async def resolve(self, image: BaseImage, stages: Collection[str]) -> BuildSnapshot:
         """Finds or pulls a base image, and reserves it for the build.
 
         `stages` are the names of stages that the user may have meant instead. Raises SwarmError."""
@@ -95,9 +95,9 @@ class BaseImages:
             directories = [layers.tree(record.layer)] if record.layer else []
         diff_ids = (document.get("rootfs") or {}).get("diff_ids") or ()
         identity = digest_of("image", diff_ids)
-        return Snapshot(identity, tuple(directories), document, len(diff_ids), inputs=identity)
+        return BuildSnapshot(identity, tuple(directories), document, len(diff_ids), inputs=identity)
 
-    def _stored(self, layers: Layers, image: BaseImage) -> Record | None:
+    def _stored(self, layers: Layers, image: BaseImage) -> ImageRecord | None:
         try:
             record, name = lookup.by_id_or_name(layers, image.reference, self._store.storage.reference)
         except NotFound:
@@ -117,7 +117,7 @@ class BaseImages:
 
     async def _pulled(
         self, layers: Layers, image: BaseImage, stages: Collection[str], report: StepReport
-    ) -> Record | None:
+    ) -> ImageRecord | None:
         name = wanted = self._store.storage.reference(image.reference)
         login = await self._client.login(name.registry)
         auth = auth_of([_named(login, name.registry)] if login else [], name.registry)

@@ -26,11 +26,11 @@ from agent.host.disk import disk_error, remove_tree
 from agent.host.mounting import OverlayMounter
 from agent.images.build.cache import BuildCache
 from agent.images.build.client import BuildClient
-from agent.images.build.progress import Progress
+from agent.images.build.progress import BuildReporter
 from agent.images.build.retention import CONTEXT, to_remove
 from agent.images.build.run.containers import StepContainers
 from agent.images.build.run.network import BuildNetworks
-from agent.images.build.snapshots import Workspace
+from agent.images.build.snapshots import BuildWorkspace
 from agent.images.build.transfer.kept import KeptContexts
 from agent.images.interface import CacheRecord
 from agent.runtime.host import order_switch
@@ -127,16 +127,18 @@ class Builder:
         self, options: BuildOptions, client: BuildClient, network: Path | None = None
     ) -> AsyncGenerator[BuildOutput, None]:
         """See `ImageBuilder`."""
-        progress = Progress()
+        progress = BuildReporter()
         async with aclosing(progress.follow(self._build(options, client, network, progress))) as messages:
             async for message in messages:
                 yield message
 
     async def _build(
-        self, options: BuildOptions, client: BuildClient, network: Path | None, progress: Progress
+        self, options: BuildOptions, client: BuildClient, network: Path | None, progress: BuildReporter
     ) -> None:
         layers = await self._store.storage.intact_layers()  # cached steps may be layers
-        workspace = Workspace(self._work / secrets.token_hex(5), self._mounter if layers.driver == "overlay" else None)
+        workspace = BuildWorkspace(
+            self._work / secrets.token_hex(5), self._mounter if layers.driver == "overlay" else None
+        )
         resources = AsyncExitStack()
         resources.callback(self._tidy_soon)
         resources.push_async_callback(remove_tree, workspace.directory)

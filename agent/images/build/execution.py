@@ -20,10 +20,10 @@ from agent.images.build.files import copying
 from agent.images.build.files.digests import Digests
 from agent.images.build.files.sources import hint_for
 from agent.images.build.patching import Series, series_of
-from agent.images.build.progress import Progress, StepReport, printable
+from agent.images.build.progress import BuildReporter, StepReport, printable
 from agent.images.build.retention import STEP
 from agent.images.build.run.runner import Runner
-from agent.images.build.snapshots import MAX_LAYERS, Snapshot, Workspace
+from agent.images.build.snapshots import MAX_LAYERS, BuildSnapshot, BuildWorkspace
 from agent.images.build.sources import BuildSources, Fetched, context_patterns
 
 MAX_PARALLEL = max(4, 2 * (os.cpu_count() or 1))  # steps of one build
@@ -78,11 +78,11 @@ class Execution:
         self,
         cache: BuildCache,
         digests: SourceDigests,
-        workspace: Workspace,
+        workspace: BuildWorkspace,
         sources: BuildSources,
         runner: Runner,
         *,
-        progress: Progress,
+        progress: BuildReporter,
         fresh: Collection[graph.Step],
         scope: str,
         repositories: Collection[str] = (),
@@ -109,7 +109,7 @@ class Execution:
         self._emptied: set[str] = set()  # keys of cache mounts
         self.taken: list[CacheEntry] = []
 
-    async def snapshot_of(self, result: graph.Tree) -> Snapshot:
+    async def snapshot_of(self, result: graph.Tree) -> BuildSnapshot:
         """Builds `result`. The first failure cancels all other steps. Call it once."""
         self._patterns = context_patterns(result)
         result = _as_root(result)
@@ -139,7 +139,7 @@ class Execution:
             async with self._slots:
                 await self._sources.fetch(tree, self._patterns[tree.name] if isinstance(tree, graph.Context) else ())
 
-    async def _step(self, step: graph.Step, parent: Snapshot, report: StepReport) -> Snapshot:
+    async def _step(self, step: graph.Step, parent: BuildSnapshot, report: StepReport) -> BuildSnapshot:
         async with self._slots:
             digests, mounts = await self._read(step.operation)
         settings = self._runner.settings.in_key if isinstance(step.operation, graph.Run) else None
@@ -173,7 +173,7 @@ class Execution:
     async def _new_result(
         self,
         step: graph.Step,
-        parent: Snapshot,
+        parent: BuildSnapshot,
         mounts: Mapping[graph.Mount, str],
         report: StepReport,
         *,
@@ -228,7 +228,7 @@ class Execution:
     async def _execute(
         self,
         step: graph.Step,
-        parent: Snapshot,
+        parent: BuildSnapshot,
         entry: CacheEntry,
         mounts: Mapping[graph.Mount, str],
         report: StepReport,
@@ -254,7 +254,7 @@ class Execution:
                 await self._cache.discard(key)
 
 
-def _count_layers(result: graph.Tree, bases: Mapping[graph.Tree, Snapshot]) -> int:
+def _count_layers(result: graph.Tree, bases: Mapping[graph.Tree, BuildSnapshot]) -> int:
     """The layers of the highest stage. Raises InvalidArgument for the step that would be one layer too many."""
     layers = {tree: base.layers for tree, base in bases.items()}
     for last in keys.steps_of(result):

@@ -15,8 +15,8 @@ from agent.images.build.cache import BuildCache
 from agent.images.build.configuration import Layer, image_config
 from agent.images.build.graph import Plan
 from agent.images.build.layers import pack_layer
-from agent.images.build.progress import Progress
-from agent.images.build.snapshots import Snapshot, Workspace
+from agent.images.build.progress import BuildReporter
+from agent.images.build.snapshots import BuildSnapshot, BuildWorkspace
 from agent.images.reference import Reference
 from agent.images.storage.directory import Storage
 from agent.images.storage.importing import ImageParts, add_image
@@ -27,13 +27,13 @@ _EARLY_SYNC_DELAY = 0.3  # seconds
 
 async def export_image(
     plan: Plan,
-    result: Snapshot,
+    result: BuildSnapshot,
     names: Sequence[Reference],
     *,
     storage: Storage,
     cache: BuildCache,
-    workspace: Workspace,
-    progress: Progress,
+    workspace: BuildWorkspace,
+    progress: BuildReporter,
     for_deployment: bool = False,
     is_pushed: bool = False,
 ) -> BuildResult:
@@ -70,8 +70,8 @@ async def export_image(
     return BuildResult(image_id=image_id, reference=str(names[0]) if names else "")
 
 
-async def export_files(result: Snapshot, workspace: Workspace, progress: Progress) -> None:
-    """Raises SwarmError and OSError."""
+async def export_files(result: BuildSnapshot, workspace: BuildWorkspace, progress: BuildReporter) -> None:
+    """Sends the files of the result to the client. Raises SwarmError and OSError."""
     with progress.step("exporting to client"):
         async with workspace.writing(result.directories) as root, aclosing(archive_of(root, "the build")) as archive:
             async for piece in archive:

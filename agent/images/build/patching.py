@@ -21,7 +21,7 @@ from agent.images.build.cache import BuildCache, CacheEntry
 from agent.images.build.files import copying, patches
 from agent.images.build.files.patches import Listing
 from agent.images.build.retention import STEP
-from agent.images.build.snapshots import Snapshot, Workspace
+from agent.images.build.snapshots import BuildSnapshot, BuildWorkspace
 
 
 def series_of(step: graph.Step, parent: str, repositories: Collection[str]) -> str:
@@ -43,7 +43,7 @@ class Series:
     """One step of a build in its series. `key` is its cache key. The methods that return entries have taken them."""
 
     cache: BuildCache
-    workspace: Workspace
+    workspace: BuildWorkspace
     name: str
     key: str
 
@@ -56,7 +56,9 @@ class Series:
                 return [self.cache.hold(base), patch]
         return []
 
-    async def patched(self, copy: graph.Copy, source: Path, listing: Listing, parent: Snapshot) -> list[CacheEntry]:
+    async def patched(
+        self, copy: graph.Copy, source: Path, listing: Listing, parent: BuildSnapshot
+    ) -> list[CacheEntry]:
         """The base and a new patch, or nothing if the step needs a whole layer. Raises SwarmError and OSError."""
         base = next(self.cache.in_series(self.name), None)
         if base is None:
@@ -69,7 +71,7 @@ class Series:
             self.cache.release([base])
 
     async def _write_patch(
-        self, base: CacheEntry, copy: graph.Copy, source: Path, listing: Listing, parent: Snapshot
+        self, base: CacheEntry, copy: graph.Copy, source: Path, listing: Listing, parent: BuildSnapshot
     ) -> CacheEntry | None:
         before = await asyncio.to_thread(patches.read_listing, base.listing)
         if before is None:

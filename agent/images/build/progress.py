@@ -17,7 +17,7 @@ TRANSFER_INTERVAL = 2.0  # seconds between two lines about a transfer
 READ_TIMEOUT = 600.0  # seconds; other builds may wait for a step whose client has stopped reading
 
 
-class Progress:
+class BuildReporter:
     """Output waits for the client. Changes of state never wait, so that a cancelled step can report its end."""
 
     def __init__(self) -> None:
@@ -70,7 +70,7 @@ class Progress:
 
 
 class StepReport:
-    def __init__(self, progress: Progress, number: int) -> None:
+    def __init__(self, progress: BuildReporter, number: int) -> None:
         self._progress = progress
         self.number = number
         self.cached = False

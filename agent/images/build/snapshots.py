@@ -26,24 +26,24 @@ MAX_LAYERS = 127  # about as many as fit into the options of a container's mount
 
 
 @dataclass(frozen=True, eq=False)
-class Snapshot:
+class BuildSnapshot:
     """A base image, or the result of a step: `entry` over `parent`."""
 
     identity: str = "scratch"  # equal only for equal files
     directories: tuple[Path, ...] = ()  # the top one first
     base: Mapping[str, Any] = field(default_factory=dict)  # the configuration of the base image
     layers: int = 0
-    parent: Snapshot | None = None
+    parent: BuildSnapshot | None = None
     entry: CacheEntry | None = None
     inputs: str = ""  # a digest of the base, operations and files that led to it; the same on all nodes
     is_patch: bool = False  # `entry` belongs to the same step as that of `parent`
 
-    def steps(self) -> list[tuple[Snapshot, CacheEntry, bool]]:
+    def steps(self) -> list[tuple[BuildSnapshot, CacheEntry, bool]]:
         """The parent, the entry and `is_patch` of each layer since the base image, in their order."""
         return [*self.parent.steps(), (self.parent, self.entry, self.is_patch)] if self.parent and self.entry else []
 
 
-class Workspace:
+class BuildWorkspace:
     """The temporary files and mounts of one build, in `directory`. The base of `mounter` is the parent of that directory;
     without a mounter, trees are copied. Methods raise SwarmError and OSError."""
 
@@ -72,12 +72,12 @@ class Workspace:
         finally:
             await run_shielded(remove_tree(path))
 
-    def after(self, parent: Snapshot, entry: CacheEntry, patch: CacheEntry | None = None) -> Snapshot:
+    def after(self, parent: BuildSnapshot, entry: CacheEntry, patch: CacheEntry | None = None) -> BuildSnapshot:
         """The snapshot that results from a step on `parent`."""
         if patch is not None:
             return replace(self.after(self.after(parent, entry), patch), is_patch=True)
         directories = (entry.files, *parent.directories) if self.is_layered else (entry.files,)
-        return Snapshot(entry.id, directories, parent.base, parent.layers + 1, parent, entry)
+        return BuildSnapshot(entry.id, directories, parent.base, parent.layers + 1, parent, entry)
 
     @contextlib.asynccontextmanager
     async def writing(self, directories: Sequence[Path], result: Path | None = None) -> AsyncIterator[Path]:

@@ -24,13 +24,13 @@ from agent.images.build.execution import Execution, SourceDigests
 from agent.images.build.exporting import export_files, export_image
 from agent.images.build.files import dockerfiles, ignoring
 from agent.images.build.keys import digest_of, steps_of
-from agent.images.build.progress import Progress
+from agent.images.build.progress import BuildReporter
 from agent.images.build.run.containers import StepContainers
 from agent.images.build.run.mounts import RunMounts
 from agent.images.build.run.network import BuildNetworks
 from agent.images.build.run.runner import Runner
 from agent.images.build.run.settings import step_settings
-from agent.images.build.snapshots import Snapshot, Workspace
+from agent.images.build.snapshots import BuildSnapshot, BuildWorkspace
 from agent.images.build.sources import OF_CLIENT, BuildSources, named_trees
 from agent.images.reference import Reference
 
@@ -54,8 +54,8 @@ class Solver:
         client: BuildClient,
         network: Path | None,
         *,
-        workspace: Workspace,
-        progress: Progress,
+        workspace: BuildWorkspace,
+        progress: BuildReporter,
         resources: AsyncExitStack,
     ) -> BuildResult:
         """The caller closes `resources` afterwards. Raises SwarmError and OSError."""
@@ -170,7 +170,7 @@ async def _planned(
         target=options.target,
         contexts=trees,
     )
-    images: dict[graph.BaseImage, Snapshot] = {}
+    images: dict[graph.BaseImage, BuildSnapshot] = {}
     slots = asyncio.Semaphore(_MAX_PULLS)
 
     async def resolve(image: graph.BaseImage, location: Location) -> None:

@@ -16,8 +16,8 @@ from agent.images.build import graph, keys
 from agent.images.build.client import BuildClient
 from agent.images.build.files import copying, git, remote
 from agent.images.build.files.threads import in_thread
-from agent.images.build.progress import Progress
-from agent.images.build.snapshots import Snapshot, Workspace
+from agent.images.build.progress import BuildReporter
+from agent.images.build.snapshots import BuildSnapshot, BuildWorkspace
 
 OF_CLIENT = ("client:", "archive:")
 IMAGE = "docker-image://"
@@ -48,8 +48,8 @@ class BuildSources:
         self,
         options: BuildOptions,
         client: BuildClient,
-        workspace: Workspace,
-        progress: Progress,
+        workspace: BuildWorkspace,
+        progress: BuildReporter,
         resources: AsyncExitStack,
     ) -> None:
         self._contexts = options.contexts
@@ -60,7 +60,9 @@ class BuildSources:
         self._progress = progress
         self._resources = resources
         self._directories: dict[graph.Tree, Path] = {}
-        self.snapshots: dict[graph.Tree, Snapshot] = {graph.Scratch(): Snapshot()}  # of images and finished steps
+        self.snapshots: dict[graph.Tree, BuildSnapshot] = {
+            graph.Scratch(): BuildSnapshot()
+        }  # of images and finished steps
 
     async def fetch(self, tree: Fetched, patterns: Sequence[str] = (".",)) -> Path:
         """Brings a tree to this node, once. `patterns` name the files of a client's context that are needed."""
@@ -105,7 +107,7 @@ class BuildSources:
     @asynccontextmanager
     async def mounted(self, tree: graph.Tree, *, writable: bool = False) -> AsyncIterator[Path]:
         """Yields the root of a tree that was fetched or built. What is written there is discarded."""
-        snapshot = self.snapshots.get(tree) or Snapshot(directories=(self._directories[tree],))
+        snapshot = self.snapshots.get(tree) or BuildSnapshot(directories=(self._directories[tree],))
         if writable or (self._workspace.is_layered and tree in self.snapshots) or not snapshot.directories:
             async with self._workspace.writing(snapshot.directories) as root:
                 yield root

@@ -1,4 +1,4 @@
-"""Gets one image by following the leader's advice. It does no I/O itself: `Sources` does.
+"""Gets one image by following the leader's advice. It does no I/O itself: `AcquisitionSources` does.
 
 The node reports its state once in each period, and at once if a pull or a peer has failed. A pull from the registry and a
 transfer from a peer can run side by side, if the pull stalls. The first one to finish wins.
@@ -50,7 +50,7 @@ class RegistryOnly(SwarmError):
     """This node must not take the image from peers."""
 
 
-class Sources(Protocol):
+class AcquisitionSources(Protocol):
     """The I/O for one image. All methods raise SwarmErrors."""
 
     async def locate(self, request: Request, wait: float) -> ImageAdvice: ...
@@ -97,7 +97,14 @@ class Acquisition:
     `own` images are never pulled. `subject` begins the messages of errors."""
 
     def __init__(
-        self, sources: Sources, digest: str, subject: str, on_stall: OnStall, now: Callable[[], float], *, own: bool
+        self,
+        sources: AcquisitionSources,
+        digest: str,
+        subject: str,
+        on_stall: OnStall,
+        now: Callable[[], float],
+        *,
+        own: bool,
     ) -> None:
         self._sources, self._subject, self._on_stall, self._now, self._own = sources, subject, on_stall, now, own
         self._state = Request(digest=digest)

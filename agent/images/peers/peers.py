@@ -21,7 +21,7 @@ from swarm.v1.image_peers_pb2 import ImageAdvice, ImagePeer, LocateImageRequest,
 from agent.images.messages import NoVariant
 from agent.images.peers.acquisition import Acquisition, RegistryOnly, Undelivered
 from agent.images.peers.documents import follow
-from agent.images.peers.progress import OnProgress, Progress
+from agent.images.peers.progress import FetchProgress, OnProgress
 from agent.images.peers.tracker import TrackerClient
 from agent.images.pulls import OnStall
 from agent.images.reference import Reference
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True)
-class Origin:
+class ImageOrigin:
     """The registry of an outside image, with the credentials of the caller."""
 
     pull: Callable[[OnStall], Awaitable[None]]
@@ -44,7 +44,9 @@ class Origin:
 
 
 class Peers:
-    """`sources` counts the results of `obtain`: how many images came from a registry, a peer or the store."""
+    """Gets images with the help of other nodes.
+
+    `sources` counts the results of `obtain`: how many images came from a registry, a peer or the store."""
 
     def __init__(self, storage: Storage, tls: TlsFiles) -> None:
         self.storage, self.tls = storage, tls
@@ -66,7 +68,7 @@ class Peers:
 
     @property
     def tracker(self) -> TrackerClient:
-        """Raises Unavailable."""
+        """The client of the leader's tracker. Raises Unavailable outside a swarm."""
         if self._tracker is None:
             raise Unavailable("this host is in no swarm")
         return self._tracker
@@ -85,7 +87,7 @@ class Peers:
             return None
         return found if found.digest else None
 
-    async def obtain(self, wanted: Reference, origin: Origin | None, on_stall: OnStall) -> None:
+    async def obtain(self, wanted: Reference, origin: ImageOrigin | None, on_stall: OnStall) -> None:
         """Stores an image under its name with the digest. Without an `origin`, it is one of the swarm's own."""
         await self.storage.intact_layers()
         async with self.storage.prune_lock.shared(), contextlib.AsyncExitStack() as stack:
@@ -126,10 +128,10 @@ class Peers:
 
 
 class _Sources:
-    """See `acquisition.Sources`. The directory of the download is in use as long as `stack`."""
+    """See `acquisition.AcquisitionSources`. The directory of the download is in use as long as `stack`."""
 
     def __init__(
-        self, peers: Peers, wanted: Reference, origin: Origin | None, stack: contextlib.AsyncExitStack
+        self, peers: Peers, wanted: Reference, origin: ImageOrigin | None, stack: contextlib.AsyncExitStack
     ) -> None:
         self._peers, self._storage, self._wanted, self._origin, self._stack = (
             peers,
@@ -192,7 +194,7 @@ class _Sources:
         directory = await self._stack.enter_async_context(self._storage.partial.opened(self._wanted.digest))
         own = self._own or OwnImage()
         known = (own.index,) if own.index else ()
-        progress = Progress(partial(self._peers.emit_progress, self._wanted), asyncio.get_running_loop().time)
+        progress = FetchProgress(partial(self._peers.emit_progress, self._wanted), asyncio.get_running_loop().time)
         digest, repository = self._wanted.digest, self._wanted.name
         return Download(
             digest,

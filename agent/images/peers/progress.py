@@ -16,7 +16,7 @@ INTERVAL_SHARE = 0.1  # of the time so far
 OnProgress = Callable[[str], None]
 
 
-class Progress:
+class FetchProgress:
     """Reports how far the fetch of an image has come.
 
     `done` and `total` are bytes of the missing layers. `transferred` counts those that crossed the network."""

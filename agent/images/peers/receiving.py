@@ -32,7 +32,7 @@ from agent.images.peers.acquisition import TooSlow
 from agent.images.peers.assembly import Assembly, Mismatch
 from agent.images.peers.documents import Chain, follow
 from agent.images.peers.earlier import EarlierFiles, replaced_layers
-from agent.images.peers.progress import Progress
+from agent.images.peers.progress import FetchProgress
 from agent.images.storage.layers import Layers
 from agent.images.storage.placing import UnpackedLayer
 
@@ -70,7 +70,7 @@ class Download:
     machine: str = field(default_factory=lambda: os.uname().machine)
     known: tuple[bytes, ...] = ()  # documents from the leader
     size_bytes: int = 0  # of all layers, if the leader knows it
-    progress: Progress = field(default_factory=lambda: Progress(lambda _: None, time.monotonic))
+    progress: FetchProgress = field(default_factory=lambda: FetchProgress(lambda _: None, time.monotonic))
     for_team: bool = False  # this and the next are as in `Origin`
     team: str = ""
     layers: dict[str, Path | UnpackedLayer] = field(default_factory=dict)
@@ -208,7 +208,7 @@ class Download:
 class _Stream:
     """The part of a call that carries layers. Raises TimeoutError if the peer is slower than the limits."""
 
-    def __init__(self, call: Any, limits: Limits, progress: Progress) -> None:
+    def __init__(self, call: Any, limits: Limits, progress: FetchProgress) -> None:
         self._call, self._limits, self._progress = call, limits, progress
         self._now = asyncio.get_running_loop().time
         self._deadline = self._now() + limits.silence

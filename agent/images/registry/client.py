@@ -38,7 +38,7 @@ from agent.images.registry.challenges import Challenge, parse_challenges
 from agent.images.registry.links import Link, Links
 from agent.images.registry.manifests import MANIFESTS, config_digest, layer_digests, platforms_of, variants_of
 from agent.images.registry.proxies import proxy_for
-from agent.images.registry.sources import Source, certificates_of
+from agent.images.registry.sources import PullSource, certificates_of
 from agent.images.signatures.finding import Signature, find_signatures
 
 MAX_BODY = 4 << 20  # bytes; registries have the same limit for manifests
@@ -83,7 +83,7 @@ class Registries:
 
     async def look_up(
         self,
-        sources: Sequence[Source],
+        sources: Sequence[PullSource],
         find_login: FindLogin,
         tls: TlsFiles | None = None,
         *,
@@ -107,7 +107,7 @@ class Registries:
             return Found(digest, (), config)
 
     async def variants(
-        self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None
+        self, sources: Sequence[PullSource], find_login: FindLogin, tls: TlsFiles | None = None
     ) -> list[tuple[str, dict[str, Any]]]:
         """Like `look_up`, but returns the manifest's digest and the platform of each variant of the image."""
         async with (
@@ -117,11 +117,11 @@ class Registries:
             return variants_of(digest, *await client.documents(digest))
 
     async def signatures(
-        self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None
+        self, sources: Sequence[PullSource], find_login: FindLogin, tls: TlsFiles | None = None
     ) -> tuple[str, list[Signature]]:
         """Returns the image's digest, and the signatures of the first source that has any: a mirror may lack them."""
 
-        async def ask(source: Source) -> tuple[str, list[Signature]]:
+        async def ask(source: PullSource) -> tuple[str, list[Signature]]:
             login = await find_login(source.reference.registry)
             async with self._client(source, login, tls) as client, self._within(self._timeouts.signatures, source):
                 digest = source.reference.digest or await client.digest()
@@ -137,14 +137,14 @@ class Registries:
 
     @contextlib.asynccontextmanager
     async def opened(
-        self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None
+        self, sources: Sequence[PullSource], find_login: FindLogin, tls: TlsFiles | None = None
     ) -> AsyncIterator[tuple[Client, str]]:
         """Yields a client for the first source that has the image, and the image's digest."""
         async with contextlib.AsyncExitStack() as clients:
             yield await self._first(sources, find_login, tls, clients)
 
     async def download_plugin(
-        self, directory: Path, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None
+        self, directory: Path, sources: Sequence[PullSource], find_login: FindLogin, tls: TlsFiles | None = None
     ) -> list[Path]:
         """Writes the layers of a plugin into `directory`, and returns their files. The sources name it by its digest."""
         wanted, architecture = sources[-1].reference, architecture_of(os.uname().machine)
@@ -160,7 +160,7 @@ class Registries:
                 await client.download(layer, directory / layer)
             return [directory / layer for layer in layers]
 
-    async def refuses(self, source: Source, login: LoginSpec | None) -> bool:
+    async def refuses(self, source: PullSource, login: LoginSpec | None) -> bool:
         """Whether the registry denies these credentials the image. False if it does not answer quickly."""
         try:
             async with self._client(source, login, None) as client, self._within(self._timeouts.access, source):
@@ -169,14 +169,14 @@ class Registries:
             return isinstance(error, PermissionDenied)
         return False
 
-    async def current_digest(self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None) -> str:
+    async def current_digest(self, sources: Sequence[PullSource], find_login: FindLogin, tls: TlsFiles | None) -> str:
         """What the image's name means at this moment. Empty unless a source tells quickly."""
         with contextlib.suppress(SwarmError, TimeoutError):
             async with asyncio.timeout(self._timeouts.access), self.opened(sources, find_login, tls) as (_, digest):
                 return digest
         return ""
 
-    async def manifest_size(self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None) -> int:
+    async def manifest_size(self, sources: Sequence[PullSource], find_login: FindLogin, tls: TlsFiles | None) -> int:
         """The size of the image's manifest in bytes, or 0 unless the registry itself tells quickly."""
         with contextlib.suppress(SwarmError, TimeoutError):
             async with (
@@ -187,11 +187,15 @@ class Registries:
         return 0
 
     async def _first(
-        self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None, clients: contextlib.AsyncExitStack
+        self,
+        sources: Sequence[PullSource],
+        find_login: FindLogin,
+        tls: TlsFiles | None,
+        clients: contextlib.AsyncExitStack,
     ) -> tuple[Client, str]:
         """Returns a client for the first source that has the image, and the image's digest."""
 
-        async def ask(source: Source, timeout: float) -> tuple[Client, str]:
+        async def ask(source: PullSource, timeout: float) -> tuple[Client, str]:
             login = await find_login(source.reference.registry)
             client = await clients.enter_async_context(self._client(source, login, tls))
             async with self._within(timeout, source):
@@ -204,12 +208,12 @@ class Registries:
         return await ask(registry, self._timeouts.digest)
 
     @contextlib.asynccontextmanager
-    async def _client(self, source: Source, login: LoginSpec | None, tls: TlsFiles | None) -> AsyncIterator[Client]:
+    async def _client(self, source: PullSource, login: LoginSpec | None, tls: TlsFiles | None) -> AsyncIterator[Client]:
         async with self._links.to(source, tls) as link:
             yield Client(source, login, tls, self._timeouts.idle, self._documents, link=link)
 
     @contextlib.asynccontextmanager
-    async def _within(self, timeout: float, source: Source) -> AsyncIterator[None]:
+    async def _within(self, timeout: float, source: PullSource) -> AsyncIterator[None]:
         try:
             async with asyncio.timeout(timeout), self._slots:
                 yield
@@ -237,7 +241,7 @@ class Client:
 
     def __init__(
         self,
-        source: Source,
+        source: PullSource,
         login: LoginSpec | None,
         tls: TlsFiles | None,
         idle_timeout: float,

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from swarm.http.client import Connections
 from swarm.identity.peers import TlsFiles
 
-from agent.images.registry.sources import Source, certificates_of
+from agent.images.registry.sources import PullSource, certificates_of
 
 LIFETIME = 1.0  # seconds after its first use; servers keep idle connections longer, and new certificates apply soon
 _Key = tuple[str, bool, TlsFiles | None]
@@ -39,7 +39,7 @@ class Links:
         self._idle: dict[_Key, Link] = {}
 
     @asynccontextmanager
-    async def to(self, source: Source, tls: TlsFiles | None) -> AsyncIterator[Link]:
+    async def to(self, source: PullSource, tls: TlsFiles | None) -> AsyncIterator[Link]:
         """Lends a link to the source's registry.
 
         `tls` is the node's certificate. After an error, the next user gets a new link."""

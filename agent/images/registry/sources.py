@@ -26,7 +26,7 @@ _CERTIFICATES = "certs.d"
 
 
 @dataclass(frozen=True)
-class Source:
+class PullSource:
     """A registry or mirror that has the image."""
 
     reference: Reference  # the image's name there
@@ -56,7 +56,7 @@ def configuration_files(host: Path = HOST_CONFIGURATION) -> list[Path]:
     return [path for path in files if path.is_file()]
 
 
-def sources_of(wanted: Reference, texts: Iterable[str]) -> list[Source]:
+def sources_of(wanted: Reference, texts: Iterable[str]) -> list[PullSource]:
     """Returns where to look for an image: first in the mirrors, last in its own registry.
 
     `texts` are those of the configuration files. Raises FailedPrecondition if they block the registry or are malformed.
@@ -68,7 +68,7 @@ def sources_of(wanted: Reference, texts: Iterable[str]) -> list[Source]:
         name = wanted.pullable
         fitting = [prefix for prefix in registries if _rest(name, prefix) is not None]
         if not fitting:
-            return [Source(wanted)]
+            return [PullSource(wanted)]
         prefix = max(fitting, key=len)
         registry, rest = registries[prefix], _rest(name, prefix) or ""
         if registry.get("blocked"):
@@ -107,13 +107,13 @@ def _endpoints(registry: dict[str, Any], by_digest: bool) -> Iterator[dict[str, 
     yield registry
 
 
-def _source(wanted: Reference, endpoint: dict[str, Any], rest: str) -> Source:
+def _source(wanted: Reference, endpoint: dict[str, Any], rest: str) -> PullSource:
     location = str(endpoint.get("location", "")).rstrip("/")
     if not location:
-        return Source(wanted, bool(endpoint.get("insecure")))
+        return PullSource(wanted, bool(endpoint.get("insecure")))
     if not parse_image_reference(f"{location}{rest}").domain:
         raise InvalidArgument(f"{location!r} does not begin with the address of a registry")
-    return Source(parse(f"{location}{rest}"), bool(endpoint.get("insecure")))
+    return PullSource(parse(f"{location}{rest}"), bool(endpoint.get("insecure")))
 
 
 def restricts_images(host: Path = HOST_CONFIGURATION, *, transport: str = "docker") -> bool:

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from agent.host.mount_calls import open_in_root
 from agent.images.storage import layer_archives
-from agent.images.storage.layers import Layer, Layers, Record, chain
+from agent.images.storage.layers import ImageRecord, Layer, Layers, chain
 
 log = logging.getLogger(__name__)
 
@@ -28,7 +28,7 @@ def of_image(layers: Layers, image_id: str) -> str:
     return "" if path.exists() and path.read_bytes().strip(b"\0") else "its configuration is missing"
 
 
-def of_chain(layers: Layers, record: Record) -> str:
+def of_chain(layers: Layers, record: ImageRecord) -> str:
     """Compares the image's layers with those that its configuration lists. Raises InternalError."""
     diff_ids = {layer.id: layer.diff_id for layer in layers.complete()}
     stored = [diff_ids.get(layer) for layer in chain(record.layer, layers.sizes())][::-1]

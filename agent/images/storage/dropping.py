@@ -14,11 +14,11 @@ from pathlib import Path
 
 from agent.host.disk import text_or_empty
 from agent.images.storage import lists, loans
-from agent.images.storage.layers import Layers, Record, chain
+from agent.images.storage.layers import ImageRecord, Layers, chain
 
 
 def affected(
-    damaged: Collection[str], records: Collection[Record], sizes: Mapping[str, tuple[str, int]]
+    damaged: Collection[str], records: Collection[ImageRecord], sizes: Mapping[str, tuple[str, int]]
 ) -> tuple[set[str], set[str]]:
     """The images and the layers that go with the `damaged` ones: all above them, and the layers that only those need."""
     layers = sizes.keys() & damaged

@@ -21,7 +21,7 @@ from swarm.host import durable
 
 from agent.host.disk import disk_error, remove_tree, text_or_empty
 from agent.images.storage import damage, dropping
-from agent.images.storage.layers import Layer, Layers, Record
+from agent.images.storage.layers import ImageRecord, Layer, Layers
 from agent.images.storage.rootfs import RootFilesystems
 
 log = logging.getLogger(__name__)
@@ -69,7 +69,7 @@ class Integrity:
         if unchecked := [layer for layer in self._layers.of_images(held) if layer.key not in self._intact]:
             await self._drop_damaged([], unchecked, thorough=False)
 
-    async def check_image(self, record: Record, among: Collection[Layer] = ()) -> bool:
+    async def check_image(self, record: ImageRecord, among: Collection[Layer] = ()) -> bool:
         """Reads the image's layers that are suspects or `among` these. If it is damaged, drops it and returns False."""
         suspects = self._layers.suspects
         chosen = [one for one in self._layers.of_images([record]) if one.id in suspects or one in among]
@@ -77,7 +77,7 @@ class Integrity:
         suspects.difference_update(one.id for one in chosen)
         return self._layers.by_id(record.id) is not None
 
-    async def require_genuine(self, record: Record, name: str) -> None:
+    async def require_genuine(self, record: ImageRecord, name: str) -> None:
         """Drops the image and raises FailedPrecondition unless it has the layers that its id stands for.
 
         buildah does not compare them. So any registry could store its own files under the id or digest of another image."""
@@ -124,7 +124,7 @@ class Integrity:
         with suppress(OSError):  # on a full disk, the next process checks more layers
             await run_shielded(asyncio.to_thread(durable.write_atomically, self._list, "\n".join(keys).encode()))
 
-    async def _drop_damaged(self, records: Iterable[Record], layers: Iterable[Layer], *, thorough: bool) -> None:
+    async def _drop_damaged(self, records: Iterable[ImageRecord], layers: Iterable[Layer], *, thorough: bool) -> None:
         with self._disk_errors():
             found = await asyncio.to_thread(lambda: {one.id: damage.of_image(self._layers, one.id) for one in records})
             for layer in layers:

@@ -30,7 +30,7 @@ from swarm.images.documents import digest_of
 
 from agent.host.mount_calls import open_in_root
 from agent.images.storage import pins
-from agent.images.storage.layers import Layers, Record
+from agent.images.storage.layers import ImageRecord, Layers
 from agent.images.storage.tar_split import FILE_ENTRY
 
 T = TypeVar("T")
@@ -55,7 +55,7 @@ def configuration(layers: Layers, image_id: str) -> bytes:
         raise NotFound(f"the image {image_id[:12]} is not on this node: {error.strerror}") from error
 
 
-def documents(layers: Layers, record: Record) -> dict[str, bytes]:
+def documents(layers: Layers, record: ImageRecord) -> dict[str, bytes]:
     """The image's configuration and its stored manifests and indexes, by their digests."""
     keys = [f"sha256:{record.id}", "manifest", *(f"manifest-{digest}" for digest in record.digests)]
     found = []

@@ -44,7 +44,7 @@ ID_LENGTH = 64
 
 
 @dataclass(frozen=True)
-class Record:
+class ImageRecord:
     """One image of the store."""
 
     id: str  # hexadecimal
@@ -110,7 +110,7 @@ class Layers:
     def _images_directory(self) -> Path:
         return self.root / f"{self.driver}-images"
 
-    def records(self) -> list[Record]:
+    def records(self) -> list[ImageRecord]:
         """Returns all images, in the order in which they were stored."""
         return list(self.images.current().items.values())
 
@@ -128,7 +128,7 @@ class Layers:
         finally:
             self.images.parse_again(image_id)
 
-    def last_used(self, record: Record) -> float:
+    def last_used(self, record: ImageRecord) -> float:
         """Returns when a container last started or stopped using the image, or else when the image was stored.
 
         The modification time of the image's directory holds this time. It survives restarts, and it is removed with the
@@ -152,7 +152,7 @@ class Layers:
             with suppress(OSError):
                 (self._images_directory / image_id / "deployed").write_text("\n".join(sorted(after)))
 
-    def deployed_names(self, record: Record, until: float) -> set[str]:
+    def deployed_names(self, record: ImageRecord, until: float) -> set[str]:
         """Returns the names that deployments gave the image; none if the last one did so after the time `until`."""
         names, at = self._deployed(record.id)
         return names if at <= until else set()
@@ -181,14 +181,14 @@ class Layers:
         with suppress(OSError):
             (self._images_directory / image_id / "superseded").touch()
 
-    def superseded_at(self, record: Record) -> float:
+    def superseded_at(self, record: ImageRecord) -> float:
         """Returns when a build last took a tag from the image, or 0."""
         try:
             return (self._images_directory / record.id / "superseded").stat().st_mtime
         except OSError:
             return 0.0
 
-    def is_build_result(self, record: Record) -> bool:
+    def is_build_result(self, record: ImageRecord) -> bool:
         """Whether the image is the result of a whole build. Nodes of feature level 4 also stored an image for each step."""
         try:
             return bool(self.document(record.id)["history"][-1]["comment"] == BUILDER_COMMENT)
@@ -208,36 +208,36 @@ class Layers:
                 found.update(path.read_text().split())
         return found
 
-    def by_name(self, name: str) -> Record | None:
+    def by_name(self, name: str) -> ImageRecord | None:
         """Finds an image by its fully qualified name with a tag or digest."""
         return self.images.view(_by_name).get(name)
 
     def names(self) -> Collection[str]:
         return self.images.view(_by_name).keys()
 
-    def by_digest(self, digest: str) -> Record | None:
+    def by_digest(self, digest: str) -> ImageRecord | None:
         own = self.images.current().items.get(digest.removeprefix("sha256:")) if ":" in digest else None
         return own or next((record for record in self.records() if record.has_digest(digest)), None)
 
-    def by_id(self, prefix: str) -> Record | None:
+    def by_id(self, prefix: str) -> ImageRecord | None:
         """Finds an image by its id or by a unique prefix."""
         if len(prefix) == ID_LENGTH:
             return self.images.current().items.get(prefix)
         found = [record for record in self.records() if record.id.startswith(prefix)]
         return found[0] if len(found) == 1 else None
 
-    def image(self, record: Record, reference: str, digest: str = "") -> Image:
+    def image(self, record: ImageRecord, reference: str, digest: str = "") -> Image:
         """Returns the image with its configuration. `digest` is the requested digest, if there was one."""
         return Image(f"sha256:{record.id}", digest or record.digest, reference, self._configuration(record.id))
 
-    def labels(self, record: Record) -> dict[str, str]:
+    def labels(self, record: ImageRecord) -> dict[str, str]:
         """Returns the image's labels. A damaged image has none, so that it can be pruned."""
         try:
             return self._configuration(record.id).labels
         except InternalError:
             return {}
 
-    def listed_labels(self, records: Iterable[Record]) -> Mapping[str, dict[str, str]]:
+    def listed_labels(self, records: Iterable[ImageRecord]) -> Mapping[str, dict[str, str]]:
         """Returns the labels of the undamaged ones. An id is the digest of the configuration, so the last list's still hold."""
         known, self._listed_labels = self._listed_labels, {}
         for id_ in (record.id for record in records):
@@ -265,7 +265,7 @@ class Layers:
             raise _damaged(image_id, "its configuration is not an object")
         return document, len(content)
 
-    def details(self, record: Record) -> ImageDetails:
+    def details(self, record: ImageRecord) -> ImageDetails:
         """Returns the image with details from its configuration."""
         (document, document_bytes), sizes = self._sized_document(record.id), self.sizes()
         return ImageDetails(
@@ -289,17 +289,17 @@ class Layers:
         except (OSError, ValueError, KeyError, TypeError):
             return False
 
-    def stored(self, records: list[Record] | None = None) -> list[StoredImage]:
+    def stored(self, records: list[ImageRecord] | None = None) -> list[StoredImage]:
         """Returns the images of `records`, or all. buildah may change the store between two calls of `self.records`."""
         records = self.records() if records is None else records
         sizes = self.sizes()
         return [self._stored(record, sizes) for record in records]
 
-    def size_of(self, record: Record) -> int:
+    def size_of(self, record: ImageRecord) -> int:
         """Returns the bytes of the image's layers."""
         return self._size(record.layer, self.sizes())
 
-    def _stored(self, record: Record, sizes: Mapping[str, tuple[str, int]]) -> StoredImage:
+    def _stored(self, record: ImageRecord, sizes: Mapping[str, tuple[str, int]]) -> StoredImage:
         size = self._size(record.layer, sizes)
         return StoredImage(f"sha256:{record.id}", record.visible_names, record.digest, size, record.created_at)
 
@@ -315,13 +315,13 @@ class Layers:
         """Returns the size of each layer's uncompressed archive, by the digest of that archive (the diff id)."""
         return self.layers.view(_sizes_by_digest)
 
-    def of_images(self, records: Iterable[Record]) -> list[Layer]:
+    def of_images(self, records: Iterable[ImageRecord]) -> list[Layer]:
         """Returns their complete layers."""
         sizes = self.sizes()
         ids = {layer for record in records for layer in chain(record.layer, sizes)}
         return [layer for layer in self.complete() if layer.id in ids]
 
-    def diff_ids(self, records: Iterable[Record]) -> set[str]:
+    def diff_ids(self, records: Iterable[ImageRecord]) -> set[str]:
         return {layer.diff_id for layer in self.of_images(records)}
 
     def with_diff_id(self, diff_id: str) -> str:
@@ -383,7 +383,7 @@ def chain(layer: str, sizes: Mapping[str, tuple[str, int]]) -> Iterator[str]:
         layer = sizes[layer][0]
 
 
-def _by_name(records: Mapping[str, Record]) -> dict[str, Record]:
+def _by_name(records: Mapping[str, ImageRecord]) -> dict[str, ImageRecord]:
     """If two images have the same pin, the older one counts."""
     return {name: record for record in reversed(list(records.values())) for name in record.names}
 
@@ -410,7 +410,7 @@ def _layer(entry: dict[str, Any]) -> Layer:
     return Layer(entry["id"], entry.get("parent", ""), entry.get("diff-digest", ""), size, key, is_complete)
 
 
-def _record(entry: dict[str, Any], pinned: tuple[str, ...]) -> Record:
+def _record(entry: dict[str, Any], pinned: tuple[str, ...]) -> ImageRecord:
     digests = {
         str(digest)
         for key, digest in (entry.get("big-data-digests") or {}).items()
@@ -418,7 +418,7 @@ def _record(entry: dict[str, Any], pinned: tuple[str, ...]) -> Record:
     }
     own = str(entry.get("digest", ""))
     names = [name for name in entry.get("names") or () if not name.startswith(f"localhost/{NAMELESS}/")]
-    return Record(
+    return ImageRecord(
         id=str(entry["id"]),
         digest=pinned[0].partition("@")[2] if pinned else own,
         digests=frozenset(digests | ({own} if own else set())),

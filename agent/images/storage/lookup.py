@@ -11,30 +11,30 @@ from collections.abc import Callable, Sequence
 from swarm.basics.errors import InUse, NotFound
 
 from agent.images.reference import Reference, image_id
-from agent.images.storage.layers import ID_LENGTH, Layers, Record
+from agent.images.storage.layers import ID_LENGTH, ImageRecord, Layers
 
 _SHORT_ID = re.compile(r"(?:sha256:)?([0-9a-f]{3,11})")  # two digits would make `db` an id
 
 Parse = Callable[[str], Reference]
 
 
-def by_reference(layers: Layers, wanted: Reference) -> Record | None:
+def by_reference(layers: Layers, wanted: Reference) -> ImageRecord | None:
     """Returns the image with this digest, or else with this name."""
     if wanted.digest:
         return layers.by_digest(wanted.digest)
     return layers.by_name(wanted.pullable)
 
 
-def in_repository(layers: Layers, repository: str, digest: str) -> Record | None:
+def in_repository(layers: Layers, repository: str, digest: str) -> ImageRecord | None:
     return next((each for each in layers.records() if each.has_digest(digest) and each.is_of(repository)), None)
 
 
-def by_text(layers: Layers, text: str, parse: Parse) -> Record:
+def by_text(layers: Layers, text: str, parse: Parse) -> ImageRecord:
     """Finds an image by its id, a unique id prefix, or a name. Raises NotFound."""
     return by_id_or_name(layers, text, parse)[0]
 
 
-def names_to_remove(layers: Layers, text: str, parse: Parse, *, force: bool) -> tuple[Record, list[str]]:
+def names_to_remove(layers: Layers, text: str, parse: Parse, *, force: bool) -> tuple[ImageRecord, list[str]]:
     """Returns the image and those of its names that `image rm TEXT` removes. Raises NotFound or InUse."""
     record, wanted = by_id_or_name(layers, text, parse)
     if wanted is None:
@@ -64,7 +64,7 @@ def _all_of(names: Sequence[str], text: str, force: bool) -> list[str]:
     return list(names)
 
 
-def by_id_or_name(layers: Layers, text: str, parse: Parse) -> tuple[Record, Reference | None]:
+def by_id_or_name(layers: Layers, text: str, parse: Parse) -> tuple[ImageRecord, Reference | None]:
     """Returns the image, and its parsed name if `text` is not an id. Raises NotFound."""
     record = _by_id(layers, text)
     if record is not None:
@@ -81,7 +81,7 @@ def by_id_or_name(layers: Layers, text: str, parse: Parse) -> tuple[Record, Refe
     return record, None
 
 
-def _by_id(layers: Layers, text: str) -> Record | None:
+def _by_id(layers: Layers, text: str) -> ImageRecord | None:
     """Returns the image if `text` is its id or a prefix of its id, else None.
 
     Raises NotFound if no image matches and `text` cannot be a name.

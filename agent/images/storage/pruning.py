@@ -15,7 +15,7 @@ from contextlib import asynccontextmanager
 
 from swarm.basics.errors import InUse
 
-from agent.images.storage.layers import KEPT, Record
+from agent.images.storage.layers import KEPT, ImageRecord
 
 WAIT = 30.0  # seconds that pruning waits for other image operations
 KEPT_SUPERSEDED = 10  # users can still go back to these by their ids
@@ -25,8 +25,8 @@ KEPT_TAGS = 100  # that deployments gave one image
 
 
 def unneeded(
-    records: Collection[Record], used: Collection[str], parents: Mapping[str, str], *, every: bool
-) -> list[Record]:
+    records: Collection[ImageRecord], used: Collection[str], parents: Mapping[str, str], *, every: bool
+) -> list[ImageRecord]:
     """Returns the images without a tag, or with `every` all images, except those whose id is in `used`.
 
     An image has no tag if a newer image took its name, if it is a step of a build, or if it was pulled by digest.
@@ -46,7 +46,7 @@ def unneeded(
     return [record for record in chosen if record.names or record.layer not in beneath]
 
 
-def nameless(records: Collection[Record], parents: Mapping[str, str]) -> list[Record]:
+def nameless(records: Collection[ImageRecord], parents: Mapping[str, str]) -> list[ImageRecord]:
     """Returns the images without a name on which no other image is built."""
     found = sorted((record for record in records if not record.names), key=lambda record: record.created_at)
     newest = {record.layer: record for record in found}  # steps that change no files share their layer
@@ -60,12 +60,12 @@ def nameless(records: Collection[Record], parents: Mapping[str, str]) -> list[Re
 
 
 def replaceable(
-    records: Collection[Record],
+    records: Collection[ImageRecord],
     used: Collection[str],
     parents: Mapping[str, str],
-    last_used: Callable[[Record], float],
-    deployed_names: Callable[[Record], Collection[str]] = lambda _: (),
-) -> list[Record]:
+    last_used: Callable[[ImageRecord], float],
+    deployed_names: Callable[[ImageRecord], Collection[str]] = lambda _: (),
+) -> list[ImageRecord]:
     """Returns the unused images that can be removed automatically, least recently used first.
 
     It leaves out images with a tag, because a user has pulled, built or named them. Tags from deployments do not count,
@@ -77,8 +77,11 @@ def replaceable(
 
 
 def surplus(
-    unused: Sequence[Record], of_tasks: Collection[Record], last_used: Callable[[Record], float], now: float
-) -> list[Record]:
+    unused: Sequence[ImageRecord],
+    of_tasks: Collection[ImageRecord],
+    last_used: Callable[[ImageRecord], float],
+    now: float,
+) -> list[ImageRecord]:
     """Returns those of the `replaceable` images that exceed the limits in number and age.
 
     The images of tasks stay, also of exited ones. So do the latest other ones of their repositories."""
@@ -94,14 +97,14 @@ def surplus(
     return [each for place, each in enumerate(others) if place >= KEPT_UNUSED or now - last_used(each) > UNUSED_AGE]
 
 
-def surplus_tags(record: Record, deployed: Collection[str]) -> list[str]:
+def surplus_tags(record: ImageRecord, deployed: Collection[str]) -> list[str]:
     """An image that does not change gets a tag from each deployment. The newest names come first."""
     return [name for name in record.names if name in deployed][KEPT_TAGS:]
 
 
 def superseded(
-    records: Collection[Record], used: Collection[str], superseded_at: Callable[[Record], float]
-) -> list[Record]:
+    records: Collection[ImageRecord], used: Collection[str], superseded_at: Callable[[ImageRecord], float]
+) -> list[ImageRecord]:
     """Returns the unused images that lost their last name to a newer build, except the latest KEPT_SUPERSEDED."""
     found = [record for record in records if not record.names and record.id not in used and superseded_at(record)]
     return sorted(found, key=superseded_at)[:-KEPT_SUPERSEDED]

@@ -31,7 +31,7 @@ from agent.host import mounting
 from agent.host.disk import remove_deep_tree
 from agent.host.layout import Owner
 from agent.host.mounting import OverlayMounter, mount_error
-from agent.images.storage.layers import Layers, Record
+from agent.images.storage.layers import ImageRecord, Layers
 
 log = logging.getLogger(__name__)
 
@@ -61,7 +61,9 @@ class RootFilesystems:
             raise InternalError(f"{container_id!r} is not a container id")
         return (self._directory if owner is Owner.TASK else self._lasting) / container_id
 
-    async def mount(self, container_id: str, record: Record, *, owner: Owner = Owner.TASK, brief: bool = False) -> Path:  # noqa: C901
+    async def mount(  # noqa: C901
+        self, container_id: str, record: ImageRecord, *, owner: Owner = Owner.TASK, brief: bool = False
+    ) -> Path:
         """Mounts the root filesystem, if it is not mounted yet, and returns its path. Cleans up after a failure.
 
         `brief`: see `ImageStore.mount`."""
@@ -96,7 +98,7 @@ class RootFilesystems:
             raise
         return merged
 
-    async def remount(self, container_id: str, record: Record) -> Path:
+    async def remount(self, container_id: str, record: ImageRecord) -> Path:
         """Like `mount`, for a root filesystem that exists. Raises NotFound if that of a task is no longer mounted."""
         place = self.place(container_id)
         if place.parent == self._lasting:
@@ -105,7 +107,7 @@ class RootFilesystems:
             raise NotFound(f"container {container_id} has no files on this node")
         return place / "merged"
 
-    def _copy_root_attributes(self, place: Path, record: Record) -> None:
+    def _copy_root_attributes(self, place: Path, record: ImageRecord) -> None:
         """The container sees the owner and mode of `upper` on its root directory."""
         if lowers := self._layers.lower_directories(record.layer):
             top = (self._layers.root / "overlay" / lowers[0]).stat()
@@ -114,7 +116,7 @@ class RootFilesystems:
             # 555 is the store's default if the image does not set a mode. Other engines use 755.
             (place / "upper").chmod(0o755 if mode == 0o555 else mode)
 
-    async def _mount_overlay(self, place: Path, record: Record, options: str) -> None:
+    async def _mount_overlay(self, place: Path, record: ImageRecord, options: str) -> None:
         lower = self._layers.lower_directories(record.layer)
         if not lower:
             (place / "empty").mkdir(exist_ok=True)

@@ -8,11 +8,11 @@ from swarm.basics.clock import timestamp
 from swarm.v1 import system_pb2 as system
 
 from agent.images.interface import CacheRecord
-from agent.images.storage.layers import Record
+from agent.images.storage.layers import ImageRecord
 
 
 def disk_usage(
-    records: Collection[Record],
+    records: Collection[ImageRecord],
     sizes: Mapping[str, tuple[str, int]],
     users: Mapping[str, Collection[str]],
     cache: Iterable[CacheRecord] = (),
@@ -78,7 +78,7 @@ def short_name(image_id: str, names: Iterable[str]) -> str:
     return min(tagged or untagged, default=image_id.removeprefix("sha256:")[:12])
 
 
-def _layers(records: Iterable[Record], sizes: Mapping[str, tuple[str, int]]) -> set[str]:
+def _layers(records: Iterable[ImageRecord], sizes: Mapping[str, tuple[str, int]]) -> set[str]:
     """The layers of all these images."""
     found: set[str] = set()
     for record in records:

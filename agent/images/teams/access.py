@@ -14,14 +14,14 @@ from agent.host.disk import text_or_empty
 from agent.images.reference import Reference
 from agent.images.storage import lookup
 from agent.images.storage.directory import Storage, disk_error
-from agent.images.storage.layers import Layers, Record
+from agent.images.storage.layers import ImageRecord, Layers
 
 
 class TeamAccess:
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
 
-    def find(self, layers: Layers, wanted: Reference, team: str) -> Record | None:
+    def find(self, layers: Layers, wanted: Reference, team: str) -> ImageRecord | None:
         """The stored image that the team gets without asking its registry. A digest counts only in its repository."""
         if not self._storage.private.admits(wanted.name, team):
             return None
@@ -62,7 +62,7 @@ class TeamAccess:
         except OSError as error:
             raise disk_error(error, self._storage.directory) from error
 
-    def _is_usable(self, layers: Layers, record: Record, rights: ImageRights) -> bool:
+    def _is_usable(self, layers: Layers, record: ImageRecord, rights: ImageRights) -> bool:
         has_open_name = any(self._is_open(name, rights) for name in record.visible_names)
         return has_open_name or rights.sender in text_or_empty(_senders(layers, record.id)).split()
 

@@ -35,7 +35,9 @@ _RETRIES = Backoff(first=0.5, attempts=3)  # as for buildah
 
 @dataclass(frozen=True)
 class TeamPull:
-    """`client` talks to the repository of `wanted`, in which the image has `digest`. `auth` is for buildah."""
+    """One pull for a team.
+
+    `client` talks to the repository of `wanted`, in which the image has `digest`. `auth` is for buildah."""
 
     storage: Storage
     wanted: Reference

@@ -41,7 +41,7 @@ class TaskListOptions(SwarmListOptions):
 
 
 @dataclass(slots=True)
-class Line:
+class TaskLine:
     """A task, the names of its service and node, and whether it was replaced."""
 
     task: types.Task
@@ -59,7 +59,7 @@ def print_tasks(managers: Managers, wanted: Sequence[control.Filter], options: T
             names = _ids(task, given) if options.no_resolve else given
             found.append((task, names))
             if not options.quiet and _rank(task) != _GONE:
-                rows[task.id] = task_row(Line(task, names, history=False), options.no_trunc, now)
+                rows[task.id] = task_row(TaskLine(task, names, history=False), options.no_trunc, now)
     spec_of = _specs(managers, options)
     output.print_list(
         options,
@@ -72,7 +72,7 @@ def print_tasks(managers: Managers, wanted: Sequence[control.Filter], options: T
     )
 
 
-def _specs(managers: Managers, options: TaskListOptions) -> Callable[[Line], types.ServiceSpec]:
+def _specs(managers: Managers, options: TaskListOptions) -> Callable[[TaskLine], types.ServiceSpec]:
     """A function that returns a task's spec. That takes a call for each service, so it does so only if the format needs
     it. Otherwise, or if the revision is gone, the spec has only the name of the image."""
     is_needed = output.shows(options.format, "Image", "Spec")
@@ -85,7 +85,7 @@ def _specs(managers: Managers, options: TaskListOptions) -> Callable[[Line], typ
             return {}
         return {each.id: each.spec for each in found.revisions}
 
-    def spec_of(line: Line) -> types.ServiceSpec:
+    def spec_of(line: TaskLine) -> types.ServiceSpec:
         known = revisions(line.task.service_id) if is_needed else {}
         least = types.TaskSpec(container=types.ContainerSpec(image=line.names.image))
         return known.get(line.task.revision_id) or types.ServiceSpec(task=least, mode=_ANY_MODE)
@@ -93,7 +93,7 @@ def _specs(managers: Managers, options: TaskListOptions) -> Callable[[Line], typ
     return spec_of
 
 
-def _fields(line: Line, spec: types.ServiceSpec, options: TaskListOptions) -> Mapping[str, Any]:
+def _fields(line: TaskLine, spec: types.ServiceSpec, options: TaskListOptions) -> Mapping[str, Any]:
     """As in Docker, only tables indent the tasks that were replaced."""
     task = line.task
     name = f"{task.service_id if options.no_resolve else task.service_name}.{task.slot or task.node_id}"
@@ -107,14 +107,14 @@ def _ids(task: types.Task, names: control.TaskNames) -> control.TaskNames:
     return control.TaskNames(task=name, image=names.image, node_problem=names.node_problem, held_up=names.held_up)
 
 
-def in_order(found: Iterable[tuple[types.Task, control.TaskNames]]) -> list[Line]:
+def in_order(found: Iterable[tuple[types.Task, control.TaskNames]]) -> list[TaskLine]:
     """Sorts by service and slot (or node). Within a slot, tasks that should run come first, then prepared replacements,
     then stopped tasks; newer tasks come before older ones. All but the first task of a slot are history."""
     keyed = [(_place(task), _rank(task), _age(task), task, names) for task, names in found]
     lines = []
     before: tuple[Any, ...] | None = None
     for place, rank, _, task, names in sorted(keyed, key=itemgetter(0, 1, 2)):
-        lines.append(Line(task, names, history=place == before and rank == _GONE))
+        lines.append(TaskLine(task, names, history=place == before and rank == _GONE))
         before = place
     return lines
 
@@ -139,7 +139,7 @@ def _age(task: types.Task) -> tuple[int, float]:
     return -meta.created_index, -seconds_of(meta.created_at)
 
 
-def task_row(line: Line, whole: bool, now: float) -> list[str | Cell]:
+def task_row(line: TaskLine, whole: bool, now: float) -> list[str | Cell]:
     """One row of the table."""
     task, names, status = line.task, line.names, line.task.status
     name = names.task or f"{task.service_name}.{task.slot or task.node_id}"
@@ -178,7 +178,7 @@ def _health(task: types.Task) -> str:
     return f" ({words.enum_word(types.HealthState.DESCRIPTOR, task.status.health)})"
 
 
-def _style(line: Line) -> str:
+def _style(line: TaskLine) -> str:
     state = line.task.status.state
     if state in _BAD:
         return "red"
@@ -187,5 +187,5 @@ def _style(line: Line) -> str:
     return "green" if state == types.TASK_STATE_RUNNING else "yellow"
 
 
-def _document(line: Line) -> dict[str, Any]:
+def _document(line: TaskLine) -> dict[str, Any]:
     return {**as_json(line.task), "names": as_json(line.names)}

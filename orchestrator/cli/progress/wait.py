@@ -39,7 +39,7 @@ REPORT_TIMEOUT = 5.0  # seconds
 
 @dataclass(frozen=True)
 class Timeouts:
-    """In seconds."""
+    """How many seconds a command waits for the managers."""
 
     appear: float = 5.0  # until every manager knows a new service
     outage: float = 60.0  # without a response from any manager, before the client stops waiting
@@ -63,7 +63,9 @@ class RouteClosed(NotConverged):
 
     @classmethod
     def check(cls, progress: control.ServiceProgress, version: int) -> None:
-        """Only the tasks of the change with this version count. An earlier task may have opened its port meanwhile."""
+        """Raises this error if a task's route stayed closed.
+
+        Only the tasks of the change with this version count. An earlier task may have opened its port meanwhile."""
         for task in progress.tasks:
             if task.status.cause == types.TASK_CAUSE_ROUTE_CLOSED and task.meta.created_index >= version:
                 raise cls(
@@ -181,7 +183,7 @@ def wait(  # noqa: C901
 
 
 def check_awaits_no_user(managers: Caller[ControlStub], name: str) -> None:
-    """Raises AwaitsUser."""
+    """Raises AwaitsUser if the service's rollout cannot continue without a user."""
     request = control.WatchServiceRequest(reference=name)
     with contextlib.suppress(NotFound, Unavailable):
         for progress in managers.stream(lambda stub: stub.WatchService, lambda: request):

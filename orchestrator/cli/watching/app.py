@@ -15,7 +15,7 @@ from textual.widgets import DataTable, Footer, Input, Static
 
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.watching.logs import LogScreen
-from orchestrator.cli.watching.source import COLUMNS, MAX_ROWS, Query, Row, ViewData, summary
+from orchestrator.cli.watching.source import COLUMNS, MAX_ROWS, Query, ViewData, WatchRow, summary
 from orchestrator.wording.words import plural, shorten, visible
 
 VIEWS = tuple(COLUMNS)
@@ -157,7 +157,7 @@ class WatchApp(App[None]):
         table.scroll_to(y=scrolled, animate=False)
         self._explain()
 
-    def _arranged(self, rows: Sequence[Row]) -> list[Row]:
+    def _arranged(self, rows: Sequence[WatchRow]) -> list[WatchRow]:
         """Filtered and sorted as the user wants it."""
         text = self._field.value.lower()
         found = [row for row in rows if any(text in cell.text.lower() for cell in row.cells)]
@@ -166,7 +166,7 @@ class WatchApp(App[None]):
             found.sort(key=lambda row: natural(row.cells[column].text), reverse=self._reverse)
         return found
 
-    def _selected(self) -> Row | None:
+    def _selected(self) -> WatchRow | None:
         if self._data is None or not self._table.row_count:
             return None
         key = self._table.coordinate_to_cell_key(self._table.cursor_coordinate).row_key.value

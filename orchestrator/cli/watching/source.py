@@ -22,8 +22,8 @@ TIMEOUT = 5.0  # seconds for a response
 
 
 @dataclass(frozen=True)
-class Row:
-    """`reference` is what commands call the object. It is empty if it has neither tasks nor logs."""
+class WatchRow:
+    """One object in the table. `reference` is what commands call the object. It is empty if it has neither tasks nor logs."""
 
     id: str
     cells: tuple[Cell, ...]
@@ -45,10 +45,10 @@ class ViewData:
     """The response to a `Query`."""
 
     status: overview.GetStatusResponse
-    rows: Sequence[Row]
+    rows: Sequence[WatchRow]
 
 
-class Swarm:
+class SwarmReader:
     """Asks the managers. One thread at a time may use it."""
 
     def __init__(self, session: Session) -> None:
@@ -57,7 +57,7 @@ class Swarm:
         self._overview = session.overview()
 
     def fetch(self, query: Query) -> ViewData:
-        """Raises SwarmError."""
+        """Reads the data of a view. Raises SwarmError."""
         status = self._overview.call(lambda stub: stub.GetStatus, overview.GetStatusRequest(), timeout=TIMEOUT)
         if query.view == "problems":
             return ViewData(status, self._problems(status))
@@ -66,25 +66,27 @@ class Swarm:
         return ViewData(status, self._nodes() if query.view == "nodes" else self._services(status))
 
     def close(self) -> None:
-        """Also cancels a running call."""
+        """Closes the connections, which also cancels a running call."""
         self._session.close()
 
-    def _services(self, status: overview.GetStatusResponse) -> list[Row]:
+    def _services(self, status: overview.GetStatusResponse) -> list[WatchRow]:
         request = control.ListRequest(page_size=MAX_ROWS)
         response = self._control.call(lambda stub: stub.ListServices, request, timeout=TIMEOUT)
         return service_lines(response.services, status.findings)
 
-    def _nodes(self) -> list[Row]:
+    def _nodes(self) -> list[WatchRow]:
         request = control.ListRequest(page_size=MAX_ROWS)
         response = self._control.call(lambda stub: stub.ListNodes, request, timeout=TIMEOUT)
         statuses = manager_statuses(response)
         rows = []
         for node in response.nodes:
             _, name, state, availability, manager, _, address = _cells(node_row(node, statuses.get(node.id, ""), ""))
-            rows.append(Row(node.id, (name, state, availability, manager, address), name_of(node), node.status.message))
+            rows.append(
+                WatchRow(node.id, (name, state, availability, manager, address), name_of(node), node.status.message)
+            )
         return rows
 
-    def _tasks(self, query: Query) -> list[Row]:
+    def _tasks(self, query: Query) -> list[WatchRow]:
         filters = [control.Filter(key="desired-state", value="running")]
         filters += [control.Filter(key="service", value=query.service)] if query.service else []
         filters += [control.Filter(key="node", value=query.node)] if query.node else []
@@ -93,28 +95,30 @@ class Swarm:
         rows, now = [], time.time()
         for line in in_order(zip(response.tasks, response.names, strict=True)):
             _, name, image, node, _, state, error, _ = _cells(task_row(line, True, now))
-            rows.append(Row(line.task.id, (name, node, state, image, error), line.names.task, error.text))
+            rows.append(WatchRow(line.task.id, (name, node, state, image, error), line.names.task, error.text))
         return rows
 
-    def _problems(self, status: overview.GetStatusResponse) -> list[Row]:
+    def _problems(self, status: overview.GetStatusResponse) -> list[WatchRow]:
         rows = []
         for number, finding in enumerate(status.findings):
             style = "" if finding.note else "red"
             cells = (Cell(finding.type), Cell(finding.name, "bold"), Cell(finding.problem, style))
-            rows.append(Row(str(number), cells, finding.name if finding.type == "service" else "", _detail(finding)))
+            rows.append(
+                WatchRow(str(number), cells, finding.name if finding.type == "service" else "", _detail(finding))
+            )
         return rows
 
 
-def service_lines(services: Sequence[control.ServiceSummary], findings: Sequence[overview.Finding]) -> list[Row]:
+def service_lines(services: Sequence[control.ServiceSummary], findings: Sequence[overview.Finding]) -> list[WatchRow]:
     problems = service_problems(findings)
     return [_service_line(each, problems.get(each.service.spec.name)) for each in services]
 
 
-def _service_line(summary: control.ServiceSummary, found: overview.Finding | None) -> Row:
+def _service_line(summary: control.ServiceSummary, found: overview.Finding | None) -> WatchRow:
     _, name, _, replicas, image, ports = _cells(service_row(summary, whole=False))
     problem, detail = (found.problem, _detail(found)) if found else ("", "")
     service = summary.service
-    return Row(service.id, (name, replicas, image, ports, Cell(problem, "red")), service.spec.name, detail)
+    return WatchRow(service.id, (name, replicas, image, ports, Cell(problem, "red")), service.spec.name, detail)
 
 
 def _detail(finding: overview.Finding) -> str:

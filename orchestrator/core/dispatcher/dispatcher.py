@@ -34,7 +34,7 @@ from orchestrator.core.dispatcher.assignments.tracker import Mirrors
 from orchestrator.core.dispatcher.liveness import LEADERLESS_CHECKS, LeaderContact
 from orchestrator.core.dispatcher.sessions.outbox import Outbox
 from orchestrator.core.dispatcher.sessions.send_queue import BATCH, SendQueue
-from orchestrator.core.dispatcher.sessions.session import NO_MANAGER, Session, wanted_of
+from orchestrator.core.dispatcher.sessions.session import NO_MANAGER, AgentSession, wanted_of
 from orchestrator.core.dispatcher.sessions.settings import SETTINGS_KINDS, SettingsSource, period_of
 from orchestrator.core.dispatcher.sessions.statuses import StatusQueue
 from orchestrator.core.dispatcher.sessions.uplink import Uplink, for_leadership
@@ -76,7 +76,7 @@ class Dispatcher:
         self.mirrors = Mirrors(store.snapshot(), Threshold.configured(), seed=node_id, faults=faults)
         self._samples_changed = False
         self._implicit_acks_due = asyncio.Event()
-        self._sessions: dict[str, Session] = {}
+        self._sessions: dict[str, AgentSession] = {}
         self._by_node: dict[str, set[str]] = {}
         self._uplink: Uplink | None = None
         self._previous_leader = ""
@@ -150,13 +150,13 @@ class Dispatcher:
 
     # --------------------------------------------------------------------------------------------------- the agents' side
 
-    def begin(self, node_id: str, hello: dispatcher.SessionHello) -> Session:
+    def begin(self, node_id: str, hello: dispatcher.SessionHello) -> AgentSession:
         """Creates the session of an admitted agent. An earlier session of the same agent process on this manager ends."""
         session_id = f"{int(self.clock.wall() * 1000):013x}-{self._ids()}"
         settings = self._settings.of(node_id)
         start = dispatcher.SessionStart(session_id=session_id, settings=settings, now=timestamp(self.clock.wall()))
         outbox = Outbox(start, lambda: self._complete(session), self._enqueue)
-        session: Session = Session(node_id, session_id, hello, outbox, settings=settings)
+        session: AgentSession = AgentSession(node_id, session_id, hello, outbox, settings=settings)
         session.to_program = self.mirrors.index
         for other in [self._sessions[id_] for id_ in self._by_node.get(node_id, ())]:
             if other.hello.boot_id == hello.boot_id:
@@ -169,7 +169,7 @@ class Dispatcher:
             self._uplink.session_started(session, resumed=False)
         return session
 
-    def finish(self, session: Session) -> None:
+    def finish(self, session: AgentSession) -> None:
         """Forgets a session whose stream has ended."""
         if self._sessions.pop(session.session_id, None) is None:
             return
@@ -190,26 +190,26 @@ class Dispatcher:
         if self._uplink is not None:
             self._uplink.refused(node_id, description.engine_version, description.feature_level)
 
-    def alive(self, session: Session) -> None:
+    def alive(self, session: AgentSession) -> None:
         if self._uplink is not None and session.session_id in self._sessions:
             self._uplink.alive(session.node_id)
 
-    def lease_requested(self, session: Session, request: int) -> None:
+    def lease_requested(self, session: AgentSession, request: int) -> None:
         if self._uplink is not None and session.session_id in self._sessions:
             self._uplink.lease_requested(session, request)
 
-    def leaving(self, session: Session) -> None:
+    def leaving(self, session: AgentSession) -> None:
         """Tells the leader that the session's node leaves the swarm."""
         session.leaving = True
         if self._uplink is not None and session.session_id in self._sessions:
             self._uplink.leaving(session)
 
-    def description_changed(self, session: Session, description: types.NodeDescription) -> None:
+    def description_changed(self, session: AgentSession, description: types.NodeDescription) -> None:
         session.hello.description.CopyFrom(description)
         if self._uplink is not None and session.session_id in self._sessions:
             self._uplink.description_changed(session)
 
-    def report(self, session: Session, batch: dispatcher.StatusBatch) -> None:
+    def report(self, session: AgentSession, batch: dispatcher.StatusBatch) -> None:
         """Queues the statuses that an agent reports.
 
         Raises ResourceExhausted if the queue is full, InvalidArgument if a status is too large.
@@ -226,23 +226,23 @@ class Dispatcher:
         if self._uplink is not None:
             self._uplink.statuses_queued()
 
-    def programmed(self, session: Session, index: int) -> None:
+    def programmed(self, session: AgentSession, index: int) -> None:
         """Records that an agent has applied every change up to `index` to its tables."""
         session.acknowledged = max(session.acknowledged, index)
         if self._uplink is not None:
             self._uplink.programmed(session.node_id, session.programmed(self.mirrors.index))
 
-    def interested(self, session: Session, interest: dispatcher.Interest) -> None:
+    def interested(self, session: AgentSession, interest: dispatcher.Interest) -> None:
         """Sends an agent all endpoints of the large services that it wants."""
         index = self.catch_up()
         changes = self.mirrors.samples.want(session.reader, wanted_of(interest))
         if changes:
             session.outbox.add(self.position[0], index, changes)
 
-    def sessions(self) -> list[Session]:
+    def sessions(self) -> list[AgentSession]:
         return list(self._sessions.values())
 
-    def session_of(self, node_id: str) -> Session | None:
+    def session_of(self, node_id: str) -> AgentSession | None:
         """The node's session. None also if it has several, because one may be that of a cloned host."""
         ids = self._by_node.get(node_id, ())
         return self._sessions[next(iter(ids))] if len(ids) == 1 else None
@@ -421,7 +421,7 @@ class Dispatcher:
                 if self.mirrors.index > index and self.mirrors.stopping_nodes:
                     self._implicit_acks_due.set()
 
-    def _complete(self, session: Session) -> tuple[int, int, list[bytes]]:
+    def _complete(self, session: AgentSession) -> tuple[int, int, list[bytes]]:
         index = self.catch_up()
         fragments = self.mirrors.complete(session.node_id, session.held, session.reader)
         session.held = {}  # the digests describe the mirror before this set
@@ -444,7 +444,7 @@ class Dispatcher:
                 session.settings = settings
                 session.outbox.settings(settings)
 
-    def _sessions_of(self, node_ids: Iterable[str] | None) -> list[Session]:
+    def _sessions_of(self, node_ids: Iterable[str] | None) -> list[AgentSession]:
         """The sessions of these nodes. None means all sessions."""
         if node_ids is None:
             return list(self._sessions.values())

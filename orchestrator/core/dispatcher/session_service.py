@@ -34,7 +34,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.sessions.reports import check_description, check_hello
-from orchestrator.core.dispatcher.sessions.session import NO_MANAGER, Session
+from orchestrator.core.dispatcher.sessions.session import NO_MANAGER, AgentSession
 from orchestrator.core.identity.membership import check_move
 from orchestrator.core.store.threads import in_thread
 from orchestrator.core.volumes.refusals import why_not_leave
@@ -67,7 +67,7 @@ class Refusal:
     message: str
 
 
-async def _next_messages(session: Session) -> list[bytes]:
+async def _next_messages(session: AgentSession) -> list[bytes]:
     try:
         async with asyncio.timeout(seconds_of(session.settings.keepalive_period)):
             return await session.outbox.next()
@@ -213,7 +213,7 @@ class SessionServicer:
 
     async def _read(
         self,
-        session: Session,
+        session: AgentSession,
         source: str,
         requests: AsyncIterator[dispatcher.AgentMessage],
         check_caller: Callable[[], None],
@@ -245,7 +245,7 @@ class SessionServicer:
                 return
             await asyncio.sleep(wait)
 
-    async def _handle(self, session: Session, source: str, message: dispatcher.AgentMessage) -> None:  # noqa: C901
+    async def _handle(self, session: AgentSession, source: str, message: dispatcher.AgentMessage) -> None:  # noqa: C901
         """Handles one message of an agent. `source` is the IP address from which the node calls."""
         match message.WhichOneof("message"):
             case "statuses":
@@ -272,7 +272,7 @@ class SessionServicer:
             case _:
                 pass  # a message of a newer version
 
-    async def _report(self, session: Session, batch: dispatcher.StatusBatch) -> None:
+    async def _report(self, session: AgentSession, batch: dispatcher.StatusBatch) -> None:
         """Queues a large batch in parts. Only the last one has the sequence number, so the agent repeats all until then."""
         if len(batch.updates) > STATUS_BATCH_LIMIT:
             raise InvalidArgument(f"a batch of statuses holds at most {STATUS_BATCH_LIMIT}")

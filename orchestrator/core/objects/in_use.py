@@ -15,7 +15,7 @@ from orchestrator.core.services.revisions import replaces
 from orchestrator.core.services.verdicts import is_held_back
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_wanted
-from orchestrator.stacks.states import has_outcome, has_run
+from orchestrator.stacks.states import has_ever_served, has_outcome
 
 MAX_NAMED = 5  # services that the error names
 Uses = Callable[[types.ServiceSpec], bool]
@@ -80,5 +80,5 @@ def _is_updating(snapshot: Snapshot, service: types.Service) -> bool:
 def _specs_of(snapshot: Snapshot, release: Release) -> Iterator[types.ServiceSpec]:
     """Its own, and those of the last release that served before it. They name objects, and may lack their ids."""
     earlier = [each for each in snapshot.releases.of_stack(release.stack) if each.number < release.number]
-    for each in (release, *list(filter(has_run, earlier))[-1:]):
+    for each in (release, *list(filter(has_ever_served, earlier))[-1:]):
         yield from each.contents.services

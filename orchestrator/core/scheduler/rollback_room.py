@@ -20,7 +20,7 @@ from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.scheduler.node_cache import STEP, NodeCache
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import Faults
-from orchestrator.stacks.states import has_outcome, has_run
+from orchestrator.stacks.states import has_ever_served, has_outcome
 
 
 @dataclass
@@ -72,7 +72,8 @@ class RollbackRoom:
         releases = self.snapshot.releases
         stacks = {each.stack for each in releases if not has_outcome(each) and not each.HasField("rehearsal")}
         return {
-            name: max((each.number for each in releases.named(name) if has_run(each)), default=0) for name in stacks
+            name: max((each.number for each in releases.named(name) if has_ever_served(each)), default=0)
+            for name in stacks
         }
 
     def _change_of(self, spec: ServiceSpec) -> tuple[str, str]:

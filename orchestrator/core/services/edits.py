@@ -22,7 +22,7 @@ from swarm.v1.stacks_pb2 import RELEASE_STATE_SUPERSEDED, Release
 from swarm.v1.types_pb2 import Edit, Service, ServiceSpec
 
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
-from orchestrator.stacks.states import has_run
+from orchestrator.stacks.states import has_ever_served
 
 KEPT_EDITS = 10  # of each service
 FAILURE_MEMORY = 600.0  # seconds for which a user's rollback belongs to that user's failed command
@@ -69,7 +69,7 @@ def change_at(service: Service, version: int, revision_id: str = "") -> OwnChang
 def change_by(snapshot: Snapshot, release: Release, service: Service) -> OwnChange:
     """The change of a release. It includes what earlier releases have changed, if none of them has served."""
     earlier = (each for each in snapshot.releases.named(release.stack) if each.number < release.number)
-    served = max((each.number for each in earlier if has_run(each)), default=0)
+    served = max((each.number for each in earlier if has_ever_served(each)), default=0)
     own = [edit for edit in service.edits if served < edit.release <= release.number]
     since = max([release.meta.created_index, *(edit.index for edit in own)])
     later = [edit for edit in service.edits if edit.index >= since and edit not in own]

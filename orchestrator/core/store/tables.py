@@ -19,7 +19,7 @@ from swarm.specs.networking.mentions import addresses_in_settings, host_names
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import PortKey, port_key
 from swarm.specs.scheduling.declarations import Quorum, quorum_of
-from swarm.specs.storage.anonymous import Owner, owner_of_anonymous
+from swarm.specs.storage.anonymous import AnonymousOwner, owner_of_anonymous
 from swarm.specs.storage.volumes import is_single_writer
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
@@ -267,7 +267,7 @@ def reported_volumes(node: Node) -> set[str]:
     }
 
 
-def anonymous_volumes(node: Node) -> dict[str, Owner]:
+def anonymous_volumes(node: Node) -> dict[str, AnonymousOwner]:
     """The anonymous volumes with data that the node reports, also those whose files are missing."""
     names = reported_volumes(node).union(node.description.missing_volumes)
     return {name: owner for name in names if (owner := owner_of_anonymous(name))}

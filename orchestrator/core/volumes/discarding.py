@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from swarm.specs.storage.anonymous import Owner, owner_of_anonymous
+from swarm.specs.storage.anonymous import AnonymousOwner, owner_of_anonymous
 from swarm.specs.storage.volumes import is_fresh_service, volume_mounts
 from swarm.v1.types_pb2 import Node, Volume
 
@@ -69,7 +69,9 @@ def _tell_nodes(snapshot: Snapshot, removed: Mapping[str, list[str]], mounted: C
             yield Update(changed)
 
 
-def _remembered(node: Node, volumes: Mapping[str, Owner], added: Collection[str], taken_over: set[str]) -> list[str]:
+def _remembered(
+    node: Node, volumes: Mapping[str, AnonymousOwner], added: Collection[str], taken_over: set[str]
+) -> list[str]:
     """`taken_over`: the ids of the services of which another one mounts a volume. They stay only for their other volumes."""
     reported = {owner.service_id for owner in volumes.values()}
     ids = [id_ for id_ in dict.fromkeys((*node.removed_services, *added)) if id_ in reported or id_ not in taken_over]
@@ -78,7 +80,11 @@ def _remembered(node: Node, volumes: Mapping[str, Owner], added: Collection[str]
 
 
 def _unwanted(
-    snapshot: Snapshot, node: Node, volumes: Mapping[str, Owner], removed: Collection[str], last: Mapping[str, str]
+    snapshot: Snapshot,
+    node: Node,
+    volumes: Mapping[str, AnonymousOwner],
+    removed: Collection[str],
+    last: Mapping[str, str],
 ) -> Iterator[str]:
     for name, owner in volumes.items():
         is_older = owner.has_image_files and name < last.get(_series(node, name, owner.slot), "")

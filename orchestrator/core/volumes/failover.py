@@ -32,7 +32,7 @@ from orchestrator.core.volumes.contents import (
 )
 from orchestrator.core.volumes.copies import can_run, demands_on, siblings
 from orchestrator.core.volumes.homes import (
-    Copy,
+    CompleteCopy,
     avoided_for,
     copies_of,
     has_difference,
@@ -113,7 +113,7 @@ def _joined_again(volume: Volume, found: Sequence[Candidate]) -> Candidate | Non
     return None
 
 
-def successor_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
+def successor_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None:
     """The copy that takes over from a lost primary automatically. None if that would discard other contents, or
     put the member of a quorum back."""
     primary, found = volume.home, candidates(snapshot, volume.spec.name)
@@ -121,7 +121,7 @@ def successor_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
     last = primary.removed.contents if lost is None else lost.contents
     others, copies = [each for each in found if each is not lost], copies_of(snapshot, volume)
 
-    def may_take_over(copy: Copy) -> bool:
+    def may_take_over(copy: CompleteCopy) -> bool:
         reported = on_node(others, copy.node.id, own=False)
         assert reported is not None
         was_passed_over = versions.supersedes(last.version, reported.contents.version.term)
@@ -134,7 +134,7 @@ def successor_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
     beside, demands = _nodes_of_siblings(snapshot, volume), demands_on(snapshot, volume)
     fit = [] if primary.conflict or quorum_using(snapshot, volume) else filter(may_take_over, copies)
 
-    def distance(copy: Copy) -> tuple[bool, bool, int, bool]:
+    def distance(copy: CompleteCopy) -> tuple[bool, bool, int, bool]:
         left_out = sum(not _can_join(snapshot, each, volume, copy.node) for each in others_in_set(snapshot, volume))
         differs = has_difference(snapshot, volume, copy.node)
         return not can_run(copy.node, demands), copy.node.id not in beside, left_out, differs

@@ -66,7 +66,7 @@ _SOURCES: WeakKeyDictionary[ServiceTable, dict[str, _Sources]] = WeakKeyDictiona
 
 
 @dataclass(frozen=True)
-class Copy:
+class CompleteCopy:
     """A complete copy of a volume, as its node reported it."""
 
     node: Node
@@ -185,13 +185,15 @@ def report_of(node: Node | None, volume: Volume) -> HeldVolume:
     return next((held for held in reports if held.name == volume.spec.name), HeldVolume())
 
 
-def copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[Copy]:
+def copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[CompleteCopy]:
     """All complete copies of a volume outside its primary node, the newest first. Some of their nodes may be down.
 
     Only nodes that the managers chose count, so no other node can claim a volume."""
     chosen = {volume.home.next_node_id, *(copy.node_id for copy in volume.copies)} - {volume.home.node_id}
     nodes = (snapshot.nodes[node_id] for node_id in chosen if node_id in snapshot.nodes)
-    found = {node.id: Copy(node, held) for node in nodes if (held := report_of(node, volume)).HasField("contents_at")}
+    found = {
+        node.id: CompleteCopy(node, held) for node in nodes if (held := report_of(node, volume)).HasField("contents_at")
+    }
     reports = (each for _, copy in sorted(found.items()) for each in reported_by(copy.node, volume.spec.name))
     return [found[each.node_id] for each in best_first([each for each in reports if not each.is_own])]
 
@@ -211,7 +213,9 @@ def has_difference(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
     return any(report_of(node, each).comparison.differing for each in (volume, *others_in_set(snapshot, volume)))
 
 
-def avoided_for(snapshot: Snapshot, volume: Volume, copy: Copy, copies: Sequence[Copy]) -> list[Copy]:
+def avoided_for(
+    snapshot: Snapshot, volume: Volume, copy: CompleteCopy, copies: Sequence[CompleteCopy]
+) -> list[CompleteCopy]:
     """The copies with a known difference that rank below `copy`, although they may be a few rounds newer."""
     if has_difference(snapshot, volume, copy.node):
         return []
@@ -225,7 +229,7 @@ def avoided_for(snapshot: Snapshot, volume: Volume, copy: Copy, copies: Sequence
     ]
 
 
-def newest_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
+def newest_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None:
     """The newest copy on a node that is up. If possible, the constraints of its services allow the node, and the copy has
     no known difference."""
     reachable = [copy for copy in copies_of(snapshot, volume) if copy.is_reachable]
@@ -237,7 +241,7 @@ def newest_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
     )
 
 
-def default_copy(snapshot: Snapshot, volume: Volume, node_id: str = "") -> Copy | None:
+def default_copy(snapshot: Snapshot, volume: Volume, node_id: str = "") -> CompleteCopy | None:
     """The copy that `volume promote` takes by default: the newest, or that of this node.
 
     None if the primary is not lost, or if anything but the primary and the other copies has writes that it lacks."""

@@ -16,7 +16,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.client.aio import resumed
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.remote import Managers
+from orchestrator.docker_api.remote import RemoteManagers
 from orchestrator.docker_api.router import STDERR, STDOUT, HttpRoutes, frame, stream_type, streamed
 from orchestrator.docker_api.swarm import lookup
 
@@ -80,7 +80,7 @@ def _shown_as(service: types.Service, *, timestamps: bool, details: bool) -> Cal
     return shown
 
 
-async def _lines(managers: Managers, request: control.ServiceLogsRequest) -> AsyncIterator[list[Line]]:
+async def _lines(managers: RemoteManagers, request: control.ServiceLogsRequest) -> AsyncIterator[list[Line]]:
     """After a lost connection, it resumes after the last line."""
     last = 0
     async for record in resumed(managers.control.ServiceLogs, request):
@@ -92,7 +92,7 @@ async def _lines(managers: Managers, request: control.ServiceLogsRequest) -> Asy
         yield lines
 
 
-async def _service_of(managers: Managers, reference: str) -> types.Service:
+async def _service_of(managers: RemoteManagers, reference: str) -> types.Service:
     """A service, or a task's service. Raises NotFound."""
     try:
         return (await lookup.service(managers, reference)).summary.service

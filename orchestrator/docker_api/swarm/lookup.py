@@ -19,7 +19,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.docker import swarm_objects
 from orchestrator.docker.parts import Json
 from orchestrator.docker.swarm_objects import Networks
-from orchestrator.docker_api.remote import Managers
+from orchestrator.docker_api.remote import RemoteManagers
 
 PAGE_SIZE = 1000
 MAX_PAGES = 10_000  # protects against a manager whose list never ends
@@ -53,11 +53,11 @@ async def pages(method: Any, filters: Filters, *, kind: str = "", request: Any =
             return
 
 
-async def cluster(managers: Managers) -> types.Cluster:
+async def cluster(managers: RemoteManagers) -> types.Cluster:
     return (await managers.control.GetCluster(control.GetClusterRequest())).cluster
 
 
-async def nodes(managers: Managers, filters: Filters) -> list[Json]:
+async def nodes(managers: RemoteManagers, filters: Filters) -> list[Json]:
     found: list[Json] = []
     async for page in pages(managers.control.ListNodes, filters, request=control.ListRequest(with_related=True)):
         swarm = page.related.cluster if page.HasField("related") else await cluster(managers)
@@ -65,8 +65,8 @@ async def nodes(managers: Managers, filters: Filters) -> list[Json]:
     return found
 
 
-async def shown_node(managers: Managers, reference: str) -> Json:
-    """Raises NotFound."""
+async def shown_node(managers: RemoteManagers, reference: str) -> Json:
+    """Docker's document for a node. Raises NotFound."""
     found = await _get_node(managers, reference)
     if found.HasField("related"):
         return swarm_objects.node(found.node, found.related.members, found.related.cluster)
@@ -75,18 +75,18 @@ async def shown_node(managers: Managers, reference: str) -> Json:
     raise NotFound(f'node "{reference}" was removed')
 
 
-async def node(managers: Managers, reference: str) -> types.Node:
+async def node(managers: RemoteManagers, reference: str) -> types.Node:
     return (await _get_node(managers, reference)).node
 
 
-async def _get_node(managers: Managers, reference: str) -> control.GetNodeResponse:
+async def _get_node(managers: RemoteManagers, reference: str) -> control.GetNodeResponse:
     """`self` is the node of the manager that responds."""
     if reference == "self":
         reference = (await managers.control.GetInfo(control.GetInfoRequest())).node_id
     return await managers.control.GetNode(control.GetRequest(reference=reference, with_related=True))
 
 
-async def networks(managers: Managers, filters: Filters | None = None) -> list[types.Network]:
+async def networks(managers: RemoteManagers, filters: Filters | None = None) -> list[types.Network]:
     """With `host` and `none`, unless the filters exclude them."""
     filters = dict(filters or {})
     scopes, kinds = filters.pop("scope", ["swarm"]), filters.pop("type", ["builtin", "custom"])
@@ -101,32 +101,34 @@ async def networks(managers: Managers, filters: Filters | None = None) -> list[t
     return found
 
 
-async def network(managers: Managers, reference: str) -> types.Network:
+async def network(managers: RemoteManagers, reference: str) -> types.Network:
     predefined = next((network for network in swarm_objects.predefined_networks() if network.id == reference), None)
     return (
         predefined or (await managers.control.GetNetwork(control.GetRequest(reference=reference, brief=True))).network
     )
 
 
-async def has_services(managers: Managers, network_id: str) -> bool:
+async def has_services(managers: RemoteManagers, network_id: str) -> bool:
     """Whether a service that is not being removed uses the network."""
     found = await services(managers, {})
     return network_id in (one.network for each in found for one in each.summary.service.spec.task.networks)
 
 
-async def has_containers(managers: Managers, network_id: str) -> bool:
+async def has_containers(managers: RemoteManagers, network_id: str) -> bool:
     """Whether a standalone container is attached to the network."""
     found = [node async for page in pages(managers.control.ListNodes, {}) for node in page.nodes]
     return any(each.attachment.network_id == network_id for node in found for each in node.attachments)
 
 
-async def _networks_of(managers: Managers, response: Any) -> Networks:
+async def _networks_of(managers: RemoteManagers, response: Any) -> Networks:
     found = response.related.networks if response.HasField("related") else await networks(managers)
     return {network.id: network for network in found}
 
 
-async def services(managers: Managers, filters: Filters) -> list[Service]:
-    """`docker service ps` sends one reference both as a name and as an id, and wants the tasks that match either."""
+async def services(managers: RemoteManagers, filters: Filters) -> list[Service]:
+    """The services that pass the filters.
+
+    `docker service ps` sends one reference both as a name and as an id, and wants the tasks that match either."""
     filters = dict(filters)
     if "container" not in filters.pop("runtime", ["container"]):  # the other runtime is for plugins
         return []
@@ -142,13 +144,13 @@ async def services(managers: Managers, filters: Filters) -> list[Service]:
     return [each for each in found.values() if not each.summary.service.removing]  # in Docker they are gone
 
 
-async def service(managers: Managers, reference: str) -> Service:
-    """Raises NotFound."""
+async def service(managers: RemoteManagers, reference: str) -> Service:
+    """Finds a service with its networks. Raises NotFound."""
     found = await _get_service(managers, reference)
     return Service(found.summary, await _networks_of(managers, found))
 
 
-async def service_with_previous(managers: Managers, reference: str) -> tuple[Service, types.ServiceSpec | None]:
+async def service_with_previous(managers: RemoteManagers, reference: str) -> tuple[Service, types.ServiceSpec | None]:
     """With the spec to which `docker service update --rollback` returns. Raises NotFound."""
     found = await _get_service(managers, reference)
     own = found.summary.service
@@ -156,14 +158,16 @@ async def service_with_previous(managers: Managers, reference: str) -> tuple[Ser
     return Service(found.summary, await _networks_of(managers, found)), specs.get(own.previous_revision_id)
 
 
-async def _get_service(managers: Managers, reference: str) -> control.GetServiceResponse:
+async def _get_service(managers: RemoteManagers, reference: str) -> control.GetServiceResponse:
     found = await managers.control.GetService(control.GetRequest(reference=reference, with_related=True))
     if found.summary.service.removing:
         raise NotFound(f'service "{reference}" was removed')
     return found
 
 
-async def _specs_of(managers: Managers, response: Any, service_ids: Iterable[str]) -> dict[str, types.ServiceSpec]:
+async def _specs_of(
+    managers: RemoteManagers, response: Any, service_ids: Iterable[str]
+) -> dict[str, types.ServiceSpec]:
     """The specs of the earlier revisions to which the response refers, by id. They belong to these services."""
     revisions = list(response.related.revisions)
     for id_ in () if response.HasField("related") else service_ids:
@@ -172,7 +176,7 @@ async def _specs_of(managers: Managers, response: Any, service_ids: Iterable[str
     return {revision.id: revision.spec for revision in revisions}
 
 
-async def is_removing(managers: Managers, name: str) -> bool:
+async def is_removing(managers: RemoteManagers, name: str) -> bool:
     """Whether a removed service still has its name."""
     try:
         return (await managers.control.GetService(control.GetRequest(reference=name))).summary.service.removing
@@ -180,7 +184,7 @@ async def is_removing(managers: Managers, name: str) -> bool:
         return True
 
 
-async def tasks(managers: Managers, filters: Filters) -> AsyncIterator[Task]:
+async def tasks(managers: RemoteManagers, filters: Filters) -> AsyncIterator[Task]:
     """The labels of tasks are those of their service."""
     filters = dict(filters)
     only_current = filters.pop("_up-to-date", ["false"]) == ["true"]  # Docker's client waits until enough of these run
@@ -202,7 +206,7 @@ async def tasks(managers: Managers, filters: Filters) -> AsyncIterator[Task]:
 
 
 async def _services_of(
-    managers: Managers, page: control.ListTasksResponse, labels: list[str]
+    managers: RemoteManagers, page: control.ListTasksResponse, labels: list[str]
 ) -> dict[str, types.Service]:
     """By id. The page may have tasks of services without the `labels`, which this leaves out."""
     if page.HasField("related"):
@@ -210,13 +214,13 @@ async def _services_of(
     return {each.summary.service.id: each.summary.service for each in await services(managers, {"label": labels})}
 
 
-async def task(managers: Managers, reference: str) -> Task:
-    """Raises NotFound."""
+async def task(managers: RemoteManagers, reference: str) -> Task:
+    """Finds a task with its spec and networks. Raises NotFound."""
     found = await managers.control.GetTask(control.GetRequest(reference=reference, with_related=True))
     return Task(found.task, found.revision.spec, await _networks_of(managers, found))
 
 
-async def files(managers: Managers, kind: str, filters: Filters) -> list[Any]:
+async def files(managers: RemoteManagers, kind: str, filters: Filters) -> list[Any]:
     """The secrets or configs. `name` filters mean the whole name or its beginning, as in Docker."""
     found = {"name" if key == "names" else key: values for key, values in filters.items()}
     return [
@@ -224,5 +228,5 @@ async def files(managers: Managers, kind: str, filters: Filters) -> list[Any]:
     ]
 
 
-async def file(managers: Managers, kind: str, reference: str) -> Any:
+async def file(managers: RemoteManagers, kind: str, reference: str) -> Any:
     return unpacked((await managers.control.GetObject(control.GetRequest(kind=kind, reference=reference))).object)

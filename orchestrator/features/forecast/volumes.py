@@ -16,7 +16,7 @@ from orchestrator.core.images.catalog import kept_only_on
 from orchestrator.core.queries.advice import origin_of, reference
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.homes import (
-    Copy,
+    CompleteCopy,
     has_slot_volumes,
     is_lost,
     newest_copy,
@@ -128,7 +128,7 @@ def _to_go_back_together(play: Play, volume: types.Volume, ahead: types.Volume) 
     return _advice(play, ahead)
 
 
-def _may_have_caught_up(play: Play, volume: types.Volume, copy: Copy) -> bool:
+def _may_have_caught_up(play: Play, volume: types.Volume, copy: CompleteCopy) -> bool:
     """A newer backup prevents a failover. But nodes report their copies up to two minutes late."""
     is_copied = (
         not is_lost(play.before, volume) and not report_of(play.before.nodes[volume.home.node_id], volume).problem

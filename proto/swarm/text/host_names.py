@@ -1,6 +1,6 @@
 """Host names with other letters than ASCII.
 
-Python's sockets and TLS convert such a name by the rules of 2003, which turn `ß` into `ss`: another domain. So a name
+Python's sockets and TLS convert these names by the rules of 2003, which turn `ß` into `ss`: another domain. So a name
 from a user goes through `in_ascii` before it reaches them.
 """
 

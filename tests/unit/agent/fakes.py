@@ -35,9 +35,9 @@ from agent.images.interface import (
     ImageDetails,
     MayPrune,
     Pruned,
+    PushResult,
     Removed,
     ResolvedImage,
-    Result,
     StoredImage,
 )
 from agent.images.registry.credentials import Logins, OwnLogins, no_logins
@@ -264,7 +264,7 @@ class FakeImages:
     async def push(self, reference: str, auth: str = "") -> AsyncIterator[str]:
         self.calls.append(f"push {reference}" + (f" as {auth}" if auth else ""))
         yield f"pushing {reference}"
-        yield Result("sha256:in-the-registry")
+        yield PushResult("sha256:in-the-registry")
 
     async def images(self, *, nameless: bool = False) -> list[StoredImage]:
         return []

@@ -44,7 +44,7 @@ from orchestrator.client.target import Endpoint
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.core.teams.sight import hides
 from orchestrator.docker_api.apis import LIMITS, api_of_node
-from orchestrator.docker_api.remote import LocalDaemon, Managers
+from orchestrator.docker_api.remote import LocalDaemon, RemoteManagers
 from orchestrator.docker_api.tls import TlsListener
 from tests.support.members import with_rights
 from tests.unit.orchestrator.api.support import CONTEXT, Api, web
@@ -240,7 +240,7 @@ async def running_world(directory: Path) -> AsyncIterator[World]:
             await server.start()
             stack.push_async_callback(server.stop, 0)
 
-        managers = Managers(lambda: [Endpoint("m1", str(directory / "manager"))])
+        managers = RemoteManagers(lambda: [Endpoint("m1", str(directory / "manager"))])
         node = LocalDaemon(Endpoint("swarmd", str(directory / "agent")))
         stack.push_async_callback(managers.caller.close)
         stack.push_async_callback(node.caller.close)

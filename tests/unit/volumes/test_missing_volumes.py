@@ -13,7 +13,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.volumes.store import SwarmHooks
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.objects.task_table import MAX_ERROR, Line, task_row
+from orchestrator.cli.objects.task_table import MAX_ERROR, TaskLine, task_row
 from orchestrator.core.store import Snapshot, Update
 from orchestrator.core.volumes.slots import why_missing
 from tests.unit.volumes.test_volumes import STANDALONE, Swarm, mounting, swarm
@@ -99,6 +99,6 @@ def test_service_ps_shows_a_long_way_out_whole() -> None:
     waiting.desired_state, waiting.status.state = types.TASK_STATE_RUNNING, types.TASK_STATE_PENDING
     waiting.status.cause = types.TASK_CAUSE_AWAITS_DATA
     waiting.status.message = why_missing(Snapshot(), waiting, spec, primary).message
-    row = task_row(Line(waiting, control.TaskNames(), history=False), True, 0.0)
+    row = task_row(TaskLine(waiting, control.TaskNames(), history=False), True, 0.0)
     assert len(waiting.status.message) > MAX_ERROR
     assert Cell(waiting.status.message, "red") in row

@@ -52,7 +52,9 @@ def step_specification(
 
 @dataclass
 class StepContainers:
-    """`state_dir` may hold a script for the OCI runtime. The AppArmor profile must already be loaded."""
+    """Runs the containers of RUN steps.
+
+    `state_dir` may hold a script for the OCI runtime. The AppArmor profile must already be loaded."""
 
     state_dir: Path
     cgroup_parent: str

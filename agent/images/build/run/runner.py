@@ -19,7 +19,7 @@ from agent.images.build.run.containers import StepContainers, in_memory
 from agent.images.build.run.mounts import RunMounts
 from agent.images.build.run.network import NAMESERVER, BuildNetworks
 from agent.images.build.run.settings import StepSettings
-from agent.images.build.snapshots import Workspace
+from agent.images.build.snapshots import BuildWorkspace
 from agent.images.interface import HOST_NETWORK
 from agent.network.dns.host_files import on_host
 from agent.network.dns.records import hosts_file
@@ -36,7 +36,7 @@ class Runner:
     def __init__(
         self,
         settings: StepSettings,
-        workspace: Workspace,
+        workspace: BuildWorkspace,
         mounts: RunMounts,
         *,
         containers: StepContainers,

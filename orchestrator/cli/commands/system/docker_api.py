@@ -20,7 +20,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import new_session
 from orchestrator.client.target import Endpoint, Target
 from orchestrator.docker_api.apis import LIMITS, api_of_swarm
-from orchestrator.docker_api.remote import Managers
+from orchestrator.docker_api.remote import RemoteManagers
 
 SOCKET = "/run/swarm-docker.sock"
 
@@ -44,7 +44,7 @@ def docker_api(
 
 async def _serve(managers: Callable[[], Sequence[Endpoint]], socket: Path) -> None:
     wake_on_signals()
-    server = HttpServer(api_of_swarm(Managers(managers)).answer, LIMITS)
+    server = HttpServer(api_of_swarm(RemoteManagers(managers)).answer, LIMITS)
     try:
         await server.start_unix(socket)
     except OSError as error:

@@ -35,13 +35,13 @@ def watch(
             "watch needs a terminal; for scripts there are `swarmctl events --follow` and `service ls`"
         )
     from orchestrator.cli.watching.app import WatchApp
-    from orchestrator.cli.watching.source import Swarm
+    from orchestrator.cli.watching.source import SwarmReader
 
     gc.enable()  # this command runs long
     target: Target = context.find_root().obj
     use_for_children(target)
     WatchApp(
-        Swarm(Session(target.find(), failover_timeout=MANAGER_TIMEOUT)),
+        SwarmReader(Session(target.find(), failover_timeout=MANAGER_TIMEOUT)),
         lambda *words: [*_PROGRAM, *words],
         run_shell,
         interval=interval,

@@ -30,11 +30,11 @@ from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.leader.fitness import Fitness
 from orchestrator.core.dispatcher.leader.leases import LeaseGranter, Reply
 from orchestrator.core.dispatcher.leader.nodes import Cloned, Down, Judged, NodeIntent, NodeIntents, Ready, Refused
-from orchestrator.core.dispatcher.leader.registry import Claim, SessionRegistry
+from orchestrator.core.dispatcher.leader.registry import SessionClaim, SessionRegistry
 from orchestrator.core.dispatcher.leader.slow_nodes import SlowNodes
 from orchestrator.core.dispatcher.leader.watermark import AcknowledgementTable
 from orchestrator.core.dispatcher.liveness import LEADER_BEAT, TICK, Liveness
-from orchestrator.core.dispatcher.sessions.session import Session
+from orchestrator.core.dispatcher.sessions.session import AgentSession
 from orchestrator.core.dispatcher.sessions.settings import is_sparse
 from orchestrator.core.dispatcher.sessions.statuses import StatusBatch, status_changes
 from orchestrator.core.store import Change, Transactions
@@ -119,24 +119,24 @@ class LeaderSide:
 
     # ------------------------------------------------------------------------------------------ this manager's sessions
 
-    def session_started(self, session: Session, *, resumed: bool) -> None:
+    def session_started(self, session: AgentSession, *, resumed: bool) -> None:
         self.register_session(session.node_id, session.session_id, session.hello, via="", resumed=resumed)
         if session.leaving:
             self.leaving(session)
 
-    def session_ended(self, session: Session) -> None:
+    def session_ended(self, session: AgentSession) -> None:
         self.unregister_session(session.node_id, session.session_id)
 
-    def leaving(self, session: Session) -> None:
+    def leaving(self, session: AgentSession) -> None:
         self.node_left(session.node_id, session.session_id)
 
-    def description_changed(self, session: Session) -> None:
+    def description_changed(self, session: AgentSession) -> None:
         self.update_description(session.node_id, session.session_id, session.hello.description)
 
     def alive(self, node_id: str) -> None:
         self.heard(node_id)
 
-    def lease_requested(self, session: Session, request: int) -> None:
+    def lease_requested(self, session: AgentSession, request: int) -> None:
         reply = partial(self._hub.grant, session.session_id)
         self.request_lease(session.node_id, session.session_id, request, reply)
 
@@ -162,7 +162,7 @@ class LeaderSide:
         self, node_id: str, session_id: str, hello: dispatcher.SessionHello, *, via: str, resumed: bool
     ) -> None:
         """Accepts or ends a node's session that began at the manager `via`. An empty `via` means this manager."""
-        claim = Claim(node_id, session_id, hello.boot_id, hello.boot_counter, via, resumed)
+        claim = SessionClaim(node_id, session_id, hello.boot_id, hello.boot_counter, via, resumed)
         if is_too_old(hello.description):  # a follower of the previous release has admitted it
             why = agent_refusal(f"node {self._hub.snapshot.nodes.name_of(node_id)}")
             self._end(claim, dispatcher.SessionEnd(message=str(why)))
@@ -273,7 +273,7 @@ class LeaderSide:
         self._intents.put(node_id, intent)
         self._intents_waiting.set()
 
-    def _end(self, loser: Claim, end: dispatcher.SessionEnd) -> None:
+    def _end(self, loser: SessionClaim, end: dispatcher.SessionEnd) -> None:
         if loser.via == "":
             self._hub.end_session(loser.session_id, end)
         elif loser.via in self._relays:

@@ -18,7 +18,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 
 
 @dataclass(frozen=True)
-class Claim:
+class SessionClaim:
     """A node's session, as the manager `via` announced it. An empty `via` means the leader itself.
 
     `session_id` starts with the time at which the session began, so that old sessions can be ordered.
@@ -40,14 +40,14 @@ class ClaimVerdict:
     """
 
     accepted: bool
-    loser: Claim | None = None
+    loser: SessionClaim | None = None
     reason: dispatcher.SessionEndReason.ValueType = dispatcher.SESSION_END_REASON_UNSPECIFIED
     message: str = ""
 
 
 @dataclass
 class _History:
-    holder: Claim | None = None
+    holder: SessionClaim | None = None
     counter: int = -1
     boots: set[str] = field(default_factory=set)  # boot ids that lost the session to another one with the same counter
 
@@ -56,11 +56,11 @@ class _History:
 class SessionRegistry:
     _nodes: dict[str, _History] = field(default_factory=dict)
 
-    def holder(self, node_id: str) -> Claim | None:
+    def holder(self, node_id: str) -> SessionClaim | None:
         history = self._nodes.get(node_id)
         return history.holder if history is not None else None
 
-    def claim(self, claim: Claim) -> ClaimVerdict:
+    def claim(self, claim: SessionClaim) -> ClaimVerdict:
         """Decides about a session that began or was announced again."""
         history = self._nodes.setdefault(claim.node_id, _History())
         holder = history.holder
@@ -74,7 +74,7 @@ class SessionRegistry:
         return verdict
 
     @staticmethod
-    def _decide(history: _History, holder: Claim | None, claim: Claim) -> ClaimVerdict:
+    def _decide(history: _History, holder: SessionClaim | None, claim: SessionClaim) -> ClaimVerdict:
         if holder is None or holder.session_id == claim.session_id:
             return ClaimVerdict(True)
         same_boot = claim.boot_id == holder.boot_id
@@ -100,7 +100,7 @@ class SessionRegistry:
         history.holder = None
         return True
 
-    def end_via(self, manager_id: str) -> list[Claim]:
+    def end_via(self, manager_id: str) -> list[SessionClaim]:
         """Deactivates the sessions of a manager whose connection broke, and returns them."""
         ended = [h.holder for h in self._nodes.values() if h.holder is not None and h.holder.via == manager_id]
         for claim in ended:
@@ -115,7 +115,7 @@ class SessionRegistry:
         self._nodes.pop(node_id, None)
 
 
-def _superseded(accepted: bool, loser: Claim, same_boot: bool) -> ClaimVerdict:
+def _superseded(accepted: bool, loser: SessionClaim, same_boot: bool) -> ClaimVerdict:
     if same_boot:  # not a conflict: the agent changed managers, and may reconnect at once
         return ClaimVerdict(accepted, loser, message=f"the agent of node {loser.node_id} opened another session")
     return ClaimVerdict(

@@ -16,7 +16,7 @@ from swarm.concurrency.pulse import Pulse
 from swarm.rpc.limits import RateLimit
 from swarm.v1.dispatcher_pb2 import AgentRead, NodeReads, ReadResult
 
-from orchestrator.core.dispatcher.sessions.session import Session
+from orchestrator.core.dispatcher.sessions.session import AgentSession
 
 WINDOW = 100  # reads of one command without a response; more would delay the manager's other work
 WINDOW_TIMEOUT = 0.2  # seconds after which further reads are sent anyway
@@ -29,7 +29,7 @@ class _Round:
     """The reads of one command. They are known by the ids that the agents got."""
 
     found: Callable[[ReadResult], None]
-    open: dict[int, tuple[Session, int]] = field(default_factory=dict)  # with the id that the caller chose
+    open: dict[int, tuple[AgentSession, int]] = field(default_factory=dict)  # with the id that the caller chose
     silent: set[int] = field(default_factory=set)
     changed: Pulse = field(default_factory=Pulse)
 
@@ -55,7 +55,7 @@ class LocalReads:
 
     `session_of` returns the session of a node, if this manager has it."""
 
-    def __init__(self, session_of: Callable[[str], Session | None], clock: Clock) -> None:
+    def __init__(self, session_of: Callable[[str], AgentSession | None], clock: Clock) -> None:
         self._session_of = session_of
         self._clock = clock
         self._ids = itertools.count(1)

@@ -34,7 +34,7 @@ from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayStub
 from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.liveness import LEADER_BEAT, RELAY_BEAT, relay_interval
-from orchestrator.core.dispatcher.sessions.session import Session
+from orchestrator.core.dispatcher.sessions.session import AgentSession
 from orchestrator.core.dispatcher.sessions.statuses import StatusBatch
 
 log = logging.getLogger(__name__)
@@ -70,11 +70,11 @@ class RelayClient:
 
     # ----------------------------------------------------------------------------------------------------- the sessions
 
-    def session_started(self, session: Session, *, resumed: bool) -> None:
+    def session_started(self, session: AgentSession, *, resumed: bool) -> None:
         if not resumed:  # `_relay` announces the earlier sessions
             self._send(self._session_message(session, resumed=False))
 
-    def session_ended(self, session: Session) -> None:
+    def session_ended(self, session: AgentSession) -> None:
         self._heard.discard(session.node_id)
         relayed = dispatcher.RelaySession(node_id=session.node_id, session_id=session.session_id, ended=True)
         self._send(dispatcher.RelayUp(session=relayed))
@@ -83,10 +83,10 @@ class RelayClient:
         refusal = dispatcher.RelayRefusal(node_id=node_id, version=version, feature_level=feature_level)
         self._send(dispatcher.RelayUp(refusal=refusal))
 
-    def leaving(self, session: Session) -> None:
+    def leaving(self, session: AgentSession) -> None:
         self._send(self._session_message(session, resumed=True))
 
-    def description_changed(self, session: Session) -> None:
+    def description_changed(self, session: AgentSession) -> None:
         relayed = dispatcher.RelayDescription(
             node_id=session.node_id, session_id=session.session_id, description=session.hello.description
         )
@@ -95,7 +95,7 @@ class RelayClient:
     def alive(self, node_id: str) -> None:
         self._heard.add(node_id)
 
-    def lease_requested(self, session: Session, request: int) -> None:
+    def lease_requested(self, session: AgentSession, request: int) -> None:
         relayed = dispatcher.RelayLeaseRequest(node_id=session.node_id, session_id=session.session_id, request=request)
         self._send(dispatcher.RelayUp(lease_request=relayed))
 
@@ -118,7 +118,7 @@ class RelayClient:
         self._queue.put_nowait(message)
 
     @staticmethod
-    def _session_message(session: Session, *, resumed: bool) -> dispatcher.RelayUp:
+    def _session_message(session: AgentSession, *, resumed: bool) -> dispatcher.RelayUp:
         return dispatcher.RelayUp(
             session=dispatcher.RelaySession(
                 node_id=session.node_id,

@@ -25,7 +25,7 @@ def wanted_of(interest: dispatcher.Interest) -> set[str]:
 
 
 @dataclass
-class Session:
+class AgentSession:
     """One agent's stream, for as long as it is open."""
 
     node_id: str

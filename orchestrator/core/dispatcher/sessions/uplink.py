@@ -10,7 +10,7 @@ from swarm.concurrency.cancellation import cancel_and_wait
 
 from orchestrator.core.consensus import Leadership
 from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
-from orchestrator.core.dispatcher.sessions.session import Session
+from orchestrator.core.dispatcher.sessions.session import AgentSession
 
 RETRY = 0.5  # seconds to wait after an uplink failed
 
@@ -21,23 +21,23 @@ class Uplink(Protocol):
     async def run(self) -> None:
         """Passes on the reports until it is cancelled."""
 
-    def session_started(self, session: Session, *, resumed: bool) -> None:
+    def session_started(self, session: AgentSession, *, resumed: bool) -> None:
         """A session began. `resumed` is set if it began before this uplink existed."""
 
-    def session_ended(self, session: Session) -> None: ...
+    def session_ended(self, session: AgentSession) -> None: ...
 
     def refused(self, node_id: str, version: str, feature_level: int) -> None:
         """The node got no session, because its version is too old."""
 
-    def leaving(self, session: Session) -> None:
+    def leaving(self, session: AgentSession) -> None:
         """The node announced in this session that it leaves the swarm."""
 
-    def description_changed(self, session: Session) -> None:
+    def description_changed(self, session: AgentSession) -> None:
         """The node's description changed during the session."""
 
     def alive(self, node_id: str) -> None: ...
 
-    def lease_requested(self, session: Session, request: int) -> None:
+    def lease_requested(self, session: AgentSession, request: int) -> None:
         """The node asks for the leases of its volumes and singletons."""
 
     def programmed(self, node_id: str, index: int) -> None:

@@ -39,7 +39,7 @@ from orchestrator.features.delivery.releases.history import ReleaseHistory
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.stacks.isolation import isolated, own_name
 from orchestrator.stacks.model import Stack
-from orchestrator.stacks.states import has_run, has_served
+from orchestrator.stacks.states import has_ever_served, has_served
 
 Stage: TypeAlias = Rehearsal.Stage.ValueType
 
@@ -65,7 +65,7 @@ def is_proof(state: Rehearsal) -> bool:
 def following(snapshot: Snapshot, rehearsal: Release) -> Stage | None:
     state, order = rehearsal.rehearsal, list(TITLES)
     first = _release(snapshot, state.copy, state.first or 1)
-    has_worked = has_run(first) and has_served(previous_release(snapshot, rehearsal))
+    has_worked = has_ever_served(first) and has_served(previous_release(snapshot, rehearsal))
     for stage in order[order.index(state.stage) + 1 :]:
         if is_proof(state) and stage not in (Rehearsal.STAGE_PREVIOUS, Rehearsal.STAGE_CHECK):
             continue

@@ -38,7 +38,7 @@ from orchestrator.features.delivery.releases.outcomes import serves
 from orchestrator.features.delivery.releases.scope import changed_by, keep_objects, named_by, taken_from, with_user
 from orchestrator.stacks.messages import as_contents
 from orchestrator.stacks.model import Stack
-from orchestrator.stacks.states import has_failed, has_outcome, has_run, has_served, is_finished
+from orchestrator.stacks.states import has_ever_served, has_failed, has_outcome, has_served, is_finished
 
 KEPT_RELEASES = 10  # the newest of each stack
 KEPT_SERVED = 3  # deployments that served, however many have failed since
@@ -68,7 +68,7 @@ class ReleaseHistory:
 
     @property
     def ran(self) -> list[Release]:
-        return list(filter(has_run, self.releases))
+        return list(filter(has_ever_served, self.releases))
 
     @property
     def unfinished(self) -> list[Release]:

@@ -19,14 +19,14 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of, merge_cha
 from orchestrator.features.delivery.releases.contents import service_named
 from orchestrator.stacks.hooks import order_hooks
 from orchestrator.stacks.model import Stack
-from orchestrator.stacks.states import has_run
+from orchestrator.stacks.states import has_ever_served
 
 
 def event_of(snapshot: Snapshot, stack: str, releases: Iterable[Release]) -> str:
     """What the next release of a stack is for Helm. A clone begins with the data of an installation."""
     if stack_named(snapshot, stack).HasField("copy"):
         return "upgrade"
-    is_installed = any(has_run(each) or each.state == RELEASE_STATE_PAUSED for each in releases)
+    is_installed = any(has_ever_served(each) or each.state == RELEASE_STATE_PAUSED for each in releases)
     return "upgrade" if is_installed else "install"
 
 

@@ -31,7 +31,7 @@ from orchestrator.features.delivery.requests.ledger import Ledger
 from orchestrator.features.delivery.requests.pushes import note_rollback
 from orchestrator.features.delivery.requests.states import record_of, with_shared_outcome
 from orchestrator.stacks.model import Stack
-from orchestrator.stacks.states import has_failed, has_outcome, has_run, has_served
+from orchestrator.stacks.states import has_ever_served, has_failed, has_outcome, has_served
 
 SCRIPT_DELAY = 30.0  # seconds in which a script runs its rollback; a release that began meanwhile is not its target
 _AUTOMATIC = stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
@@ -118,7 +118,7 @@ def _is_last_deployer(ledger: Ledger, history: ReleaseHistory, user: str) -> boo
 def _is_own_unserved(ledger: Ledger, history: ReleaseHistory, user: str) -> bool:
     """Whether the last release is the user's last deployment, and has failed or has no outcome yet."""
     last = history.last
-    is_unserved = not has_outcome(last) or (last.state == stacks.RELEASE_STATE_FAILED and not has_run(last))
+    is_unserved = not has_outcome(last) or (last.state == stacks.RELEASE_STATE_FAILED and not has_ever_served(last))
     return is_unserved and _is_last_deployer(ledger, history, user)
 
 
@@ -199,7 +199,7 @@ def _previous(history: ReleaseHistory, now: float, *, undoes_last: bool) -> Rele
     running = captured(history.snapshot, history.name).services
     if has_served(current) and not history.unfinished and not _has_tasks_of(current, running):
         return current  # a manual update has not served, so no release has adopted it
-    if has_run(current):
+    if has_ever_served(current):
         # Scaling or restarting a release does not make it another one.
         while (
             served

@@ -20,7 +20,7 @@ from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import ignored_nodes
-from orchestrator.core.volumes.homes import Copy, copies_of, is_lost, report_of
+from orchestrator.core.volumes.homes import CompleteCopy, copies_of, is_lost, report_of
 from orchestrator.features.findings.finding import NOTE, STEP, WARNING, finding
 
 MENTIONED_FOR = 86400.0  # seconds for which a repaired difference is mentioned
@@ -105,7 +105,7 @@ def _to_check_kept(snapshot: Snapshot, name: str, result: _Result) -> str:
     )
 
 
-def _unreadable(snapshot: Snapshot, volume: Volume, copies: Sequence[Copy]) -> Iterator[Finding]:
+def _unreadable(snapshot: Snapshot, volume: Volume, copies: Sequence[CompleteCopy]) -> Iterator[Finding]:
     if copy := next((each for each in copies if each.held.comparison.unreadable), None):
         name, primary = volume.spec.name, reference(snapshot, snapshot.nodes[volume.home.node_id])
         read = swarmctl("volume backup --at latest --node {} {} > FILE", reference(snapshot, copy.node), name)
@@ -114,7 +114,7 @@ def _unreadable(snapshot: Snapshot, volume: Volume, copies: Sequence[Copy]) -> I
         yield finding("volume", name, "file-unreadable", problem, advice)
 
 
-def _overdue(snapshot: Snapshot, volume: Volume, copies: Sequence[Copy], now: float) -> Iterator[Finding]:
+def _overdue(snapshot: Snapshot, volume: Volume, copies: Sequence[CompleteCopy], now: float) -> Iterator[Finding]:
     primary = snapshot.nodes[volume.home.node_id]
     if volume.home.conflict or report_of(primary, volume).problem:
         return  # other findings say why
@@ -129,7 +129,7 @@ def _overdue(snapshot: Snapshot, volume: Volume, copies: Sequence[Copy], now: fl
         )
 
 
-def _since_when(copy: Copy) -> str:
+def _since_when(copy: CompleteCopy) -> str:
     finished, began = seconds_of(copy.held.comparison.finished_at), seconds_of(copy.held.comparison.began_at)
     if finished:
         return f"its copy on {node_name(copy.node)} since {show_time(finished, '')}"

@@ -28,7 +28,7 @@ from orchestrator.core.volumes.contents import candidates, conflict_on, nodes_wi
 from orchestrator.core.volumes.copies import awaited_until, can_receive
 from orchestrator.core.volumes.failover import successor_copy
 from orchestrator.core.volumes.homes import (
-    Copy,
+    CompleteCopy,
     copies_of,
     default_copy,
     is_gone,
@@ -127,7 +127,7 @@ def has_conflict(snapshot: Snapshot, volume: types.Volume) -> bool:
     return found is not None and found.kind == _CONFLICT
 
 
-def copy_that_takes_over(snapshot: Snapshot, volume: types.Volume) -> Copy | None:
+def copy_that_takes_over(snapshot: Snapshot, volume: types.Volume) -> CompleteCopy | None:
     """The copy to which a lost volume will fail over by itself, or None."""
     primary = snapshot.nodes.get(volume.home.node_id)
     fails_over = volume.spec.copies.HasField("failover") and (primary is None or report_of(primary, volume).leased)
@@ -394,5 +394,5 @@ def _problem(snapshot: Snapshot, volume: types.Volume) -> str:
     return next((each.problem for each in held if each.name == volume.spec.name), "")
 
 
-def _time(copy: Copy) -> str:
+def _time(copy: CompleteCopy) -> str:
     return show_time(seconds_of(copy.held.contents_at), "")

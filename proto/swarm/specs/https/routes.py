@@ -424,7 +424,9 @@ class Routes(Many):
         )
 
     def _written(self, texts: Sequence[str], where: str, before: RouteTable, context: SettingContext) -> list[Route]:
-        for text in texts:  # only here, so that a stored route with a refused name can still be read and removed
+        for (
+            text
+        ) in texts:  # only here, so that a stored route that is named like an option can still be read and removed
             if text.strip().lower().replace("_", "-") in _OPTIONS:
                 raise InvalidArgument(f"{where} {text!r}: this is an option, and {_NO_DOMAIN}")
         routes = [

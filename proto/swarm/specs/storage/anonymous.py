@@ -20,7 +20,7 @@ _OF_IMAGE = "image"  # in place of a task, if the image ships files at the path
 _NAME = re.compile(r".+\.(\d{1,20})\.anonymous-([0-9a-z]+)-[0-9a-f]{6}-([0-9a-z]+)(\.before-[0-9T-]+)?")
 
 
-class Owner(NamedTuple):
+class AnonymousOwner(NamedTuple):
     service_id: str
     slot: int  # 0 in a global service
     has_image_files: bool  # then no task continues with it
@@ -41,17 +41,17 @@ def set_aside_name(task: Task, target: str, at: float) -> str:
     return superseded_volume(f"{_stem(task, target)}-{_OF_IMAGE}", at)
 
 
-def owner_of_anonymous(name: str) -> Owner | None:
+def owner_of_anonymous(name: str) -> AnonymousOwner | None:
     """The service and the slot that a volume's name points to.
 
     None unless the name is one of this module, or of its superseded contents."""
     found = _NAME.fullmatch(name) if ".anonymous-" in name and is_volume_name(name) else None
-    return Owner(found[2], int(found[1]), found[3] == _OF_IMAGE) if found else None
+    return AnonymousOwner(found[2], int(found[1]), found[3] == _OF_IMAGE) if found else None
 
 
 def belongs_to(task: Task, name: str) -> bool:
     """Whether tasks of this slot may continue with the volume."""
-    return owner_of_anonymous(name) == Owner(task.service_id, task.slot, has_image_files=False)
+    return owner_of_anonymous(name) == AnonymousOwner(task.service_id, task.slot, has_image_files=False)
 
 
 def was_anonymous_at(name: str, target: str) -> bool:

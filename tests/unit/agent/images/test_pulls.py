@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 import pytest
 from swarm.basics.errors import NotFound, SwarmError, Unavailable
 
-from agent.images.pulls import LINGER, OnStall, Pulls, Step, address_of, unreachable, uses_proxy_or_mirror, watched
+from agent.images.pulls import LINGER, OnStall, Pulls, PullStep, address_of, unreachable, uses_proxy_or_mirror, watched
 from agent.images.reference import parse
 from tests.support.waiting import idle
 
@@ -50,7 +50,7 @@ class Registry:
         return self.reason
 
 
-async def steps(output: AsyncIterator[Step], buildah: Buildah, *, until: str = "") -> list[str]:
+async def steps(output: AsyncIterator[PullStep], buildah: Buildah, *, until: str = "") -> list[str]:
     """What is heard, lines and `!problem`; silence ends when `until` was heard."""
     heard = []
     async for step in output:

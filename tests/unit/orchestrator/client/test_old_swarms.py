@@ -13,7 +13,7 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, Cluster, Node
 
 from orchestrator.client.session import Session
 from orchestrator.client.target import THIS_HOST, Endpoint, Endpoints
-from orchestrator.docker_api.remote import Managers
+from orchestrator.docker_api.remote import RemoteManagers
 from tests.unit.orchestrator.cli.conftest import Result, Script, Served
 from tests.unit.orchestrator.client.test_caller import CREATED, at_level, create
 
@@ -50,7 +50,7 @@ async def test_dockers_api_refuses_writes_until_the_level_has_risen(serve: Calla
     levels = [at_level(9), at_level(OLDEST)]
     script = Script({"GetCluster": levels, "GetInfo": control.GetInfoResponse(), "CreateService": CREATED})
     endpoint = endpoint_of(serve(script))
-    managers = Managers(lambda: [endpoint])
+    managers = RemoteManagers(lambda: [endpoint])
     try:
         await managers.control.GetInfo(control.GetInfoRequest())
         with pytest.raises(FailedPrecondition, match="the swarm is at feature level 9"):

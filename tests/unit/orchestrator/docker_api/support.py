@@ -10,7 +10,7 @@ from swarm.http.messages import Document, MultiMap, Request, sent
 
 from orchestrator.client.target import Endpoint
 from orchestrator.docker_api.apis import api_of_swarm
-from orchestrator.docker_api.remote import Managers
+from orchestrator.docker_api.remote import RemoteManagers
 from orchestrator.docker_api.router import DockerApi, HttpRoutes
 from tests.unit.orchestrator.api.support import ServedApi
 
@@ -21,7 +21,7 @@ class SwarmClient:
     def __init__(self, served: ServedApi) -> None:
         self.served = served
         endpoint = Endpoint("m1", served.host.removeprefix("unix://"))
-        self.api = api_of_swarm(Managers(lambda: [endpoint]))
+        self.api = api_of_swarm(RemoteManagers(lambda: [endpoint]))
 
     async def ask(self, method: str, path: str, body: Any = None, headers: Any = None, **query: str) -> Answer:
         return await ask(self.api, method, path, body, headers, **query)
@@ -37,7 +37,7 @@ class Answer(NamedTuple):
 
 def api_with(routes: HttpRoutes, node: Any = None) -> DockerApi:
     """An API with a fake node, whose services are objects with asynchronous methods."""
-    return DockerApi([routes], Managers(lambda: []), node)
+    return DockerApi([routes], RemoteManagers(lambda: []), node)
 
 
 async def document(

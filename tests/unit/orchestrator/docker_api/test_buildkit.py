@@ -31,7 +31,7 @@ from swarm.v1.builds_pb2 import (
 from orchestrator.docker_api.apis import LIMITS
 from orchestrator.docker_api.buildkit import endpoints
 from orchestrator.docker_api.node import build
-from orchestrator.docker_api.remote import Managers
+from orchestrator.docker_api.remote import RemoteManagers
 from orchestrator.docker_api.router import DockerApi
 from tests.unit.orchestrator.docker_api.buildkit_client import Client, Files
 from tests.unit.orchestrator.docker_api.support import api_with, document
@@ -97,7 +97,7 @@ async def images(tmp_path: Path) -> AsyncIterator[Images]:
     """What the node got. Its API listens at `tmp_path / "api"`."""
     images = Images()
     node: Any = SimpleNamespace(images=images)
-    api = DockerApi([endpoints.routes, build.routes], Managers(lambda: []), node)
+    api = DockerApi([endpoints.routes, build.routes], RemoteManagers(lambda: []), node)
     server = HttpServer(api.answer, LIMITS)
     await server.start_unix(tmp_path / "api")
     yield images

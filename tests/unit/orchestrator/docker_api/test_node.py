@@ -21,7 +21,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.build_cache_pb2 import BuildCacheRecord, BuildCacheRecords
 
 from orchestrator.docker_api.apis import api_of_node
-from orchestrator.docker_api.remote import Managers, acting
+from orchestrator.docker_api.remote import RemoteManagers, acting
 from tests.unit.orchestrator.docker_api.support import Answer, ask, document
 
 IMAGE = node.ImageInfo(id="sha256:" + "e" * 64, names=["docker.io/library/alpine:latest"], created_at=timestamp(5))
@@ -151,7 +151,7 @@ def host() -> Any:
 
 @pytest.fixture
 def api(host: Any) -> Any:
-    return api_of_node(Managers(lambda: []), host)
+    return api_of_node(RemoteManagers(lambda: []), host)
 
 
 async def created(api: Any, name: str = "web", **body: Any) -> Answer:

@@ -13,7 +13,7 @@ from swarm.v1.containers_pb2 import CreateContainerRequest
 
 from orchestrator.client.aio import resumed
 from orchestrator.client.target import Endpoint
-from orchestrator.docker_api.remote import LocalDaemon, Managers, ManagersHere
+from orchestrator.docker_api.remote import LocalDaemon, ManagersHere, RemoteManagers
 from tests.unit.orchestrator.api.support import ServedApi, web
 
 
@@ -26,7 +26,7 @@ def served(tmp_path: Path) -> Iterator[ServedApi]:
 async def test_a_lost_manager_is_replaced_by_another_one(served: ServedApi, tmp_path: Path) -> None:
     dead = Endpoint("m1", str(tmp_path / "none"))
     alive = Endpoint("m2", served.host.removeprefix("unix://"))
-    managers = Managers(lambda: [dead, alive])
+    managers = RemoteManagers(lambda: [dead, alive])
     created = await managers.control.CreateService(control.CreateServiceRequest(spec=web()))
     assert [each.id for each in served.api.snapshot.services] == [created.service.id]
     assert managers.caller.endpoints() == [alive, dead]

@@ -28,7 +28,7 @@ from orchestrator.core.identity.certificates import revoke_certificates
 from orchestrator.core.identity.users.credentials import DAY, new_credential
 from orchestrator.core.store import Create, Update, copy_of, kinds
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.remote import LocalDaemon, Managers
+from orchestrator.docker_api.remote import LocalDaemon, RemoteManagers
 from orchestrator.docker_api.router import DockerApi, HttpRoutes, raw_stream
 from orchestrator.docker_api.tls import DEFAULT_TIMES, CheckTimes, TlsListener
 from tests.unit.orchestrator.api.support import ServedApi
@@ -114,7 +114,7 @@ async def serving(
 ) -> AsyncIterator[Served]:
     """`checker` replaces the managers for the checks of certificates."""
     endpoint = Endpoint("m1", managers.host.removeprefix("unix://"))
-    known = Managers(lambda: [endpoint])
+    known = RemoteManagers(lambda: [endpoint])
     listening = socket.create_server(("127.0.0.1", 0))
     served = Served(directory, listening.getsockname()[1])
     served.authority.root = managers.api.authority

@@ -6,12 +6,12 @@ import asyncio
 
 import pytest
 
-from agent.images.build.progress import TRANSFER_INTERVAL, Progress
+from agent.images.build.progress import TRANSFER_INTERVAL, BuildReporter
 
 
 @pytest.mark.virtual_time
 async def test_a_slow_transfer_shows_its_bytes_from_time_to_time() -> None:
-    progress = Progress()
+    progress = BuildReporter()
 
     async def transfer() -> None:
         with progress.step("load") as report:

@@ -2,12 +2,12 @@ from __future__ import annotations
 
 from itertools import count
 
-from agent.images.peers.progress import Progress
+from agent.images.peers.progress import FetchProgress
 
 
 def test_a_long_transfer_has_few_updates_and_a_last_one() -> None:
     lines: list[str] = []
-    progress = Progress(lines.append, count().__next__)  # a second for each step
+    progress = FetchProgress(lines.append, count().__next__)  # a second for each step
     progress.total, progress.transferred = 1000 << 20, 2048
     for _ in range(1000):
         progress.advance(1 << 20)

@@ -22,7 +22,7 @@ from swarm.v1.types_pb2 import LoginSpec
 from agent.images.messages import explain
 from agent.images.reference import parse
 from agent.images.registry.client import Registries, Timeouts
-from agent.images.registry.sources import Source
+from agent.images.registry.sources import PullSource
 
 BODY = b'{"schemaVersion": 2}'
 DIGEST = f"sha256:{hashlib.sha256(BODY).hexdigest()}"
@@ -104,7 +104,7 @@ async def ask(text: str, credentials: tuple[str, str] | None = None) -> str:
         return None if credentials is None else LoginSpec(username=credentials[0], password=credentials[1])
 
     async with asyncio.timeout(60):
-        return (await Registries().look_up([Source(parse(text))], find_login)).digest
+        return (await Registries().look_up([PullSource(parse(text))], find_login)).digest
 
 
 @pytest.mark.slow
@@ -144,7 +144,7 @@ async def test_a_failure_of_the_referrers_api_does_not_mean_unsigned(
         return None
 
     with contextlib.nullcontext() if is_absent else pytest.raises(Unavailable):
-        sources = [Source(parse(f"{registry}/status/{status}@{DIGEST}"))]
+        sources = [PullSource(parse(f"{registry}/status/{status}@{DIGEST}"))]
         assert await Registries().signatures(sources, no_login) == (DIGEST, [])
 
 
@@ -215,7 +215,7 @@ async def test_an_endless_response_is_abandoned_at_the_deadline() -> None:
                 await asyncio.sleep(0.01)
 
     async with await asyncio.start_server(drip, "127.0.0.1", 0) as server, asyncio.timeout(20):
-        source = Source(parse(f"127.0.0.1:{server.sockets[0].getsockname()[1]}/web:1"))
+        source = PullSource(parse(f"127.0.0.1:{server.sockets[0].getsockname()[1]}/web:1"))
         with pytest.raises(Unavailable, match=r"did not answer within 0\.3 s"):
             await Registries(Timeouts(digest=0.3)).look_up([source], AsyncMock(return_value=None))
         await asyncio.gather(*drips)  # each returns when the client has closed its connection

@@ -22,7 +22,7 @@ from swarm.v1.types_pb2 import LoginSpec
 from agent.images.reference import parse
 from agent.images.registry import links
 from agent.images.registry.client import Found, Registries, Timeouts
-from agent.images.registry.sources import Source
+from agent.images.registry.sources import PullSource
 from agent.images.store import BuildahImages
 
 INDEX = {"manifests": [{"platform": {"os": "linux", "architecture": each}} for each in ("amd64", "arm64")]}
@@ -121,7 +121,7 @@ async def look_up(
 
     async with asyncio.timeout(60):
         return await (registries or Registries(GENEROUS)).look_up(
-            [Source(parse(image)) for image in images], find_login
+            [PullSource(parse(image)) for image in images], find_login
         )
 
 
@@ -157,7 +157,7 @@ async def test_lookups_in_a_row_share_a_connection_but_no_answer_and_no_login(mo
 @pytest.mark.parametrize("is_in_use", [False, True])
 async def test_a_link_ends_after_its_lifetime(monkeypatch: pytest.MonkeyPatch, is_in_use: bool) -> None:
     monkeypatch.setattr(links, "LIFETIME", 0)
-    kept, source = links.Links(), Source(parse("registry.test/web:1"))
+    kept, source = links.Links(), PullSource(parse("registry.test/web:1"))
     async with kept.to(source, None) as first:
         monkeypatch.setattr(first.connections, "aclose", closed := AsyncMock())
     async with AsyncExitStack() as stack:

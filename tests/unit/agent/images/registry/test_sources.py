@@ -73,7 +73,7 @@ def test_sources(image: str, expected: list[str]) -> None:
 
 def test_later_files_override_earlier_ones() -> None:
     found = sources.sources_of(parse("web:1"), [HUB, '[[registry]]\nlocation = "docker.io"\ninsecure = true'])
-    assert found == [sources.Source(parse("web:1"), insecure=True)]
+    assert found == [sources.PullSource(parse("web:1"), insecure=True)]
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from swarm.basics.errors import InUse
 
-from agent.images.storage.layers import KEPT, Layers, Record
+from agent.images.storage.layers import KEPT, ImageRecord, Layers
 from agent.images.storage.pruning import PruneLock, nameless, replaceable, unneeded
 from agent.images.storage.usage import disk_usage
 from tests.support.effort import at_most_lines
@@ -16,8 +16,8 @@ from tests.support.effort import at_most_lines
 pytestmark = pytest.mark.virtual_time
 
 
-def record(image_id: str, *names: str, layer: str = "") -> Record:
-    return Record(image_id, "", frozenset(), names, layer or f"of {image_id}", 0.0)
+def record(image_id: str, *names: str, layer: str = "") -> ImageRecord:
+    return ImageRecord(image_id, "", frozenset(), names, layer or f"of {image_id}", 0.0)
 
 
 TAGGED = record("tagged", "r:5000/web:2", "r:5000/web@sha256:2")
@@ -37,7 +37,7 @@ ALL = [TAGGED, OLD, BARE, REMOVED]
         ({"tagged", "old", "bare", "removed"}, True, []),
     ],
 )
-def test_what_a_container_stands_on_is_never_chosen(used: set[str], every: bool, chosen: list[Record]) -> None:
+def test_what_a_container_stands_on_is_never_chosen(used: set[str], every: bool, chosen: list[ImageRecord]) -> None:
     assert unneeded(ALL, used, {}, every=every) == chosen
 
 
@@ -105,7 +105,7 @@ def test_the_tags_of_deployments_do_not_keep_an_image_but_those_of_users_do(tmp_
         layers.mark_deployed(each.id, each.names[:1], by_deployment=True)
     layers.mark_deployed("built-again", ["shop:built-again"], by_deployment=False)
 
-    def chosen(until: float) -> list[Record]:
+    def chosen(until: float) -> list[ImageRecord]:
         return replaceable(records, {"held"}, {}, lambda _: 0.0, lambda one: layers.deployed_names(one, until))
 
     assert chosen(float("inf")) == records[:1]

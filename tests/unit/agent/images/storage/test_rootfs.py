@@ -15,11 +15,11 @@ from swarm.basics.errors import InternalError, ResourceExhausted, SwarmError
 from agent.host import mounting
 from agent.images.storage import rootfs
 from agent.images.storage.directory import Storage
-from agent.images.storage.layers import Layers, Record
+from agent.images.storage.layers import ImageRecord, Layers
 from agent.images.storage.rootfs import RootFilesystems, choose_driver
 from tests.support.nesting import nest
 
-RECORD = Record("ab" * 32, "", frozenset(), ("r/web:1",), "", 0.0)
+RECORD = ImageRecord("ab" * 32, "", frozenset(), ("r/web:1",), "", 0.0)
 
 
 @pytest.mark.slow

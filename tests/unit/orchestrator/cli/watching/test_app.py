@@ -15,7 +15,7 @@ from textual.widgets import DataTable, Input, Log, Static
 
 from orchestrator.cli.watching.app import WatchApp, natural
 from orchestrator.cli.watching.logs import LogScreen
-from orchestrator.cli.watching.source import Swarm
+from orchestrator.cli.watching.source import SwarmReader
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.core.store import Create
@@ -72,7 +72,7 @@ class Screen:
 async def watching(managers: ServedApi, command: Sequence[str] = ("true",)) -> AsyncIterator[Screen]:
     shells: list[Sequence[str]] = []
     session = Session(Target(host=managers.host).find(), failover_timeout=1.0)
-    app = HeadlessApp(Swarm(session), lambda *words: [*command, *words], shells.append, interval=0.2)
+    app = HeadlessApp(SwarmReader(session), lambda *words: [*command, *words], shells.append, interval=0.2)
     async with app.run_test(size=(80, 24)) as pilot:
         screen = Screen(pilot, shells)
         await screen.sees(lambda: screen.names() == ["db", "web"])

@@ -12,7 +12,7 @@ from swarm.basics.ids import container_id
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker_api.apis import api_of_node
-from orchestrator.docker_api.remote import Managers
+from orchestrator.docker_api.remote import RemoteManagers
 from orchestrator.docker_api.router import DockerApi
 from tests.unit.orchestrator.docker_api.support import ask
 
@@ -52,7 +52,7 @@ class Engine:
 
 def api_of(engine: Engine) -> DockerApi:
     node: Any = SimpleNamespace(containers=engine)
-    return api_of_node(Managers(lambda: []), node)
+    return api_of_node(RemoteManagers(lambda: []), node)
 
 
 async def test_a_task_has_the_same_id_of_64_digits_everywhere() -> None:

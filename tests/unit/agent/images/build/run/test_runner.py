@@ -13,7 +13,7 @@ from swarm.v1.builds_pb2 import BuildOptions
 
 from agent.images.build.run import runner
 from agent.images.build.run.settings import step_settings
-from agent.images.build.snapshots import Workspace
+from agent.images.build.snapshots import BuildWorkspace
 
 
 @pytest.mark.parametrize("limits", [None, {"cache": "shop"}])
@@ -22,7 +22,7 @@ async def test_only_the_steps_of_members_lack_raw_sockets(
 ) -> None:
     monkeypatch.setattr(runner, "in_memory", nullcontext)
     mounts, containers = Mock(prepare=AsyncMock(return_value=([], {}))), Mock(run=AsyncMock(return_value=0))
-    settings, workspace = step_settings(BuildOptions(limits=limits), None), Workspace(tmp_path / "work", None)
+    settings, workspace = step_settings(BuildOptions(limits=limits), None), BuildWorkspace(tmp_path / "work", None)
     steps = runner.Runner(
         settings, workspace, mounts, containers=containers, networks=Mock(), resources=AsyncExitStack()
     )

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
-from orchestrator.core.dispatcher.leader.registry import Claim, SessionRegistry
+from orchestrator.core.dispatcher.leader.registry import SessionClaim, SessionRegistry
 
 SUPERSEDED = dispatcher.SESSION_END_REASON_SUPERSEDED
 CLONED = dispatcher.SESSION_END_REASON_CLONED
 RECONNECTED = dispatcher.SESSION_END_REASON_UNSPECIFIED
 
 
-def claim(session_id: str, boot_id: str, counter: int, *, via: str = "", resumed: bool = False) -> Claim:
-    return Claim("n1", session_id, boot_id, counter, via, resumed)
+def claim(session_id: str, boot_id: str, counter: int, *, via: str = "", resumed: bool = False) -> SessionClaim:
+    return SessionClaim("n1", session_id, boot_id, counter, via, resumed)
 
 
 def test_the_newer_boot_wins_and_the_older_one_is_notified() -> None:
