@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
@@ -82,38 +83,64 @@ def choose_copies(snapshot: Snapshot, volume: Volume, now: float, known: Demands
     """The nodes that should hold copies of the volume. `now` is the wall-clock time."""
     wanted, primary = volume.spec.copies.count, volume.home.node_id
     present = [copy.node_id for copy in volume.copies if copy.node_id in snapshot.nodes and copy.node_id != primary]
-    returns_by = {node_id: awaited_until(snapshot.nodes[node_id]) for node_id in present}
-    good = [
-        node_id
-        for node_id in present
-        if snapshot.nodes[node_id].spec.availability != AVAILABILITY_DRAIN and returns_by[node_id] > now
-    ]
     copies = copies_of(snapshot, volume)
     complete = {copy.node.id for copy in copies if copy.held.generation == volume.home.generation}
-    good.sort(key=lambda node_id: node_id not in complete)  # if there are too many, those with a complete copy stay
-    known = known or Demands()
-    demands = known.on(snapshot, volume) if wanted else ()
-    unfit = [id_ for id_ in good if returns_by[id_] == float("inf") and not can_run(snapshot.nodes[id_], demands)]
-    followed = known.followed(snapshot, volume)
-    good.sort(key=lambda node_id: (node_id in unfit, node_id not in followed))
-    good = good[:wanted]
-    if good and (good[-1] in unfit or (followed and good[-1] not in followed)):
-        others = {node.id for node in rank(snapshot, volume, {primary, *present}, known) if can_run(node, demands)}
-        if others if good[-1] in unfit else others & followed:
-            good.pop()  # the tasks could not run with this copy, or not with the rest of their set
-    ranked = rank(snapshot, volume, {primary, *present}, known) if len(good) < wanted else []
-    while len(good) < wanted and ranked:
-        taken = {zone for node_id in (primary, *good) if (zone := zone_of(snapshot.nodes.get(node_id)))}
-        # The first of the best.
-        best = min(
-            ranked, key=lambda node: (not can_run(node, demands), node.id not in followed, zone_of(node) in taken)
-        )
-        ranked.remove(best)
-        good.append(best.id)
-    if len(complete.intersection(good)) < wanted:
-        good += [copy.node.id for copy in copies if copy.node.id in present and copy.node.id not in good]
-    waits = [at for at in returns_by.values() if now < at < float("inf")]
-    return Chosen(sorted(good), min(waits, default=None))
+    choice = _CopyChoice(snapshot, volume, present, known or Demands())
+    chosen = choice.completed(choice.kept(complete, now))
+    if len(complete.intersection(chosen)) < wanted:  # the old copies stay until the new ones are complete
+        chosen += [copy.node.id for copy in copies if copy.node.id in present and copy.node.id not in chosen]
+    returns = (awaited_until(snapshot.nodes[node_id]) for node_id in present)
+    return Chosen(sorted(chosen), min((at for at in returns if now < at < float("inf")), default=None))
+
+
+class _CopyChoice:
+    """Chooses among the nodes for the copies of one volume. `present` has the ids of those that were chosen last."""
+
+    def __init__(self, snapshot: Snapshot, volume: Volume, present: Sequence[str], known: Demands) -> None:
+        self._snapshot, self._volume, self._present, self._known = snapshot, volume, present, known
+        self._wanted = volume.spec.copies.count
+        self._demands = known.on(snapshot, volume) if self._wanted else ()
+        self._followed = known.followed(snapshot, volume)
+
+    def kept(self, complete: Collection[str], now: float) -> list[str]:
+        """The ids of the present nodes that keep their copies. If there are too many, those with a `complete` one stay."""
+        nodes = (self._snapshot.nodes[node_id] for node_id in self._present)
+        good = [node for node in nodes if node.spec.availability != AVAILABILITY_DRAIN and awaited_until(node) > now]
+        good.sort(key=lambda node: (self._is_unfit(node), node.id not in self._followed, node.id not in complete))
+        good = good[: self._wanted]
+        if good and self._has_better(good[-1]):
+            good.pop()
+        return [node.id for node in good]
+
+    def completed(self, kept: Sequence[str]) -> list[str]:
+        """The `kept` nodes, and the best new ones until the volume has enough copies."""
+        chosen = list(kept)
+        ranked = self._others() if len(chosen) < self._wanted else []
+        while len(chosen) < self._wanted and ranked:
+            holders = map(self._snapshot.nodes.get, (self._volume.home.node_id, *chosen))
+            taken = set(filter(None, map(zone_of, holders)))
+            best = min(ranked, key=partial(self._drawbacks, taken))  # the first of the best
+            ranked.remove(best)
+            chosen.append(best.id)
+        return chosen
+
+    def _drawbacks(self, taken_zones: Collection[str], node: Node) -> tuple[bool, ...]:
+        return not can_run(node, self._demands), node.id not in self._followed, zone_of(node) in taken_zones
+
+    def _is_unfit(self, node: Node) -> bool:
+        """Whether the node is up, but cannot run the volume's tasks."""
+        return awaited_until(node) == float("inf") and not can_run(node, self._demands)
+
+    def _has_better(self, node: Node) -> bool:
+        """Whether the tasks could not run with this node's copy, or not with the rest of their set, but with another's."""
+        if self._is_unfit(node):
+            return any(can_run(other, self._demands) for other in self._others())
+        if self._followed and node.id not in self._followed:
+            return any(other.id in self._followed and can_run(other, self._demands) for other in self._others())
+        return False
+
+    def _others(self) -> list[Node]:
+        return rank(self._snapshot, self._volume, {self._volume.home.node_id, *self._present}, self._known)
 
 
 def rank(snapshot: Snapshot, volume: Volume, without: Collection[str], known: Demands | None = None) -> list[Node]:
