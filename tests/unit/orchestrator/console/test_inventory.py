@@ -10,14 +10,14 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 from swarm.v1.teams_pb2 import TeamSpec
 
-from orchestrator.client.image_users import ImageUsers
+from orchestrator.client.image_users import ImageUsers, read_image_users
 from orchestrator.console.cache import Aged
 from orchestrator.console.health import Health
 from orchestrator.console.inventory import read_files, read_stacks
 from orchestrator.console.pages.inventory import files_page, images_page, stacks_page, volumes_page
 from orchestrator.console.rights import ADMIN
 from orchestrator.core.store import Create
-from tests.unit.orchestrator.api.support import ServedApi, web
+from tests.unit.orchestrator.api.support import DIGEST, ServedApi, web
 from tests.unit.orchestrator.console.test_pages import words_in
 
 
@@ -76,7 +76,7 @@ def test_an_image_in_use_is_not_unused() -> None:
 
     def shown(*items: system.DiskItem, runs: str = "") -> str:
         usage = [system.DiskUsage(node_name=f"w{at}", type="Images", items=[each]) for at, each in enumerate(items)]
-        users = ImageUsers([control.TaskNames(task="new.1", image=runs)] if runs else [])
+        users = ImageUsers([("new.1", runs)] if runs else [])
         return words_in(images_page(Aged(system.DiskUsageResponse(usage=usage), 0), users).regions()["images"].html())
 
     built = system.DiskItem(name="docker.io/library/app:latest", digests=["sha256:id", "sha256:manifest"])
@@ -85,3 +85,14 @@ def test_an_image_in_use_is_not_unused() -> None:
     assert shown(built, runs="app:latest@sha256:manifest").endswith("new.1")
     assert shown(built, runs="app").endswith("new.1")
     assert shown(built, runs="app:latest@sha256:older").endswith("unused")
+
+
+def test_tasks_use_the_digest_that_their_service_has_pinned(tmp_path: Path) -> None:
+    with ServedApi(tmp_path / "control.sock") as api:
+        service = api.call("CreateService", control.CreateServiceRequest(spec=web())).service
+        task = types.Task(id="t", service_id=service.id, service_name="web", revision_id=service.revision_id, slot=1)
+        task.desired_state = types.TASK_STATE_RUNNING
+        api.commit([Create(task)])
+        users = read_image_users(api.session.control(stale=True))
+    assert users.of(system.DiskItem(name="docker.io/library/nginx:<none>", digests=[DIGEST])) == {"web.1"}
+    assert not users.of(system.DiskItem(name="docker.io/library/nginx:1", digests=["sha256:newer"]))

@@ -14,7 +14,6 @@ import pytest
 from swarm.basics.errors import Unavailable
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
-from swarm.v1 import control_pb2 as control
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import ArchivedLog
@@ -142,7 +141,7 @@ def test_every_node_says_what_takes_its_space(run: Run) -> None:
 
 def test_an_image_that_only_other_nodes_run_is_in_use(run: Run, node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     node.host.images.rootfs.clear()
-    tasks = [control.TaskNames(task="shop.1", image="web:latest")]
+    tasks = [("shop.1", "web:latest")]
     monkeypatch.setattr(disk, "read_image_users", lambda _: ImageUsers(tasks))
     assert "in the swarm: shop.1" in run("system", "df", "-v", "w1")[1]
 
