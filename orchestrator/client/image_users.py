@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from swarm.specs.containers.task_parts import image_users
 from swarm.v1 import control_pb2 as control
@@ -20,33 +20,50 @@ if TYPE_CHECKING:
     from orchestrator.client.caller import Caller
 
 
+class Use(NamedTuple):
+    task: str
+    image: str
+    digest: str = ""
+
+
 class ImageUsers:
-    def __init__(self, uses: Iterable[tuple[str, str]] = ()) -> None:
-        """Each use is the name of a task, and the digest of its image or else the image's name."""
-        self._tasks: dict[str, set[str]] = defaultdict(set)
-        for task, image in uses:
-            self._tasks[_comparable(image)].add(task)
+    def __init__(self, uses: Iterable[Use] = ()) -> None:
+        self._tasks: dict[tuple[str, str], set[str]] = defaultdict(set)  # by the name and the digest of their image
+        for task, image, digest in uses:
+            self._tasks[_comparable(image), digest].add(task)
+        self._ids: dict[str, set[str]] = defaultdict(set)  # of images, by their digests
+
+    def learn(self, images: Iterable[DiskItem]) -> None:
+        """The node that built and pushed an image may not know its digest, but those that pulled it do."""
+        for image in images:
+            for digest in image.digests:
+                self._ids[digest].add(image.digests[0])
 
     def of(self, image: DiskItem) -> set[str]:
-        """The names of the tasks, on any node."""
-        return {task for key in (*image.digests, _comparable(image.name)) for task in self._tasks.get(key, ())}
+        """The names of the tasks, on any node. If no node has named a task's digest, the name of its image decides."""
+        own = _comparable(image.name)
+        return {
+            task
+            for (name, digest), tasks in self._tasks.items()
+            if (not self._ids[digest].isdisjoint(image.digests) if digest in self._ids else name == own)
+            for task in tasks
+        }
 
 
 def read_image_users(managers: Caller[ControlStub]) -> ImageUsers:
     """Tasks of other revisions than the current one count by the name of their image."""
     images = {
-        service.revision_id: [each.image_digest or each.image for each in image_users(service.spec.task)]
+        service.revision_id: [(each.image, each.image_digest) for each in image_users(service.spec.task)]
         for service in list_services(managers)
     }
     return ImageUsers(
-        (names.task, image)
+        Use(names.task, image, digest)
         for page in task_pages(managers, [control.Filter(key="desired-state", value="running")])
         for task, names in zip(page.tasks, page.names, strict=True)
         if task.status.state <= TASK_STATE_RUNNING
-        for image in images.get(task.revision_id, [names.image])
+        for image, digest in images.get(task.revision_id, [(names.image, "")])
     )
 
 
 def _comparable(image: str) -> str:
-    """A digest, or a name without its default parts."""
-    return image.rpartition("@")[2].removeprefix("docker.io/").removeprefix("library/").removesuffix(":latest")
+    return image.partition("@")[0].removeprefix("docker.io/").removeprefix("library/").removesuffix(":latest")

@@ -106,6 +106,7 @@ def images_page(found: Aged[system.DiskUsageResponse] | None, users: ImageUsers)
         for item in usage.items if usage.type == "Images" else ():
             id_ = item.digests[0] if item.digests else f"{item.name}-{item.created_at.ToNanoseconds()}"
             images[id_][usage.node_name] = item
+    users.learn(item for by_node in images.values() for item in by_node.values())
     types = list(dict.fromkeys(type_ for usages in nodes.values() for type_ in usages))
     rows = {id_: _image(images[id_], users) for id_ in sorted(images, key=lambda id_: (_name(images[id_]), id_))}
     space = {name: _space(name, nodes[name], types) for name in sorted(nodes)}

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from functools import cache
 from typing import Annotated
 
 import typer
@@ -50,15 +49,15 @@ def df(
     in_parts = (lambda stub: stub.StreamDiskUsage) if how.is_live else None
     missing: list[str] = []
 
-    def parts() -> Iterator[Iterable[system.DiskUsage]]:
+    def parts() -> Iterator[Sequence[system.DiskUsage]]:
         for part in answers(session(context).system(), lambda stub: stub.GetDiskUsage, in_parts, request, TIMEOUT):
             missing.extend(part.missing)
             yield part.usage
 
     if verbose:
-        users = cache(lambda: read_image_users(session(context).control(stale=True)))
+        users = read_image_users(session(context).control(stale=True))
         output.print_list_in_parts(
-            how, ITEM_COLUMNS, map(_items, parts()),
+            how, ITEM_COLUMNS, (_items(part, users) for part in parts()),
             row=lambda one: _item_row(one[0], one[1], users),
             identity=lambda one: one[1].name, document=lambda one: as_json(one[1]),
         )  # fmt: skip
@@ -79,18 +78,19 @@ def _row(usage: system.DiskUsage) -> list[str | Cell]:
     return [Cell(usage.node_name, "bold"), usage.type, *counts, reclaimable]
 
 
-def _items(usage: Iterable[system.DiskUsage]) -> Iterator[tuple[system.DiskUsage, system.DiskItem]]:
+def _items(usage: Sequence[system.DiskUsage], users: ImageUsers) -> Iterator[tuple[system.DiskUsage, system.DiskItem]]:
     """Each item with what it belongs to; the largest of each type first."""
+    users.learn(item for one in usage for item in one.items)
     for one in usage:
         for item in sorted(one.items, key=lambda item: (-item.size_bytes, item.name)):
             yield one, item
 
 
-def _item_row(usage: system.DiskUsage, item: system.DiskItem, users: Callable[[], ImageUsers]) -> list[str | Cell]:
+def _item_row(usage: system.DiskUsage, item: system.DiskItem, users: ImageUsers) -> list[str | Cell]:
     created = words.ago(output.since(item.created_at)) if item.created_at.seconds else ""
     name = Cell(item.name, short=words.short_image(item.name))
     used_by = ", ".join(item.tasks)
-    if usage.type == "Images" and not used_by and (others := users().of(item)):
+    if usage.type == "Images" and not used_by and (others := users.of(item)):
         used_by = f"in the swarm: {some_of(sorted(others))}"
     return [usage.node_name, usage.type, name, words.size(item.size_bytes), created, used_by]
 

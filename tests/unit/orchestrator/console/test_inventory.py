@@ -10,7 +10,7 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 from swarm.v1.teams_pb2 import TeamSpec
 
-from orchestrator.client.image_users import ImageUsers, read_image_users
+from orchestrator.client.image_users import ImageUsers, Use, read_image_users
 from orchestrator.console.cache import Aged
 from orchestrator.console.health import Health
 from orchestrator.console.inventory import read_files, read_stacks
@@ -76,7 +76,7 @@ def test_an_image_in_use_is_not_unused() -> None:
 
     def shown(*items: system.DiskItem, runs: str = "") -> str:
         usage = [system.DiskUsage(node_name=f"w{at}", type="Images", items=[each]) for at, each in enumerate(items)]
-        users = ImageUsers([("new.1", runs)] if runs else [])
+        users = ImageUsers([Use("new.1", runs, runs.partition("@")[2])] if runs else [])
         return words_in(images_page(Aged(system.DiskUsageResponse(usage=usage), 0), users).regions()["images"].html())
 
     built = system.DiskItem(name="docker.io/library/app:latest", digests=["sha256:id", "sha256:manifest"])
@@ -84,7 +84,8 @@ def test_an_image_in_use_is_not_unused() -> None:
     assert shown(built, pulled).endswith("Used by app:latest 0B w0, w1 app.1")
     assert shown(built, runs="app:latest@sha256:manifest").endswith("new.1")
     assert shown(built, runs="app").endswith("new.1")
-    assert shown(built, runs="app:latest@sha256:older").endswith("unused")
+    older = system.DiskItem(name="docker.io/library/app:<none>", digests=["sha256:older"])
+    assert shown(built, older, runs="app:latest@sha256:older").endswith("new.1 app:latest 0B w0 unused")
 
 
 def test_tasks_use_the_digest_that_their_service_has_pinned(tmp_path: Path) -> None:
@@ -94,5 +95,8 @@ def test_tasks_use_the_digest_that_their_service_has_pinned(tmp_path: Path) -> N
         task.desired_state = types.TASK_STATE_RUNNING
         api.commit([Create(task)])
         users = read_image_users(api.session.control(stale=True))
-    assert users.of(system.DiskItem(name="docker.io/library/nginx:<none>", digests=[DIGEST])) == {"web.1"}
-    assert not users.of(system.DiskItem(name="docker.io/library/nginx:1", digests=["sha256:newer"]))
+    pulled = system.DiskItem(name="nginx:<none>", digests=["sha256:id", DIGEST])
+    pushed, newer = (system.DiskItem(name="nginx:1", digests=[id_]) for id_ in ("sha256:id", "sha256:newer"))
+    assert users.of(pushed) == {"web.1"}, "no node knows the digest yet"
+    users.learn([pushed, pulled, newer])
+    assert [users.of(each) for each in (pulled, pushed, newer)] == [{"web.1"}, {"web.1"}, set()]

@@ -29,7 +29,7 @@ from orchestrator.api.nodes.diagnosis import GROUP, partners, tunnel_findings
 from orchestrator.cli import main
 from orchestrator.cli.commands.system import disk
 from orchestrator.cli.formatting import output
-from orchestrator.client.image_users import ImageUsers
+from orchestrator.client.image_users import ImageUsers, Use
 from orchestrator.core.store import Create
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.unit.orchestrator.api.support import ServedApi
@@ -141,7 +141,7 @@ def test_every_node_says_what_takes_its_space(run: Run) -> None:
 
 def test_an_image_that_only_other_nodes_run_is_in_use(run: Run, node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     node.host.images.rootfs.clear()
-    tasks = [("shop.1", "web:latest")]
+    tasks = [Use("shop.1", "web:latest")]
     monkeypatch.setattr(disk, "read_image_users", lambda _: ImageUsers(tasks))
     assert "in the swarm: shop.1" in run("system", "df", "-v", "w1")[1]
 
