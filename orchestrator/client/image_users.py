@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
+from swarm.specs.containers.task_parts import image_users
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import TASK_STATE_RUNNING
 
 from orchestrator.client.calls import task_pages
+from orchestrator.client.objects import list_services
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
@@ -18,23 +20,50 @@ if TYPE_CHECKING:
     from orchestrator.client.caller import Caller
 
 
+class Use(NamedTuple):
+    task: str
+    image: str
+    digest: str = ""
+
+
 class ImageUsers:
-    def __init__(self, tasks: Iterable[control.TaskNames] = ()) -> None:
-        self._tasks: dict[str, set[str]] = defaultdict(set)  # by the digest of their image, or by its name
-        for each in tasks:
-            name, _, digest = each.image.partition("@")
-            self._tasks[digest or _comparable(name)].add(each.task)
+    def __init__(self, uses: Iterable[Use] = ()) -> None:
+        self._tasks: dict[tuple[str, str], set[str]] = defaultdict(set)  # by the name and the digest of their image
+        for task, image, digest in uses:
+            self._tasks[_comparable(image), digest].add(task)
+        self._ids: dict[str, set[str]] = defaultdict(set)  # of images, by their digests
+
+    def learn(self, images: Iterable[DiskItem]) -> None:
+        """The node that built and pushed an image may not know its digest, but those that pulled it do."""
+        for image in images:
+            for digest in image.digests:
+                self._ids[digest].add(image.digests[0])
 
     def of(self, image: DiskItem) -> set[str]:
-        """The names of the tasks, on any node."""
-        return {task for key in (*image.digests, _comparable(image.name)) for task in self._tasks.get(key, ())}
+        """The names of the tasks, on any node. If no node has named a task's digest, the name of its image decides."""
+        own = _comparable(image.name)
+        return {
+            task
+            for (name, digest), tasks in self._tasks.items()
+            if (not self._ids[digest].isdisjoint(image.digests) if digest in self._ids else name == own)
+            for task in tasks
+        }
 
 
 def read_image_users(managers: Caller[ControlStub]) -> ImageUsers:
-    pages = task_pages(managers, [control.Filter(key="desired-state", value="running")])
-    pairs = (pair for page in pages for pair in zip(page.tasks, page.names, strict=True))
-    return ImageUsers(names for task, names in pairs if task.status.state <= TASK_STATE_RUNNING)
+    """Tasks of other revisions than the current one count by the name of their image."""
+    images = {
+        service.revision_id: [(each.image, each.image_digest) for each in image_users(service.spec.task)]
+        for service in list_services(managers)
+    }
+    return ImageUsers(
+        Use(names.task, image, digest)
+        for page in task_pages(managers, [control.Filter(key="desired-state", value="running")])
+        for task, names in zip(page.tasks, page.names, strict=True)
+        if task.status.state <= TASK_STATE_RUNNING
+        for image, digest in images.get(task.revision_id, [(names.image, "")])
+    )
 
 
-def _comparable(name: str) -> str:
-    return name.removeprefix("docker.io/").removeprefix("library/").removesuffix(":latest")
+def _comparable(image: str) -> str:
+    return image.partition("@")[0].removeprefix("docker.io/").removeprefix("library/").removesuffix(":latest")
