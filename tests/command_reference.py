@@ -1,4 +1,4 @@
-"""Writes commands.md, metrics.md, kubernetes-fields.md and the limits of promises.md in docs/reference from the code:
+"""Writes commands.md, kubernetes-fields.md, and the ends of metrics.md and promises.md in docs/reference from the code:
 
 .venv/bin/python -m tests.command_reference
 """
@@ -13,7 +13,6 @@ import typer
 from swarm.basics import names
 from swarm.images.limits import MAX_ARCHIVE_BYTES
 from swarm.monitoring import table
-from swarm.monitoring.exposition import Metric
 from swarm.rpc import bounds
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
 from swarm.specs import services
@@ -131,12 +130,12 @@ LIMITS = {
 
 
 def documents() -> dict[Path, str]:
-    pages = {"commands.md": _commands(), "metrics.md": _metrics()}
-    pages["kubernetes-fields.md"] = _kubernetes_fields()
+    pages = {"commands.md": _commands(), "kubernetes-fields.md": _kubernetes_fields()}
     texts = {DIRECTORY / name: "\n".join([GENERATED, *lines]) for name, lines in pages.items()}
-    promises = DIRECTORY / "promises.md"
-    written = promises.read_text().partition(GENERATED_BELOW)[0]
-    return texts | {promises: written + "\n".join([GENERATED_BELOW, *_limits()])}
+    for name, lines in {"metrics.md": _metrics(), "promises.md": _limits()}.items():
+        written = (DIRECTORY / name).read_text().partition(GENERATED_BELOW)[0]
+        texts[DIRECTORY / name] = written + "\n".join([GENERATED_BELOW, *lines])
+    return texts
 
 
 def _commands() -> Iterator[str]:
@@ -158,21 +157,19 @@ def _limits() -> Iterator[str]:
 
 
 def _metrics() -> Iterator[str]:
-    yield "# Metrics\n"
-    yield "[Monitoring](../guides/monitoring.md) says how to read them.\n"
     for section in table.SECTIONS:
         yield f"## {section.title}\n\n{section.text}\n"
-        yield "| metric | type | unit | labels | meaning |\n| --- | --- | --- | --- | --- |"
+        yield "| metric | type | labels | meaning |\n| --- | --- | --- | --- |"
         for metric in section.metrics:
             labels = " ".join(f"`{label}`" for label in metric.labels)
-            yield f"| `{metric.name}` | {metric.kind} | {_unit(metric)} | {labels} | {metric.text} |"
+            yield f"| `{metric.name}` | {metric.kind} | {labels} | {metric.text} |"
         yield ""
 
 
 def _kubernetes_fields() -> Iterator[str]:
     yield "# Fields of Kubernetes\n"
     yield "What each field of a [manifest](compose.md#kubernetes-files) does on a swarm. The first row that fits counts.\n"
-    yield "* **applied**: it has its effect.\n* **harmless**: it has none, and one line of `deploy` lists all such fields."
+    yield "* **applied**: it has its effect.\n* **harmless**: it has none, and one line of `deploy` lists all harmless fields."
     yield "* **warned**: it has none, and a warning says what follows.\n* **refused**: it is an error, and nothing changes."
     yield "* **refused if new**: the same, unless the service [already runs that way](compose.md#gaps-in-protection).\n"
     titles = {name: section.title for section in verdicts.sections() for name in section.types}
@@ -185,11 +182,6 @@ def _kubernetes_fields() -> Iterator[str]:
             else:
                 yield f"| {names} | {verdict} | {text} |"
         yield ""
-
-
-def _unit(metric: Metric) -> str:
-    word = metric.name.removesuffix("_total").rpartition("_")[2]
-    return word if word in ("seconds", "bytes") else ""
 
 
 def _section(context: Any) -> Iterator[str]:

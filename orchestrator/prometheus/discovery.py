@@ -1,6 +1,6 @@
 """Service discovery for Prometheus: the endpoints under /sd/, for its `http_sd_configs`. Pure.
 
-Every manager serves them from its own copy of the state. docs/reference/monitoring.md describes them.
+Every manager serves them from its own copy of the state. docs/reference/metrics.md#service-discovery describes them.
 """
 
 from __future__ import annotations

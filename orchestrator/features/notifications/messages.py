@@ -1,4 +1,4 @@
-"""Writes the JSON that the receiver gets. docs/reference/observing.md describes it. Pure."""
+"""Writes the JSON that the receiver gets. docs/guides/observing.md#get-notified describes it. Pure."""
 
 from __future__ import annotations
 
