@@ -43,13 +43,13 @@ from swarm.v1.monitoring_pb2_grpc import add_MetricsServicer_to_server, add_Node
 from swarm.v1.system_pb2_grpc import add_NodeSystemServicer_to_server
 from swarm.v1.traffic_pb2_grpc import add_NodeProxyServicer_to_server
 
-from agent.containers.backends import Backends, Networks
+from agent.containers.backends import Backends, NetworkBackend
 from agent.containers.engine import Engine
 from agent.containers.events import EventFeed
 from agent.containers.lab_socket import LabSocket
-from agent.exec.sessions import Sessions
+from agent.exec.sessions import ExecSessions
 from agent.host import systemd
-from agent.host.layout import Directories, Owner
+from agent.host.layout import ContainerOwner, Directories
 from agent.images.build.interface import BuildingStore
 from agent.images.peers.peers import Peers
 from agent.logs.archive import LogArchive
@@ -65,7 +65,7 @@ from agent.node.cleanup import CleanedStore, Cleanup
 from agent.node.cleanup_delay import CleanupDelay
 from agent.node.docker_socket import DockerSocket
 from agent.node.host_usage import host_usage
-from agent.node.member import Member
+from agent.node.member import JoinedNode
 from agent.node.membership import Membership
 from agent.node.memory.keeper import MemoryKeeper
 from agent.node.options import Options
@@ -160,7 +160,10 @@ class Daemon:
         )
         self._restore_firewall = firewall.restore
         networks = StandaloneNetworks(directories.local_networks, data_plane, clock, random.Random(rng.getrandbits(64)))
-        by_owner: dict[Owner, Networks] = {Owner.TASK: data_plane, Owner.STANDALONE: networks}
+        by_owner: dict[ContainerOwner, NetworkBackend] = {
+            ContainerOwner.TASK: data_plane,
+            ContainerOwner.STANDALONE: networks,
+        }
         archive = LogArchive(directories.log_archive, options.log_retention, clock)
         self._cleanup = Cleanup(options, images, archive, self._known_tasks, clock, CleanupDelay(options.state, clock))
         cdi = CdiFiles(options.cdi_directories)
@@ -227,7 +230,7 @@ class Daemon:
         self._containers = NodeContainersService(self._engine, self._standalone)
         self._logs = NodeAgentService(self._engine, self._access_log.path)
         self._volumes = NodeVolumesService(volumes, freezer, clock, self._volume_users)
-        self._inside = InsideService(self._engine, Sessions(options.run, runtime.move_out_of_agent), freezer)
+        self._inside = InsideService(self._engine, ExecSessions(options.run, runtime.move_out_of_agent), freezer)
         self._system = SystemService(self._engine, self._member, options)
         self._usage_service = NodeUsageService(
             self._usage, runtime, lambda task_id: self._member().tasks.pids().get(task_id)
@@ -364,7 +367,7 @@ class Daemon:
     def _image_users(self) -> Counter[str]:
         """The number of tasks and standalone containers, by the digest or the id of their image."""
         member = self.membership.member
-        standalone = Counter(one.view.image_id for one in self._engine.all(Owner.STANDALONE))
+        standalone = Counter(one.view.image_id for one in self._engine.all(ContainerOwner.STANDALONE))
         return standalone if member is None else standalone + member.tasks.by_image()
 
     def _running_tasks(self) -> dict[str, str]:
@@ -379,7 +382,7 @@ class Daemon:
     async def _report_audit(self, records: Sequence[AuditRecord]) -> None:
         await self._member().session.report_audit(records)
 
-    def _member(self) -> Member:
+    def _member(self) -> JoinedNode:
         """Raises FailedPrecondition if this host is in no swarm."""
         if self.membership.member is None:
             raise FailedPrecondition("this host is in no swarm")

@@ -27,7 +27,7 @@ from agent.runtime.interface import Runtime
 from agent.tasks.host import TaskCounters
 
 if TYPE_CHECKING:
-    from agent.node.member import Member
+    from agent.node.member import JoinedNode
     from agent.node.membership import Membership
 
 log = logging.getLogger(__name__)
@@ -93,7 +93,7 @@ def _add_host(page: Page, host: HostUsage) -> None:
     page.add(table.HOST_DISK_SIZE, host.disk_limit)
 
 
-def _add_member(page: Page, member: Member) -> None:
+def _add_member(page: Page, member: JoinedNode) -> None:
     page.add(table.AGENT_TASKS, 0, "running")
     for state, count in member.tasks.by_state().items():
         page.add(table.AGENT_TASKS, count, state)
@@ -110,7 +110,7 @@ def _add_member(page: Page, member: Member) -> None:
         log.warning("the metrics lack the certificate's expiry: %s", error)
 
 
-async def _add_containers(page: Page, member: Member, runtime: Runtime, known: set[str]) -> None:
+async def _add_containers(page: Page, member: JoinedNode, runtime: Runtime, known: set[str]) -> None:
     """Adds services that tasks of this node call to `known`. Most nodes know all services, but call only a few."""
     services = {each.virtual_ip: each.name for each in member.assigned.mirror.services.values() if each.virtual_ip}
     known &= set(services.values())

@@ -84,7 +84,7 @@ FILES = {
 }
 
 
-def _thresholds(limits: model.Limits) -> dashboard.ThresholdsConfig:
+def _thresholds(limits: model.Thresholds) -> dashboard.ThresholdsConfig:
     steps = [models.Threshold(value, COLOURS[severity]) for value, severity in ((None, limits.below), *limits.steps)]
     return dashboard.ThresholdsConfig().mode(models.ThresholdsMode.ABSOLUTE).steps(steps)
 
@@ -127,7 +127,7 @@ def _grid(title: str, queries: Sequence[str], columns: Mapping[str, str]) -> tab
     )
 
 
-def _table(found: model.Table) -> table.Panel:
+def _table(found: model.TablePanel) -> table.Panel:
     values = {f"Value #{letter}": column.title for letter, column in zip(ascii_uppercase, found.columns, strict=False)}
     heading = HEADINGS[found.label]
     panel = _grid(found.title, [column.query for column in found.columns], {found.label: heading, **values})

@@ -14,7 +14,7 @@ from swarm.concurrency.supervision import Supervisor
 from agent.containers.events import EventFeed
 from agent.containers.lab_socket import LabSocket
 from agent.host.fanotify import MountWatcher
-from agent.host.layout import Directories, Owner
+from agent.host.layout import ContainerOwner, Directories
 from agent.images.interface import ImageStore
 from agent.logs.archive import LogArchive
 from agent.runtime.cdi import CdiFiles
@@ -23,7 +23,7 @@ from agent.volumes.replication.freezing import Freezer
 from agent.volumes.store import VolumeStore
 
 
-class Networks(Protocol):
+class NetworkBackend(Protocol):
     async def detach(self, container_id: str, /) -> None:
         """Removes the container's namespace and frees its addresses and ports. Does nothing if they are gone."""
         ...
@@ -34,7 +34,9 @@ class Backends:
     runtime: Runtime
     images: ImageStore
     volumes: VolumeStore
-    networks: Mapping[Owner, Networks]  # managers allocate the addresses of tasks, and this node the others
+    networks: Mapping[
+        ContainerOwner, NetworkBackend
+    ]  # managers allocate the addresses of tasks, and this node the others
     directories: Directories
     log_archive: LogArchive
     events: EventFeed

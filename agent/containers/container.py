@@ -37,7 +37,7 @@ from agent.containers.launch import Launch
 from agent.containers.states import Event, State
 from agent.exec.files import FileView, ProcessView
 from agent.host.disk import remove_tree
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.logs.masked import keep_masked_end
 from agent.logs.origin import origin_of
 from agent.logs.shipping import DESTINATIONS, ship
@@ -83,7 +83,7 @@ class Container:
     def __init__(
         self,
         container_id: str,
-        owner: Owner,
+        owner: ContainerOwner,
         backends: Backends,
         forget: Callable[[Container], None],
         placeholders: Callable[[], Values] = NO_PLACEHOLDERS,
@@ -127,7 +127,7 @@ class Container:
 
     @property
     def docker_id(self) -> str:
-        return ids.container_id(self.id) if self.owner is Owner.TASK else self.id
+        return ids.container_id(self.id) if self.owner is ContainerOwner.TASK else self.id
 
     @property
     def short_name(self) -> str:

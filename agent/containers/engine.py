@@ -10,7 +10,7 @@ from swarm.specs.templates import Values
 
 from agent.containers.backends import Backends
 from agent.containers.container import NO_PLACEHOLDERS, Container, Controller
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.runtime.interface import ContainerState
 
 
@@ -24,7 +24,7 @@ class Engine:
     def add(
         self,
         container_id: str,
-        owner: Owner,
+        owner: ContainerOwner,
         controller: Controller,
         placeholders: Callable[[], Values] = NO_PLACEHOLDERS,
     ) -> Container:
@@ -45,13 +45,13 @@ class Engine:
     def get(self, container_id: str) -> Container | None:
         return self._table.get(container_id)
 
-    def all(self, *owners: Owner) -> list[Container]:
+    def all(self, *owners: ContainerOwner) -> list[Container]:
         """The containers of these owners, by default of all."""
         return [container for container in self._table.values() if not owners or container.owner in owners]
 
     def listed(self, *, tasks: bool) -> list[Container]:
         """The containers that clients see. Standalone containers come first."""
-        found = self.all(Owner.STANDALONE) + (self.all(Owner.TASK) if tasks else [])
+        found = self.all(ContainerOwner.STANDALONE) + (self.all(ContainerOwner.TASK) if tasks else [])
         return [container for container in found if container.is_listed]
 
     def find(self, reference: str) -> Container:
@@ -66,7 +66,7 @@ class Engine:
         """The container with this id, name or unique id prefix. Standalone containers win.
 
         Raises NoSuchContainer, or InvalidArgument if several ids have the prefix."""
-        for owner in (Owner.STANDALONE, Owner.TASK) if tasks else (Owner.STANDALONE,):
+        for owner in (ContainerOwner.STANDALONE, ContainerOwner.TASK) if tasks else (ContainerOwner.STANDALONE,):
             for found in _matches(reference, self._table):
                 matches = [container for container in found if container.owner is owner and container.is_listed]
                 if len(matches) > 1:
@@ -75,12 +75,12 @@ class Engine:
                     return matches[0]
         raise NoSuchContainer(f"No such container: {reference}")
 
-    async def found(self, owner: Owner) -> dict[str, ContainerState]:
+    async def found(self, owner: ContainerOwner) -> dict[str, ContainerState]:
         """What the runtime has of this owner's containers, including those that are not in the table."""
         owner_of = self.backends.directories.owner_of
         return {state.id: state for state in await self.backends.runtime.containers() if owner_of(state.id) is owner}
 
-    async def remove_leftover(self, container_id: str, owner: Owner) -> None:
+    async def remove_leftover(self, container_id: str, owner: ContainerOwner) -> None:
         """Cleans up after a crash. A container in the table keeps its log. Raises SwarmError, OSError."""
         known = self._table.get(container_id)
         container = known or Container(container_id, owner, self.backends, self.forget)

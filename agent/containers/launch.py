@@ -31,7 +31,7 @@ from agent.containers.host_paths import ExpectedPaths, Loss
 from agent.containers.settings import VolumeMount
 from agent.exec.files import FileView
 from agent.host.disk import remove_tree
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.images.interface import Image
 from agent.network.interface import ContainerNetwork
 from agent.runtime import cdi
@@ -44,7 +44,7 @@ from agent.volumes.subpaths import create_subpath, pinned_subpaths
 class Launch(ABC):
     """One attempt to create a container. The steps store their results here."""
 
-    owner: ClassVar[Owner]
+    owner: ClassVar[ContainerOwner]
     missing_source: ClassVar[str] = "create it there"  # advice for a mount whose source does not exist
     missing_device: ClassVar[str] = "check its path"  # the same for a device
 

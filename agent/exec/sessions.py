@@ -32,7 +32,7 @@ _ROOTS = (Path(__file__).parents[2], Path(swarm.__file__).parents[1])  # import 
 DIRECTORY = "x"  # below the run directory; short, because a socket's path is limited to 108 bytes
 
 
-class Sessions:
+class ExecSessions:
     """The sessions of this node. `place` moves a new process out of the agent's cgroup."""
 
     def __init__(self, run_directory: Path, place: Callable[[int], None]) -> None:

@@ -13,7 +13,7 @@ from swarm.basics import ids
 PLUGIN_PREFIX = "plugin-"  # of the ids of their containers
 
 
-class Owner(enum.Enum):
+class ContainerOwner(enum.Enum):
     """What decides when a container starts and stops. The value is the word that messages use for the container."""
 
     TASK = "task"  # the managers
@@ -22,7 +22,7 @@ class Owner(enum.Enum):
 
     def cgroup_parent(self, of_node: str) -> str:
         """The cgroup of this owner's containers. `of_node` is the option `--cgroup-parent`."""
-        return f"{of_node}/engine" if self is Owner.STANDALONE else of_node
+        return f"{of_node}/engine" if self is ContainerOwner.STANDALONE else of_node
 
 
 @dataclass(frozen=True)
@@ -55,51 +55,59 @@ class Directories:
 
     @cached_property
     def local_networks(self) -> Path:
-        return self.state_of(Owner.STANDALONE) / "networks"
+        return self.state_of(ContainerOwner.STANDALONE) / "networks"
 
-    def state_of(self, owner: Owner) -> Path:
-        if owner is Owner.PLUGIN:  # its bundle holds its settings, which must stay off the disk
+    def state_of(self, owner: ContainerOwner) -> Path:
+        if owner is ContainerOwner.PLUGIN:  # its bundle holds its settings, which must stay off the disk
             return self.run_of(owner) / "state"
-        return self.state if owner is Owner.TASK else self.state / "engine"
+        return self.state if owner is ContainerOwner.TASK else self.state / "engine"
 
-    def run_of(self, owner: Owner) -> Path:
+    def run_of(self, owner: ContainerOwner) -> Path:
         """The directory for the sockets and pid files of this owner's containers.
 
         The name is short, because the length of a socket's path is limited."""
-        return self.run if owner is Owner.TASK else self.run / ("e" if owner is Owner.STANDALONE else "p")
+        return (
+            self.run
+            if owner is ContainerOwner.TASK
+            else self.run / ("e" if owner is ContainerOwner.STANDALONE else "p")
+        )
 
-    def containers(self, owner: Owner) -> Path:
+    def containers(self, owner: ContainerOwner) -> Path:
         return self._containers[owner]
 
     @cached_property
-    def _containers(self) -> dict[Owner, Path]:
-        return {owner: self.state_of(owner) / "containers" for owner in Owner}
+    def _containers(self) -> dict[ContainerOwner, Path]:
+        return {owner: self.state_of(owner) / "containers" for owner in ContainerOwner}
 
-    def container(self, container_id: str, owner: Owner) -> Path:
+    def container(self, container_id: str, owner: ContainerOwner) -> Path:
         return self.containers(owner) / container_id
 
-    def owner_of(self, container_id: str) -> Owner:
+    def owner_of(self, container_id: str) -> ContainerOwner:
         """The owner of the container with this id.
 
         The directory of a standalone container is created before its other parts, and
         removed after them. Raises OSError."""
         if container_id.startswith(PLUGIN_PREFIX):
-            return Owner.PLUGIN
+            return ContainerOwner.PLUGIN
         try:
-            os.stat(f"{self.containers(Owner.STANDALONE)}/{container_id}")  # noqa: PTH116 – a Path is slow to build
+            os.stat(f"{self.containers(ContainerOwner.STANDALONE)}/{container_id}")  # noqa: PTH116 – a Path is slow to build
         except (FileNotFoundError, NotADirectoryError):
-            return Owner.TASK
-        return Owner.STANDALONE
+            return ContainerOwner.TASK
+        return ContainerOwner.STANDALONE
 
-    def log(self, container_id: str, owner: Owner) -> Path:
+    def log(self, container_id: str, owner: ContainerOwner) -> Path:
         return self.container(container_id, owner) / "log"
 
-    def etc(self, container_id: str, owner: Owner) -> Path:
+    def etc(self, container_id: str, owner: ContainerOwner) -> Path:
         """The hosts, hostname and resolv.conf of a container. They are on disk because the container may write to
         them. Programs look for /containers/ID/ in their mounts to learn the id that Docker's API has for them."""
-        inner = f"containers/{ids.container_id(container_id)}" if owner is Owner.TASK else "etc"
+        inner = f"containers/{ids.container_id(container_id)}" if owner is ContainerOwner.TASK else "etc"
         return self.container(container_id, owner) / inner
 
-    def rootfs(self, container_id: str, owner: Owner) -> Path:
+    def rootfs(self, container_id: str, owner: ContainerOwner) -> Path:
         """The image store's directory for a container's root filesystem."""
-        return self.state_of(owner if owner is Owner.TASK else Owner.STANDALONE) / "rootfs" / container_id
+        return (
+            self.state_of(owner if owner is ContainerOwner.TASK else ContainerOwner.STANDALONE)
+            / "rootfs"
+            / container_id
+        )

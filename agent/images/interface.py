@@ -11,7 +11,7 @@ from typing import IO, NamedTuple, Protocol
 from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec, Platform
 
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.images.changes import Change
 from agent.images.registry.credentials import Logins, OwnLogins, no_logins
 from agent.images.signatures.verifier import Verifier
@@ -176,7 +176,12 @@ class ImageStore(Protocol):
         ...
 
     async def mount(
-        self, container_id: str, image: Image | None = None, *, owner: Owner = Owner.TASK, brief: bool = False
+        self,
+        container_id: str,
+        image: Image | None = None,
+        *,
+        owner: ContainerOwner = ContainerOwner.TASK,
+        brief: bool = False,
     ) -> Path:
         """Mounts a writable root filesystem for a container. Returns its path; repeated calls return the same one.
 

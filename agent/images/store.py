@@ -37,7 +37,7 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host import disk
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.images.build.builder import Builder
 from agent.images.changes import Change
 from agent.images.container_files import ContainerFiles
@@ -209,7 +209,12 @@ class BuildahImages:
             yield
 
     async def mount(
-        self, container_id: str, image: Image | None = None, *, owner: Owner = Owner.TASK, brief: bool = False
+        self,
+        container_id: str,
+        image: Image | None = None,
+        *,
+        owner: ContainerOwner = ContainerOwner.TASK,
+        brief: bool = False,
     ) -> Path:
         """See `ImageStore`. Raises NotFound if the image was removed, and ResourceExhausted if the disk is full."""
         layers, filesystems = await self.storage.open()
@@ -220,7 +225,11 @@ class BuildahImages:
                 name = image.reference if image is not None else image_id[:12]
                 raise NotFound(f"image {name} is not on this node any more; it will be pulled again")
             layers.record_use(record.id)
-            if owner is Owner.TASK and any("@" in name for name in record.names) and not layers.is_deployed(record.id):
+            if (
+                owner is ContainerOwner.TASK
+                and any("@" in name for name in record.names)
+                and not layers.is_deployed(record.id)
+            ):
                 layers.mark_deployed(record.id, (), by_deployment=True)
             if image is None:
                 return await filesystems.remount(container_id, record)

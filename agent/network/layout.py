@@ -13,7 +13,7 @@ from pathlib import Path
 from swarm.basics.names import MARK_PREFIX, NFT_TABLE
 from swarm.network.mesh import WIREGUARD_OVERHEAD
 
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 
 ALIAS = "swarm:"
 STANDALONE_ALIAS = "swarm-local:"
@@ -82,13 +82,15 @@ def standalone_network_alias(network_id: str) -> str:
     return f"{STANDALONE_ALIAS}network {network_id}"
 
 
-def subject(container_id: str, owner: Owner) -> str:
+def subject(container_id: str, owner: ContainerOwner) -> str:
     """What messages call the container."""
-    return f"task {container_id}" if owner is Owner.TASK else f"container {container_id[:12]}"
+    return f"task {container_id}" if owner is ContainerOwner.TASK else f"container {container_id[:12]}"
 
 
-def port_alias(container_id: str, owner: Owner) -> str:
-    return f"{ALIAS}task {container_id}" if owner is Owner.TASK else f"{STANDALONE_ALIAS}container {container_id}"
+def port_alias(container_id: str, owner: ContainerOwner) -> str:
+    return (
+        f"{ALIAS}task {container_id}" if owner is ContainerOwner.TASK else f"{STANDALONE_ALIAS}container {container_id}"
+    )
 
 
 def is_port(alias: str) -> bool:

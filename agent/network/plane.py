@@ -34,7 +34,7 @@ from swarm.v1.containers_pb2 import LocalEndpoint
 from agent.host import processes
 from agent.host.disk import text_or_empty
 from agent.host.kernel_limits import raise_limits, tracked_connections
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.network.attachments import SwarmAttachments
 from agent.network.bridge import devices as bridge_devices
 from agent.network.bridge.plane import BridgePlane
@@ -371,7 +371,7 @@ class LinuxDataPlane:
 
     # ------------------------------------------------------------------------------------------------------ containers
 
-    async def reserve(self, task_id: str, owner: Owner = Owner.TASK) -> Path:
+    async def reserve(self, task_id: str, owner: ContainerOwner = ContainerOwner.TASK) -> Path:
         """See `DataPlane`."""
         return await self._containers.reserve(task_id, owner)
 
@@ -387,7 +387,7 @@ class LinuxDataPlane:
         sysctls: dict[str, str] | None = None,
         ports: tuple[OpenPort, ...] = (),
         endpoints: Iterable[LocalEndpoint] = (),
-        owner: Owner = Owner.TASK,
+        owner: ContainerOwner = ContainerOwner.TASK,
     ) -> ContainerNetwork:
         """See `DataPlane`. Returns the existing network if the container is already attached."""
         host_resolv_conf = text_or_empty(self._resolv_conf_path)
@@ -536,7 +536,7 @@ class LinuxDataPlane:
 
     async def _refresh_host(self, wiring: Wiring) -> None:
         """Updates what the host does for the container after it came or went."""
-        if wiring.owner is Owner.STANDALONE:
+        if wiring.owner is ContainerOwner.STANDALONE:
             await self.bridges.refresh()
             return
         async with self._applying:

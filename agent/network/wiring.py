@@ -20,7 +20,7 @@ from swarm.specs.networking.options import BridgeOptions
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalEndpoint
 
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.network.layout import port_name, standalone_bridge_name
 from agent.network.overlay_plan import Overlay
 
@@ -119,7 +119,7 @@ class Wiring:
     stack: str = ""
     ports: tuple[OpenPort, ...] = ()
     search: tuple[str, ...] = ()  # the domains in which the resolver looks for short names
-    owner: Owner = Owner.TASK  # not in the JSON; each owner has its own directory
+    owner: ContainerOwner = ContainerOwner.TASK  # not in the JSON; each owner has its own directory
 
     @property
     def ingress(self) -> Interface | None:
@@ -210,7 +210,7 @@ class Wiring:
         return json.dumps(fields)
 
     @staticmethod
-    def from_json(text: str, owner: Owner = Owner.TASK) -> Wiring:
+    def from_json(text: str, owner: ContainerOwner = ContainerOwner.TASK) -> Wiring:
         """Reads what `to_json` wrote. Raises ValueError, KeyError or TypeError if the text is not a wiring.
 
         Releases up to level 10 left out empty fields, and stored `options` and `ipv6_ports` apart."""
@@ -243,7 +243,7 @@ def wire(
     search: Iterable[str] = (),
     stack: str = "",
     ports: Iterable[OpenPort] = (),
-    owner: Owner = Owner.TASK,
+    owner: ContainerOwner = ContainerOwner.TASK,
 ) -> Wiring:
     """Builds the wiring of a container from its attachments.
 
@@ -255,7 +255,7 @@ def wire(
 
 
 def connect(
-    task_id: str, owner: Owner, number: int, attachment: types.NetworkAttachment, networks: Networks
+    task_id: str, owner: ContainerOwner, number: int, attachment: types.NetworkAttachment, networks: Networks
 ) -> Interface:
     """The interface eth`number` of a container. Raises as `wire` does."""
     network = networks.get(attachment.network_id)
@@ -278,7 +278,7 @@ def connect(
         mtu=network.mtu,
         gateway=network.gateway.partition("/")[0],
         ingress=network.ingress,
-        names=tuple(attachment.aliases) if owner is Owner.STANDALONE else (),
+        names=tuple(attachment.aliases) if owner is ContainerOwner.STANDALONE else (),
     )
 
 

@@ -31,7 +31,7 @@ from swarm.v1.control_pb2_grpc import ControlStub
 from agent.network.host.routes import address_behind, networks
 from agent.node import description
 from agent.node.manager_process import ManagerProcess
-from agent.node.member import Member
+from agent.node.member import JoinedNode
 from agent.node.membership import READY_TIMEOUT, Membership, advertised_address
 from agent.node.offline import run_offline
 from agent.node.options import Options
@@ -73,7 +73,7 @@ async def init(membership: Membership, request: node.InitRequest) -> node.InitRe
     )
 
 
-async def _require_keys(member: Member) -> None:
+async def _require_keys(member: JoinedNode) -> None:
     """Raises FailedPrecondition if this host can run no WireGuard. It has no deadline, so use it inside a timeout."""
     while not (mesh := member.data_plane.mesh_status()).peer.keys:
         if mesh.error:
@@ -157,7 +157,7 @@ async def join(membership: Membership, request: node.LocalJoinRequest) -> node.L
     return state
 
 
-async def _tunnel_warning(member: Member) -> str:
+async def _tunnel_warning(member: JoinedNode) -> str:
     """Empty if the tunnels work. The node stays a member anyway, and they begin to work when the cause is gone."""
     if error := member.data_plane.mesh_status().error:
         return f"this host cannot encrypt, so it gets no tasks of encrypted networks: {error}"

@@ -22,7 +22,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub
 
-from agent.node.member import Member
+from agent.node.member import JoinedNode
 from agent.node.parts import LeaveTimeouts
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ def refusal(managers: int, reachable_others: int) -> str:
     )
 
 
-async def leave_managers(member: Member, *, force: bool) -> None:  # noqa: C901
+async def leave_managers(member: JoinedNode, *, force: bool) -> None:  # noqa: C901
     """Demotes this node if it is a manager, and waits until it is a worker. With `force`, failures are only logged."""
     try:
         if member.role.current is not Role.MANAGER:
@@ -92,7 +92,7 @@ async def leave_managers(member: Member, *, force: bool) -> None:  # noqa: C901
             log.warning("leaving although this node is still a manager: %s", error)
 
 
-async def _check_data(member: Member, *, force: bool) -> None:
+async def _check_data(member: JoinedNode, *, force: bool) -> None:
     """Raises FailedPrecondition if the swarm would lose a volume, or an image that its services need, unless forced.
 
     Only a manager knows about the volumes. Without its answer the node may leave, and they stay on its disk."""
@@ -112,7 +112,7 @@ async def _check_data(member: Member, *, force: bool) -> None:
         )
 
 
-async def _demote(stub: ControlAsyncStub, member: Member) -> None:
+async def _demote(stub: ControlAsyncStub, member: JoinedNode) -> None:
     found = await stub.GetNode(control.GetRequest(reference=member.record.node_id), timeout=CALL_TIMEOUT)
     spec = types.NodeSpec()
     spec.CopyFrom(found.node.spec)
@@ -133,7 +133,7 @@ async def _demote(stub: ControlAsyncStub, member: Member) -> None:
         ) from error
 
 
-async def stop_tasks(member: Member, timeouts: LeaveTimeouts, *, force: bool) -> None:
+async def stop_tasks(member: JoinedNode, timeouts: LeaveTimeouts, *, force: bool) -> None:
     """Stops and removes all tasks, and reports this to the managers. Raises DeadlineExceeded if some tasks do not stop,
     unless `force` is set. After any failure the node stays in the swarm."""
     member.role.hold_manager()
@@ -159,7 +159,7 @@ async def stop_tasks(member: Member, timeouts: LeaveTimeouts, *, force: bool) ->
         raise
 
 
-async def _drain(member: Member, request_timeout: float) -> None:
+async def _drain(member: JoinedNode, request_timeout: float) -> None:
     """Waits for the managers to replace this node's tasks and ask them to stop. The tasks drain as in any other
     stop, even if the session moves to another manager."""
     now = member.clock.monotonic
@@ -171,7 +171,7 @@ async def _drain(member: Member, request_timeout: float) -> None:
         await asyncio.sleep(0.05)
 
 
-async def _report_empty_volumes(member: Member) -> None:
+async def _report_empty_volumes(member: JoinedNode) -> None:
     """A volume is reported as empty only while no task uses it. Without this last report, `node rm` would need --force."""
     used = await asyncio.to_thread(member.volumes.used)
     if not any(each.empty for each in used):
@@ -184,7 +184,7 @@ async def _report_empty_volumes(member: Member) -> None:
                 await asyncio.sleep(0.1)
 
 
-async def report(member: Member) -> None:
+async def report(member: JoinedNode) -> None:
     """Waits until the managers have confirmed the last statuses."""
     try:
         async with asyncio.timeout(REPORT_TIMEOUT):

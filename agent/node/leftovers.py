@@ -12,7 +12,7 @@ from swarm.host import durable
 from swarm.v1.trust_pb2 import TrustRules
 
 from agent.exec import sessions
-from agent.host.layout import Directories, Owner
+from agent.host.layout import ContainerOwner, Directories
 from agent.node.parts import NodeParts
 from agent.plugins.keeper import PluginKeeper
 from agent.volumes import guard
@@ -26,7 +26,7 @@ _FILES = ("node.json", "manager", "certificates", "tasks", "containers", "assign
 async def kill_containers(parts: NodeParts) -> None:
     """Kills all containers without draining. If one fails, the others are still removed."""
     with contextlib.suppress(SwarmError):
-        for task_id in await parts.engine.found(Owner.TASK):
+        for task_id in await parts.engine.found(ContainerOwner.TASK):
             try:
                 await parts.engine.backends.runtime.delete(task_id)
             except SwarmError as error:

@@ -95,7 +95,7 @@ CONNECTIONS_CHECK_INTERVAL = 10.0  # seconds between two visits to all container
 CORES_PER_START = 2  # a start keeps one core busy (the OCI runtime), and the agent's own thread another
 
 
-class Member:
+class JoinedNode:
     """One membership. It begins when the node joins or the daemon starts, and ends when the node leaves or the daemon stops.
 
     It handles the session's messages (`SessionHandler`) and the tasks' reports (`StatusSink`).

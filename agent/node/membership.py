@@ -33,7 +33,7 @@ from agent.network.host.routes import address_behind
 from agent.node import description, leftovers
 from agent.node.leaving import leave_managers, stop_tasks
 from agent.node.manager_process import ManagerProcess
-from agent.node.member import Member
+from agent.node.member import JoinedNode
 from agent.node.parts import NodeParts
 from agent.node.record import NodeFile, NodeRecord
 from agent.node.role import EXPIRED
@@ -59,7 +59,7 @@ class Membership:
         self._running: asyncio.Task[None] | None = None
         self._failed = asyncio.Event()
         self._pending = ""
-        self.member: Member | None = None
+        self.member: JoinedNode | None = None
         self.problem = ""
 
     # ------------------------------------------------------------------------------------------------ daemon's life
@@ -93,14 +93,14 @@ class Membership:
                     return
                 self._failed.clear()
 
-    def begin(self, record: NodeRecord) -> Member:
+    def begin(self, record: NodeRecord) -> JoinedNode:
         """Starts a membership whose identity is already on disk."""
-        self.member = Member(self._parts, self._file, record, self._add_services)
+        self.member = JoinedNode(self._parts, self._file, record, self._add_services)
         self.problem = ""
         self._running = asyncio.create_task(self._watch(self.member))
         return self.member
 
-    async def _watch(self, member: Member) -> None:
+    async def _watch(self, member: JoinedNode) -> None:
         try:
             await member.run()
         except* NodeRemoved as errors:
@@ -225,7 +225,7 @@ class Membership:
                 words = self.local_state().message
                 raise DeadlineExceeded(f"the swarm's manager does not serve in time: {words}") from error
 
-    async def manager_ready(self, member: Member) -> ManagerProcess:
+    async def manager_ready(self, member: JoinedNode) -> ManagerProcess:
         """Waits until this node's manager process is ready. Raises FailedPrecondition if it exited."""
         while (manager := member.role.manager) is None or not manager.ready.is_set():
             if self._running is not None and self._running.done():
@@ -235,7 +235,7 @@ class Membership:
             await asyncio.sleep(0.02)  # the caller sets a timeout
         return manager
 
-    async def until_ready(self, member: Member) -> None:
+    async def until_ready(self, member: JoinedNode) -> None:
         """Waits for the first session and its networks. Raises FailedPrecondition if the membership ends first."""
         await self._while_running(member.assigned.ready.wait())
         if not member.assigned.ready.is_set():

@@ -29,7 +29,7 @@ from swarm.v1.control_pb2_grpc import ControlStub, ManagerLockStub
 
 from agent.node import description
 from agent.node.manager_process import ManagerProcess
-from agent.node.member import Member
+from agent.node.member import JoinedNode
 from agent.node.membership import Membership, advertised_address
 from agent.node.offline import inspect_snapshot, run_offline
 from agent.node.record import NodeRecord
@@ -133,7 +133,7 @@ async def rejoin(membership: Membership, request: node.LocalRejoinRequest) -> No
             await _unlock(manager, request.unlock_key)
 
 
-async def _look_for_managers(member: Member, addresses: Sequence[str]) -> None:
+async def _look_for_managers(member: JoinedNode, addresses: Sequence[str]) -> None:
     """Only a certificate of the swarm counts at these addresses, so a wrong one does no harm."""
     found = [cluster_address(await _ip_of(each)) for each in addresses]
     if not member.session.connected_to:  # or it knows them better
@@ -207,7 +207,7 @@ def _check_same_data_path(request: node.RestoreRequest | node.RecoverRequest, re
         )
 
 
-def _manager(membership: Membership, unlock_key: str) -> tuple[Member, ManagerProcess]:
+def _manager(membership: Membership, unlock_key: str) -> tuple[JoinedNode, ManagerProcess]:
     """The member and its manager process. Raises ManagerLocked if their files need the unlock key."""
     member = membership.member
     if member is None:
@@ -220,7 +220,7 @@ def _manager(membership: Membership, unlock_key: str) -> tuple[Member, ManagerPr
 
 
 async def _offline(
-    membership: Membership, command: str, member: Member, *arguments: str, unlock_key: str
+    membership: Membership, command: str, member: JoinedNode, *arguments: str, unlock_key: str
 ) -> dict[str, Any]:
     """Runs an offline command on the files of this node's manager."""
     seen = ("--seen-epoch", str(member.assigned.mirror.epoch))

@@ -34,7 +34,7 @@ from agent.node.options import Options, parse
 
 if TYPE_CHECKING:
     from agent.network.plane import LinuxDataPlane
-    from agent.node.member import Member
+    from agent.node.member import JoinedNode
     from agent.standalone.containers import StandaloneContainers
 
 log = logging.getLogger(__name__)
@@ -82,7 +82,7 @@ async def left_to_do(note: Path = NOTE) -> Options | None:
 
 
 async def stop_containers(
-    member: Member | None, standalone: StandaloneContainers, timeouts: Timeouts = TIMEOUTS
+    member: JoinedNode | None, standalone: StandaloneContainers, timeouts: Timeouts = TIMEOUTS
 ) -> None:
     """Steps 1 and 2. Standalone containers run during the first, because tasks may need them."""
     log.info("the host is shutting down, so all containers stop")
@@ -99,7 +99,7 @@ async def stop_containers(
         await leaving.report(member)
 
 
-async def _have_tasks_replaced(member: Member, timeouts: Timeouts) -> None:
+async def _have_tasks_replaced(member: JoinedNode, timeouts: Timeouts) -> None:
     """Returns when the managers have asked all tasks to stop, or when they will not."""
     session, tasks, now = member.session, member.tasks, asyncio.get_running_loop().time
 
@@ -126,7 +126,7 @@ async def _have_tasks_replaced(member: Member, timeouts: Timeouts) -> None:
         await asyncio.sleep(POLL_PERIOD)
 
 
-async def stop_helpers(options: Options, member: Member | None, data_plane: LinuxDataPlane) -> None:
+async def stop_helpers(options: Options, member: JoinedNode | None, data_plane: LinuxDataPlane) -> None:
     """Step 3, after the membership has closed. The lease guard exits by itself when its containers are gone."""
     steps: list[Awaitable[None]] = [data_plane.stop_resolver(), DockerSocket(options).stop()]
     if member is not None:

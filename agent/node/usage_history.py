@@ -40,7 +40,7 @@ class Meter(Protocol):
 
 
 class UsageRecorder:
-    """`running` returns the service ids of the running tasks, by task id."""
+    """Samples the usage of the node's services. `running` returns the service ids of the running tasks, by task id."""
 
     def __init__(
         self,

@@ -22,7 +22,7 @@ from swarm.v1.plugins_pb2 import Plugin
 
 from agent.containers.backends import Backends
 from agent.host.disk import remove_tree
-from agent.host.layout import PLUGIN_PREFIX, Owner
+from agent.host.layout import PLUGIN_PREFIX, ContainerOwner
 from agent.plugins.plugin import ManagedPlugin
 
 
@@ -31,7 +31,7 @@ class PluginKeeper:
 
     def __init__(self, backends: Backends) -> None:
         self._backends = backends
-        self._file = backends.directories.run_of(Owner.PLUGIN) / "plugins"
+        self._file = backends.directories.run_of(ContainerOwner.PLUGIN) / "plugins"
         self._wanted: dict[str, Plugin] | None = None  # by the ids of their containers; None: not known yet
         self._changed = Pulse()
 

@@ -18,7 +18,7 @@ from swarm.v1.plugins_pb2 import PluginConfig
 
 from agent.containers.backends import Backends
 from agent.containers.launch import Launch
-from agent.host.layout import Directories, Owner
+from agent.host.layout import ContainerOwner, Directories
 from agent.images.interface import Image
 from agent.network.dns.host_files import on_host
 from agent.network.interface import ContainerNetwork
@@ -33,7 +33,7 @@ class PluginPaths:
     """The paths of one plugin on this host."""
 
     def __init__(self, directories: Directories, container_id: str) -> None:
-        self.sockets = directories.run_of(Owner.PLUGIN) / container_id
+        self.sockets = directories.run_of(ContainerOwner.PLUGIN) / container_id
         self.propagated = directories.propagated_mounts / container_id
         self.log = directories.state / "logs" / "plugins" / container_id / "log"
 
@@ -41,7 +41,7 @@ class PluginPaths:
 class PluginLaunch(Launch):
     """Prepares the container of a plugin. `config` has the plugin's settings."""
 
-    owner = Owner.PLUGIN
+    owner = ContainerOwner.PLUGIN
     missing_device = "load its kernel module"
 
     def __init__(self, container_id: str, image: Image, config: PluginConfig, backends: Backends) -> None:

@@ -20,7 +20,7 @@ from swarm.v1.types_pb2 import VolumeDriver
 from agent.containers.backends import Backends
 from agent.host import mounting
 from agent.host.disk import remove_tree, text_or_empty
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.images.interface import Image, ImageConfig
 from agent.logs.last_line import last_line
 from agent.plugins.launch import PluginLaunch, PluginPaths
@@ -46,7 +46,7 @@ class ManagedPlugin:
         self.id, self._backends, self._runtime = container_id, backends, backends.runtime
         self._drivers = backends.volumes.plugins.drivers
         self._paths = PluginPaths(backends.directories, container_id)
-        self._directory = backends.directories.container(container_id, Owner.PLUGIN)
+        self._directory = backends.directories.container(container_id, ContainerOwner.PLUGIN)
 
     async def keep_running(self, plugin: Plugin) -> None:
         clock, endpoint, delays = self._backends.clock, self._endpoint(plugin), RESTARTS.delays(self._backends.rng)
@@ -113,7 +113,7 @@ class ManagedPlugin:
             image = Image(id_, digest, spec.image, ImageConfig())
             await self.stop()
             await images.discard(self.id)
-            await images.mount(self.id, image, owner=Owner.PLUGIN)
+            await images.mount(self.id, image, owner=ContainerOwner.PLUGIN)
         return image
 
     async def _until_exit(self, plugin: Plugin, endpoint: Endpoint) -> str:

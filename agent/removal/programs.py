@@ -17,7 +17,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.containers import settings
 from agent.host import processes
-from agent.host.layout import PLUGIN_PREFIX, Directories, Owner
+from agent.host.layout import PLUGIN_PREFIX, ContainerOwner, Directories
 from agent.node.docker_socket import DockerSocket
 from agent.node.options import Options
 from agent.proxy.proxy import PROXY_DIRECTORY, Proxy
@@ -35,7 +35,7 @@ async def stop_containers(options: Options) -> None:
     """Sends each container its stop signal, and waits for at most its grace period."""
     directories = Directories(options.state, options.run)
 
-    async def stop(owner: Owner, name: str, signal_number: int, spec: types.ContainerSpec) -> None:
+    async def stop(owner: ContainerOwner, name: str, signal_number: int, spec: types.ContainerSpec) -> None:
         parent = owner.cgroup_parent(options.cgroup_parent)
         pid = processes.read_pid(directories.run_of(owner) / "containers" / name / "pid")
         process = processes.find(pid, partial(processes.in_group, group=f"{parent.rstrip('/')}/{name}"))
@@ -48,15 +48,15 @@ async def stop_containers(options: Options) -> None:
     await asyncio.gather(*(stop(*container) for container in _containers(directories)))
 
 
-def _containers(directories: Directories) -> Iterator[tuple[Owner, str, int, types.ContainerSpec]]:
+def _containers(directories: Directories) -> Iterator[tuple[ContainerOwner, str, int, types.ContainerSpec]]:
     for record in Records(directories).load():
         spec = record.spec.task.container
-        yield Owner.STANDALONE, record.id, settings.stop_signal(spec, settings.image_config(record)), spec
+        yield ContainerOwner.STANDALONE, record.id, settings.stop_signal(spec, settings.image_config(record)), spec
     assigned = MirrorFile(directories.state / "assignments").load() or Mirror()
     for task_id, task_record in TaskRecords(directories.state / "tasks").load().items():
         task = assigned.find(types.Task, task_id)
         service = (assigned.spec_of(task) if task else None) or types.ServiceSpec()
-        yield Owner.TASK, task_id, task_record.stop_signal, service.task.container
+        yield ContainerOwner.TASK, task_id, task_record.stop_signal, service.task.container
 
 
 async def kill_the_rest(options: Options) -> None:
@@ -89,7 +89,7 @@ def _own_groups(parent: str) -> set[str]:
     """The operator may have chosen a parent that also has the groups of other programs."""
     places = cgroups.group_paths(cgroups.hierarchies(), parent, "")
     names = {path.name for place in places for path in place.glob("*") if path.is_dir()}
-    fixed = (cgroups.MONITORS, helpers.GROUP, Owner.STANDALONE.cgroup_parent("").strip("/"))
+    fixed = (cgroups.MONITORS, helpers.GROUP, ContainerOwner.STANDALONE.cgroup_parent("").strip("/"))
     return {name for name in names if name in fixed or ids.is_id(name) or name.startswith(("build-", PLUGIN_PREFIX))}
 
 

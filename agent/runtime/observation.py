@@ -26,7 +26,7 @@ from swarm.basics.errors import (
 
 from agent.host import processes
 from agent.host.disk import text_or_empty
-from agent.host.layout import Directories, Owner
+from agent.host.layout import ContainerOwner, Directories
 from agent.runtime import cgroups, usage
 from agent.runtime.interface import (
     ContainerPhase,
@@ -74,7 +74,7 @@ class Observation:
                 self._directories.run_of(owner) / "runc",
                 "/" + owner.cgroup_parent(cgroup_parent).strip("/"),
             )
-            for owner in Owner
+            for owner in ContainerOwner
         }
         self._roots_of = functools.lru_cache(maxsize=32)(lambda id_: self._roots[self._directories.owner_of(id_)])
         self._files = functools.lru_cache(maxsize=32)(self._files_of)  # paths are slow to build

@@ -28,7 +28,7 @@ from swarm.v1.containers_pb2 import HostAccess
 from agent.host import mounting, processes
 from agent.host.disk import disk_error
 from agent.host.inotify import SharedWatch
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.logs.rotation import Rotation
 from agent.runtime import apparmor, cgroups, host, monitor, mount_points
 from agent.runtime.devices import all_devices
@@ -213,7 +213,7 @@ class OciRuntime(Observation):
 
     def move_out_of_agent(self, pid: int) -> None:
         """See `Runtime`."""
-        _place_monitor(self._roots[Owner.TASK].cgroup, pid)
+        _place_monitor(self._roots[ContainerOwner.TASK].cgroup, pid)
         oom.unprotect(pid)
 
     async def start(self, container_id: str) -> ContainerState:
@@ -435,7 +435,7 @@ class OciRuntime(Observation):
 
     async def clear(self) -> None:
         """See `Runtime`. Retries, because a group stays busy for a moment after its last monitor exited."""
-        roots = self._roots[Owner.TASK]
+        roots = self._roots[ContainerOwner.TASK]
         # The node has removed its own limit by now. The operator's must stay, and so must its group.
         is_limited = ParentMemory(cgroups.hierarchies(), roots.cgroup).limit() is not None
         for wait in _BUSY_PARENT.delays(random.Random()):

@@ -20,7 +20,7 @@ from swarm.v1.inside_pb2_grpc import NodeInsideServicer
 from agent.containers.engine import Engine
 from agent.exec.debugger import debugger
 from agent.exec.files import ProcessView, copier
-from agent.exec.sessions import Sessions, no_session
+from agent.exec.sessions import ExecSessions, no_session
 from agent.node.host_usage import host_usage
 from agent.runtime.interface import AttachmentFiles, ContainerPhase, ExecSettings, Program, Terminal, own_program
 from agent.standalone.controller import StandaloneController
@@ -31,7 +31,7 @@ CHUNK_BYTES = 256 << 10
 
 
 class InsideService(NodeInsideServicer):
-    def __init__(self, engine: Engine, sessions: Sessions, freezer: Freezer | None = None) -> None:
+    def __init__(self, engine: Engine, sessions: ExecSessions, freezer: Freezer | None = None) -> None:
         self._engine = engine
         self._runtime = engine.backends.runtime
         self._sessions = sessions

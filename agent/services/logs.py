@@ -30,7 +30,7 @@ from swarm.v1.node_pb2_grpc import NodeAgentServicer
 from agent.containers.container import Container
 from agent.containers.engine import Engine
 from agent.containers.listeners import read_listeners
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.logs.files import files_with_output
 from agent.logs.masked import masked_end
 from agent.logs.origin import SHORT_ID
@@ -124,7 +124,7 @@ class NodeAgentService(NodeAgentServicer):
             return service_id in request.service_ids
 
         found = node.FindLogsResponse()
-        for container in self._engine.all(Owner.TASK):  # the managers may have removed one a moment ago
+        for container in self._engine.all(ContainerOwner.TASK):  # the managers may have removed one a moment ago
             labels = container.view.spec.task.container.labels
             service_id, service_name = (labels.get(f"com.docker.swarm.service.{key}", "") for key in ("id", "name"))
             if is_wanted(container.id, service_id, service_name) and files_with_output(container.log_path):

@@ -25,14 +25,14 @@ from agent.containers.container import Container
 from agent.containers.engine import Engine
 from agent.containers.states import State
 from agent.host.disk import tree_sizes
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.images.storage.usage import short_name
 from agent.logs import files as log_files
 from agent.network.host.devices import underlay
 from agent.network.layout import DEFAULT_MTU, mesh_namespace
 from agent.network.overlay import probes
 from agent.node.checks import check_host, finding, port_findings
-from agent.node.member import Member
+from agent.node.member import JoinedNode
 from agent.node.options import Options
 from agent.node.paths import connection_error
 
@@ -44,7 +44,7 @@ class SystemService(NodeSystemServicer):
 
     `member` returns this node's membership. It raises FailedPrecondition if the host is not in a swarm."""
 
-    def __init__(self, engine: Engine, member: Callable[[], Member], options: Options) -> None:
+    def __init__(self, engine: Engine, member: Callable[[], JoinedNode], options: Options) -> None:
         self._options = options
         self._engine = engine
         self._images = engine.backends.images
@@ -144,11 +144,11 @@ class SystemService(NodeSystemServicer):
     async def _containers(self) -> list[system.DiskItem]:
         """What containers have written to their root filesystems. A task has one only until it exits."""
         mounted = await self._images.mounted()
-        found = [one for one in self._engine.all() if one.owner is Owner.STANDALONE or one.id in mounted]
+        found = [one for one in self._engine.all() if one.owner is ContainerOwner.STANDALONE or one.id in mounted]
         sizes = await tree_sizes([self._engine.backends.directories.rootfs(one.id, one.owner) for one in found])
         return [
             system.DiskItem(
-                name=one.id if one.owner is Owner.TASK else one.view.name,
+                name=one.id if one.owner is ContainerOwner.TASK else one.view.name,
                 size_bytes=size,
                 tasks=[one.id] if one.state is not State.IDLE else [],
                 created_at=one.view.created_at,
@@ -206,7 +206,7 @@ class SystemService(NodeSystemServicer):
 
 def _is_prunable(container: Container) -> bool:
     """A standalone container keeps its log until it is removed."""
-    return container.owner is Owner.TASK and not container.needs_log
+    return container.owner is ContainerOwner.TASK and not container.needs_log
 
 
 def _log(container: Container) -> system.DiskItem:

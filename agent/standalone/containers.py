@@ -31,7 +31,7 @@ from agent.containers import settings
 from agent.containers.container import Container
 from agent.containers.engine import Engine
 from agent.containers.events import CREATED
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.images.interface import HOST_NETWORK, ImageConfig
 from agent.network.bridge.networks import StandaloneNetworks
 from agent.runtime.spec.cpus import check_cpus
@@ -60,13 +60,13 @@ class StandaloneContainers:
 
     async def start(self) -> None:
         """Adopts the containers of an earlier process. Until then they seem to be missing, and their names free."""
-        marker = self._backends.directories.run_of(Owner.STANDALONE) / BOOTED
+        marker = self._backends.directories.run_of(ContainerOwner.STANDALONE) / BOOTED
         booted = not marker.exists()
         records = await asyncio.to_thread(self._records.load)
         unknown = await asyncio.to_thread(self._records.unknown)
         if records or unknown:
             await self.networks()
-        found = await self._engine.found(Owner.STANDALONE)
+        found = await self._engine.found(ContainerOwner.STANDALONE)
         for record in records:
             if self._engine.get(record.id) is None:  # else this is a retry
                 controller = self._add(record)
@@ -111,7 +111,7 @@ class StandaloneContainers:
         """Removes what is left of a container that was created or removed only in part."""
         log.info("removing what is left of container %s", container_id)
         try:
-            await self._engine.remove_leftover(container_id, Owner.STANDALONE)
+            await self._engine.remove_leftover(container_id, ContainerOwner.STANDALONE)
         except (SwarmError, OSError) as error:
             log.warning("some of container %s stays: %s", container_id, error)
 
@@ -133,7 +133,7 @@ class StandaloneContainers:
     # ------------------------------------------------------------------------------------------------------- finding
 
     def controllers(self) -> list[StandaloneController]:
-        return [self._controller(container) for container in self._engine.all(Owner.STANDALONE)]
+        return [self._controller(container) for container in self._engine.all(ContainerOwner.STANDALONE)]
 
     def find(self, reference: str) -> StandaloneController:
         """See `Engine.find`. Raises FailedPrecondition for a task's container."""
@@ -147,7 +147,7 @@ class StandaloneContainers:
 
     def _names(self) -> dict[str, str]:
         """The ids by name."""
-        return {container.view.name: container.id for container in self._engine.all(Owner.STANDALONE)}
+        return {container.view.name: container.id for container in self._engine.all(ContainerOwner.STANDALONE)}
 
     async def rename(self, reference: str, name: str) -> LocalContainer:
         """Gives a container another name. Raises NotFound, InvalidArgument, AlreadyExists."""
@@ -265,7 +265,7 @@ class StandaloneContainers:
         record.directory, record.user, record.hostname = made.directory, made.user, made.hostname
         check_size(record)
         record.log_path = str(launch.paths.log)
-        etc = self._backends.directories.etc(record.id, Owner.STANDALONE)
+        etc = self._backends.directories.etc(record.id, ContainerOwner.STANDALONE)
         record.hostname_path, record.hosts_path, record.resolv_conf_path = (
             str(etc / file) for file in settings.ETC_FILES
         )

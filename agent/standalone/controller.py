@@ -40,7 +40,7 @@ from agent.containers.engine import Engine
 from agent.containers.events import CREATED, EXITED, PAUSED, REMOVING, RESTARTING, RUNNING, UP
 from agent.containers.states import State
 from agent.exec.files import FileView
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.network.bridge.networks import StandaloneNetworks
 from agent.runtime.interface import ContainerPhase, ContainerState
 from agent.standalone import restarts
@@ -62,7 +62,7 @@ class StandaloneController:
     def __init__(self, record: LocalContainer, engine: Engine, networks: StandaloneNetworks, records: Records) -> None:
         self.id = record.id
         self.backends, self.networks = engine.backends, networks
-        self.container = engine.add(record.id, Owner.STANDALONE, self)
+        self.container = engine.add(record.id, ContainerOwner.STANDALONE, self)
         self.clients = AttachClients(self.container)
         self.supervising: asyncio.Task[None] | None = None
         self._attempt: asyncio.Task[Any] | None = None  # inside `supervising`, which it must not cancel

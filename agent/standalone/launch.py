@@ -15,7 +15,7 @@ from swarm.v1.containers_pb2 import LocalContainer, LocalPort
 from agent.containers import settings
 from agent.containers.backends import Backends
 from agent.containers.launch import Launch
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.images.interface import Image
 from agent.network.bridge.networks import StandaloneAttachment, StandaloneNetworks, wanted_endpoints
 from agent.network.interface import ContainerNetwork
@@ -29,7 +29,7 @@ class StandaloneLaunch(Launch):
 
     `attachment` has the addresses and ports of this run, once the network is connected."""
 
-    owner = Owner.STANDALONE
+    owner = ContainerOwner.STANDALONE
 
     def __init__(self, record: LocalContainer, backends: Backends, networks: StandaloneNetworks) -> None:
         super().__init__(record.id, record.spec.task, backends)

@@ -18,7 +18,7 @@ from swarm.v1.containers_pb2 import LocalContainer
 
 from agent.containers.events import REMOVING
 from agent.host.disk import disk_error
-from agent.host.layout import Directories, Owner
+from agent.host.layout import ContainerOwner, Directories
 
 log = logging.getLogger(__name__)
 
@@ -44,7 +44,7 @@ def _writing(container: LocalContainer) -> Iterator[None]:
 
 class Records:
     def __init__(self, directories: Directories) -> None:
-        self._directory = directories.containers(Owner.STANDALONE)
+        self._directory = directories.containers(ContainerOwner.STANDALONE)
 
     def reserve(self, container_id: str) -> None:
         """Creates the container's directory. Without a record, `unknown` finds it. Raises SwarmError."""

@@ -27,7 +27,7 @@ from swarm.v1.containers_pb2 import HostAccess
 from agent.containers import host_files, settings
 from agent.containers.host_paths import Loss
 from agent.containers.launch import Launch
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.images.interface import Image, ImageConfig
 from agent.images.peers.acquisition import Undelivered, until_delivered
 from agent.network.dns.host_files import on_host
@@ -55,7 +55,7 @@ class TaskLaunch(Launch):
 
     `post` gets the current step and what delays it. `find_partner` is for sidecars."""
 
-    owner = Owner.TASK
+    owner = ContainerOwner.TASK
     missing_source = "create it there or constrain the placement"
     missing_device = "constrain the service to nodes that have it"
 

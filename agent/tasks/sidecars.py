@@ -16,7 +16,7 @@ from swarm.v1.types_pb2 import Task
 
 from agent.containers.backends import Backends
 from agent.host import processes
-from agent.host.layout import Directories, Owner
+from agent.host.layout import ContainerOwner, Directories
 from agent.network.interface import ContainerNetwork
 
 TIMEOUT = 20.0  # seconds that a sidecar waits for a partner to appear
@@ -50,7 +50,7 @@ async def join(
     missing_for, has_reported = 0.0, False
     while missing_for < TIMEOUT:
         if (partner := find(name)) and partner.pid:
-            path = backends.directories.container(task_id, Owner.TASK) / _FILE
+            path = backends.directories.container(task_id, ContainerOwner.TASK) / _FILE
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             path.write_text(f"{partner.id} {partner.pid}")
             return partner
@@ -101,7 +101,7 @@ async def partner_exited(task_id: str, directories: Directories) -> None:
 
 def recorded(task_id: str, directories: Directories) -> Partner | None:
     try:
-        partner_id, pid = (directories.container(task_id, Owner.TASK) / _FILE).read_text().split()
+        partner_id, pid = (directories.container(task_id, ContainerOwner.TASK) / _FILE).read_text().split()
         return Partner(partner_id, int(pid))
     except (FileNotFoundError, ValueError):
         return None

@@ -22,7 +22,7 @@ from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.concurrency.retry import Backoff
 from swarm.v1 import types_pb2 as types
 
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.runtime.interface import ContainerPhase, ContainerState
 from agent.session.mirror import Mirror
 from agent.tasks.closed_ports import ExpectedPorts, ports_of
@@ -66,7 +66,7 @@ class TaskSupervisor:
     async def prepare_recovery(self) -> None:
         """Reads the records of an earlier agent process and lists the existing containers. Changes nothing yet."""
         self._recovered = await asyncio.to_thread(self._host.records.load)
-        self._found = await self._engine.found(Owner.TASK)
+        self._found = await self._engine.found(ContainerOwner.TASK)
         if self._recovered:
             log.info("adopting %d tasks, %d containers", len(self._recovered), len(self._found))
 
@@ -167,7 +167,7 @@ class TaskSupervisor:
 
     async def _replace(self, failed: TaskWorker) -> None:
         """Replaces a failed worker. The new one adopts the task, as after a restart of the agent."""
-        found = await self._engine.found(Owner.TASK)
+        found = await self._engine.found(ContainerOwner.TASK)
         self._engine.forget(failed.container)
         mirror = self._mirror if failed.is_assigned else Mirror()
         self._new_worker(failed.task_id, failed.record, mirror, found.get(failed.task_id))
@@ -208,7 +208,7 @@ class TaskSupervisor:
         """Removes everything that belongs to no unfinished task. Returns whether all of it is gone."""
         try:
             found = await asyncio.to_thread(self._with_files) - self.workers.keys()
-            found |= (await self._engine.found(Owner.TASK)).keys()
+            found |= (await self._engine.found(ContainerOwner.TASK)).keys()
             found |= await self._host.data_plane.attached() | await self._backends.images.mounted()
         except (SwarmError, OSError) as error:
             log.warning("the leftovers of tasks cannot be listed: %s", error)
@@ -221,7 +221,7 @@ class TaskSupervisor:
                 try:
                     if worker is not None:  # its final report may still be under way
                         await worker.keep_anonymous_data()
-                    await self._engine.remove_leftover(task_id, Owner.TASK)
+                    await self._engine.remove_leftover(task_id, ContainerOwner.TASK)
                 except (SwarmError, OSError) as error:
                     log.warning("the leftovers of task %s stay for now: %s", task_id, error)
                     clean = False
@@ -247,7 +247,11 @@ class TaskSupervisor:
     def _with_files(self) -> set[str]:
         """The ids of the tasks that have a log or secrets."""
         directories = self._backends.directories
-        return {path.name for top in (directories.containers(Owner.TASK), directories.files) for path in top.glob("*")}
+        return {
+            path.name
+            for top in (directories.containers(ContainerOwner.TASK), directories.files)
+            for path in top.glob("*")
+        }
 
     # ------------------------------------------------------------------------------------------------ the agent's exit
 
@@ -349,7 +353,7 @@ class TaskSupervisor:
         if sidecar.partner_id:
             own, spec = self.workers.get(sidecar.partner_id), self.workers[sidecar.id].spec or types.ServiceSpec()
             return None if own is None else own.as_partner(when_healthy=needs_healthy_partner(spec))
-        for container in self._engine.all(Owner.STANDALONE):
+        for container in self._engine.all(ContainerOwner.STANDALONE):
             if container.view.pid and name in (container.view.name, container.id, container.id[:12]):
                 return Partner(container.id, container.view.pid)
         named = (each for each in self.workers.values() if name in (each.task.service_name, each.name, each.task_id))

@@ -33,7 +33,7 @@ from swarm.v1.containers_pb2 import LocalContainer
 from agent.containers import settings
 from agent.containers.states import State
 from agent.exec.files import ProcessView
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.runtime.interface import ContainerState
 from agent.runtime.masks import Masks
 from agent.runtime.observation import KILLED
@@ -99,7 +99,7 @@ class TaskWorker:
         self.spec: types.ServiceSpec | None = None
         self.record = record if record is not None else TaskRecord(task_id, types.TaskStatus())
         self.machine = TaskMachine()
-        self.container = host.engine.add(task_id, Owner.TASK, self, self._placeholders)
+        self.container = host.engine.add(task_id, ContainerOwner.TASK, self, self._placeholders)
         self.is_assigned = True
         self.client = AwaitedClient()  # of a one-off task
         self._saving = asyncio.Lock()

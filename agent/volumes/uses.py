@@ -6,7 +6,7 @@ from pathlib import Path
 
 from swarm.host import durable
 
-from agent.host.layout import Directories, Owner
+from agent.host.layout import ContainerOwner, Directories
 
 _USED = "volumes"  # the file in a container's directory
 _WRITES = "volumes-written"  # the same while a standalone container runs: those that are not read-only
@@ -19,7 +19,7 @@ class VolumeUses:
         self._directories = directories
 
     def is_standalone(self, container_id: str) -> bool:
-        return self._directories.owner_of(container_id) is Owner.STANDALONE
+        return self._directories.owner_of(container_id) is ContainerOwner.STANDALONE
 
     def record_use(self, container_id: str, name: str, *, writes: bool) -> None:
         for file in (_USED, _WRITES) if writes and self.is_standalone(container_id) else (_USED,):
@@ -53,7 +53,7 @@ class VolumeUses:
     def all_users(self) -> dict[str, list[str]]:
         """The ids of the tasks and containers that use each volume."""
         found: dict[str, list[str]] = {}
-        parents = map(self._directories.containers, Owner)
+        parents = map(self._directories.containers, ContainerOwner)
         for path in sorted(path for parent in parents for path in parent.glob(f"*/{_USED}")):
             for name in self.used_by(path.parent.name):
                 found.setdefault(name, []).append(path.parent.name)

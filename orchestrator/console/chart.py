@@ -93,7 +93,7 @@ def ticks(highest: float, lowest: float = 0.0) -> list[float]:
 
 
 def chart(id_: str, found: Dashboard.Chart, timeline: Timeline, about: Content = None, below: Content = None) -> Markup:
-    """`about` follows the title, and `below` the names of the lines."""
+    """Draws a chart. `about` follows the title, and `below` the names of the lines."""
     unit, times = unit_of(found.unit), timeline.times
     title = f"{found.title}, the highest {len(found.lines)}" if found.has_more else found.title
     known = [value for line in found.lines for value in line.values if not math.isnan(value)]

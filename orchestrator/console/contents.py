@@ -15,7 +15,7 @@ from orchestrator.client.objects import network_names
 from orchestrator.client.teams import list_teams
 from orchestrator.console.cache import BackgroundCache
 from orchestrator.console.dashboards.page import dashboard_page
-from orchestrator.console.dashboards.reading import Choice, DashboardReader
+from orchestrator.console.dashboards.reading import DashboardChoice, DashboardReader
 from orchestrator.console.health import Health
 from orchestrator.console.inventory import DISK_PERIOD, VOLUMES_PERIOD, read_disk, read_files, read_stacks, read_volumes
 from orchestrator.console.log_search import subject_of
@@ -112,7 +112,7 @@ def page_at(path: str, query: Mapping[str, str], managers: Managers, shared: Sha
         return service_page(details, shared.traffic.latest(), history, query.get("span", ""))
 
     def dashboard() -> Page:
-        choice = Choice.of(query)
+        choice = DashboardChoice.of(query)
         found = shared.dashboards.read(managers.overview, choice, now)
         return dashboard_page(choice, found, read_findings(managers), rights)
 

@@ -22,7 +22,7 @@ from orchestrator.prometheus.metrics import manager_page
 
 
 class ManagerMetrics:
-    """`sessions` returns the number of agents with a session at this manager."""
+    """The metrics of one manager. `sessions` returns the number of agents with a session at this manager."""
 
     def __init__(
         self, store: Store, consensus: Consensus, sessions: Callable[[], int], observer: Observer, *, clock: Clock

@@ -10,7 +10,7 @@ from orchestrator.wording import words
 
 
 def expiry(summary: RouteSummary, now: float) -> str:
-    """Empty if the route has no valid certificate."""
+    """Says when the route's certificate expires. Empty if it has no valid one."""
     left = summary.expires_at.seconds - now
     return f"in {words.plural(round(left / words.DAY), 'day')}" if left > 0 else ""
 

@@ -13,7 +13,7 @@ import pytest
 from swarm.basics.errors import InUse, NotFound
 from swarm.host.mount_table import mount_points
 
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.images import container_files
 from agent.images.changes import ChangeKind
 from agent.images.storage.unpacking import Unusual
@@ -43,7 +43,7 @@ CMD ["/bin/busybox", "sh"]
 async def made(base: Path, authority: Authority) -> tuple[BuildahImages, Path]:
     images = store(base, "a", authority)
     await build(images, context(base, DOCKERFILE), "localhost/web:1")
-    return images, await images.mount(MINE, await images.ensure("localhost/web:1"), owner=Owner.STANDALONE)
+    return images, await images.mount(MINE, await images.ensure("localhost/web:1"), owner=ContainerOwner.STANDALONE)
 
 
 async def test_files_outlive_a_restart_and_keep_their_image(base: Path, authority: Authority) -> None:
@@ -89,7 +89,7 @@ async def test_a_container_becomes_an_image(base: Path, authority: Authority, re
     builder, images = store(base, "a", authority, registry), store(base, "b", authority, registry)
     await build(builder, context(base, DOCKERFILE), "web:1")
     await lines(builder.push("web:1"))
-    root = await images.mount(MINE, await images.ensure("web:1"), owner=Owner.STANDALONE)
+    root = await images.mount(MINE, await images.ensure("web:1"), owner=ContainerOwner.STANDALONE)
     (root / "old/file").unlink()
     shutil.rmtree(root / "gone")
     (root / "new").write_text("content")
@@ -103,7 +103,7 @@ async def test_a_container_becomes_an_image(base: Path, authority: Authority, re
     assert details.image.id == image_id and len(details.image.names) == 1
     assert details.config["Env"][-2:] == ["A=1", "B=2"] and "Hostname" not in details.config
     assert details.config["Healthcheck"] and details.document["comment"] == "first"
-    other = await images.mount(OTHER, await images.ensure("web:2"), owner=Owner.STANDALONE)
+    other = await images.mount(OTHER, await images.ensure("web:2"), owner=ContainerOwner.STANDALONE)
     assert (other / "new").read_text() == "content" and (other / "bin/busybox").exists()
     assert not (other / "gone").exists() and sorted(path.name for path in (other / "old").iterdir()) == ["kept"]
     await lines(images.push("web:2"))
@@ -133,7 +133,7 @@ async def test_a_commit_needs_buildah_only_for_an_unusual_layer(
     monkeypatch.setattr(container_files, "unpack", Mock(side_effect=Unusual))
     await images.commit(MINE, "localhost/web:2")
     assert buildah.call_count == 1
-    other = await images.mount(OTHER, await images.ensure("localhost/web:2"), owner=Owner.STANDALONE)
+    other = await images.mount(OTHER, await images.ensure("localhost/web:2"), owner=ContainerOwner.STANDALONE)
     assert (other / "new").read_text() == "content"
 
 
@@ -158,6 +158,6 @@ async def test_the_same_without_overlays(base: Path, authority: Authority) -> No
     expected = [("/new", ChangeKind.ADDED), ("/old", ChangeKind.MODIFIED), ("/old/file", ChangeKind.DELETED)]
     assert await images.changes(MINE) == expected
     await images.commit(MINE, "localhost/web:2")
-    other = await images.mount(OTHER, await images.ensure("localhost/web:2"), owner=Owner.STANDALONE)
+    other = await images.mount(OTHER, await images.ensure("localhost/web:2"), owner=ContainerOwner.STANDALONE)
     assert (other / "new").read_text() == "mine" and not (other / "old/file").exists()
     assert mount_points(base) == set()

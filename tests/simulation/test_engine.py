@@ -18,7 +18,7 @@ from swarm.v1.containers_pb2 import LocalContainer, RestartRule
 
 from agent.containers.engine import Engine
 from agent.containers.events import RESTARTING
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.standalone.containers import StandaloneContainers
 from agent.standalone.records import Records
 from tests.support.waiting import idle
@@ -108,7 +108,7 @@ class World:
                 host.backends(),
                 runtime=self.process.wrapped(host.runtime),
                 images=self.process.wrapped(host.images),
-                networks={Owner.STANDALONE: networks},
+                networks={ContainerOwner.STANDALONE: networks},
             )
             self.agent = StandaloneContainers(Engine(backends), networks, MortalRecords(host, self.process), host.rng)
             if await self.survives(self.agent.start()):
@@ -176,7 +176,7 @@ class World:
         for id_, code in self.codes.items():
             if id_ in known and id_ not in running:
                 assert known[id_].exit_code == code
-        assert {path.name for path in host.directories.containers(Owner.STANDALONE).glob("*")} == set(known)
+        assert {path.name for path in host.directories.containers(ContainerOwner.STANDALONE).glob("*")} == set(known)
 
 
 @pytest.mark.parametrize("seed", SEEDS)

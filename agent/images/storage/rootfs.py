@@ -29,7 +29,7 @@ from swarm.host.process import kill_group, run, start_helper
 
 from agent.host import mounting
 from agent.host.disk import remove_deep_tree
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.host.mounting import OverlayMounter, mount_error
 from agent.images.storage.layers import ImageRecord, Layers
 
@@ -53,16 +53,21 @@ class RootFilesystems:
 
     def place(self, container_id: str) -> Path:
         """The directory of an existing root filesystem."""
-        lasting = self._place(container_id, Owner.STANDALONE)
-        return lasting if lasting.exists() else self._place(container_id, Owner.TASK)
+        lasting = self._place(container_id, ContainerOwner.STANDALONE)
+        return lasting if lasting.exists() else self._place(container_id, ContainerOwner.TASK)
 
-    def _place(self, container_id: str, owner: Owner) -> Path:
+    def _place(self, container_id: str, owner: ContainerOwner) -> Path:
         if not container_id or "/" in container_id or container_id.startswith("."):
             raise InternalError(f"{container_id!r} is not a container id")
-        return (self._directory if owner is Owner.TASK else self._lasting) / container_id
+        return (self._directory if owner is ContainerOwner.TASK else self._lasting) / container_id
 
     async def mount(  # noqa: C901
-        self, container_id: str, record: ImageRecord, *, owner: Owner = Owner.TASK, brief: bool = False
+        self,
+        container_id: str,
+        record: ImageRecord,
+        *,
+        owner: ContainerOwner = ContainerOwner.TASK,
+        brief: bool = False,
     ) -> Path:
         """Mounts the root filesystem, if it is not mounted yet, and returns its path. Cleans up after a failure.
 
@@ -70,12 +75,12 @@ class RootFilesystems:
         place = self._place(container_id, owner)
         merged, overlay = place / "merged", self._layers.driver == "overlay"
         options = VOLATILE
-        if owner is not Owner.TASK:
+        if owner is not ContainerOwner.TASK:
             options = f"{VOLATILE},{PLAIN}" if brief else PLAIN
         if place.exists():
             if merged.is_mount():
                 return merged
-            if owner is not Owner.TASK and (place / "image").exists():
+            if owner is not ContainerOwner.TASK and (place / "image").exists():
                 if overlay:
                     await self._mount_overlay(place, record, options)
                 return merged
@@ -88,7 +93,7 @@ class RootFilesystems:
             elif record.layer:
                 await copy_tree(self._layers.tree(record.layer), merged)
             (place / "image").write_text(record.id)
-            if owner is not Owner.TASK and not brief:
+            if owner is not ContainerOwner.TASK and not brief:
                 await durable.sync_trees(place / "image", place / "upper" if overlay else merged)
                 await asyncio.to_thread(durable.sync, place.parent)
         except BaseException as error:
@@ -102,7 +107,7 @@ class RootFilesystems:
         """Like `mount`, for a root filesystem that exists. Raises NotFound if that of a task is no longer mounted."""
         place = self.place(container_id)
         if place.parent == self._lasting:
-            return await self.mount(container_id, record, owner=Owner.STANDALONE)
+            return await self.mount(container_id, record, owner=ContainerOwner.STANDALONE)
         if self._layers.driver == "overlay" and not (place / "merged").is_mount():
             raise NotFound(f"container {container_id} has no files on this node")
         return place / "merged"

@@ -9,7 +9,7 @@ from typing import Protocol
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.network.attachments import SwarmAttachments
 from agent.network.interface import ContainerNetwork
 from agent.network.overlay_plan import Overlay
@@ -48,7 +48,7 @@ class StandalonePlane(Protocol):
 
     async def start(self) -> None: ...
 
-    async def reserve(self, task_id: str, owner: Owner) -> Path: ...
+    async def reserve(self, task_id: str, owner: ContainerOwner) -> Path: ...
 
     async def attach(
         self,
@@ -61,7 +61,7 @@ class StandalonePlane(Protocol):
         sysctls: dict[str, str] | None = None,
         ports: tuple[OpenPort, ...] = (),
         endpoints: Iterable[containers.LocalEndpoint] = (),
-        owner: Owner,
+        owner: ContainerOwner,
     ) -> ContainerNetwork: ...
 
     async def detach(self, task_id: str) -> None: ...

@@ -32,7 +32,7 @@ from swarm.specs.networking.options import bridge_options, endpoint_sysctls
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.network.bridge.allocation import check_spec, choose_subnet, choose_subnet6
 from agent.network.bridge.endpoints import ONLY_HOST, Allocation, Allocations, endpoint_of, names_of
 from agent.network.bridge.interface import StandalonePlane
@@ -243,7 +243,7 @@ class StandaloneNetworks:
 
         Not for containers that use the host's network. `detach` removes it."""
         await self._plane.start()
-        return await self._plane.reserve(container_id, Owner.STANDALONE)
+        return await self._plane.reserve(container_id, ContainerOwner.STANDALONE)
 
     async def shared(self, container_id: str) -> Path | None:
         """The network namespace of a container that runs, for another one. None if it is the host's."""
@@ -252,7 +252,7 @@ class StandaloneNetworks:
             raise FailedPrecondition(f"cannot join network of a non running container: {container_id}")
         if any(one.network == HOST for one in held.endpoints.values()):
             return None
-        return await self._plane.reserve(container_id, Owner.STANDALONE)
+        return await self._plane.reserve(container_id, ContainerOwner.STANDALONE)
 
     async def attach(
         self,
@@ -297,7 +297,7 @@ class StandaloneNetworks:
                 sysctls=sysctls,
                 ports=held.ports,
                 endpoints=held.endpoints.values(),
-                owner=Owner.STANDALONE,
+                owner=ContainerOwner.STANDALONE,
             )
         except BaseException:
             self._free(container_id)

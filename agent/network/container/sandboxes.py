@@ -17,7 +17,7 @@ from typing import TypeVar
 
 from swarm.basics.errors import InternalError
 
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.network.container import calls, connections, interfaces
 from agent.network.container.interfaces import Tools
 from agent.network.container.rules import BackendChanges, Rules, rebalancing
@@ -52,7 +52,7 @@ class Sandbox:
 class SandboxPaths:
     """The directories for the namespaces and records of one owner's containers."""
 
-    owner: Owner
+    owner: ContainerOwner
     namespaces: Path
     records: Path
 
@@ -76,8 +76,8 @@ class Sandboxes:
     `attached` has the complete containers by id, `building` those that are being attached."""
 
     def __init__(self, run_dir: Path, tools: Tools) -> None:
-        self.tasks = SandboxPaths(Owner.TASK, run_dir / "netns", run_dir / "network" / "tasks")
-        self.standalone = SandboxPaths(Owner.STANDALONE, run_dir / "e" / "netns", run_dir / "e" / "network")
+        self.tasks = SandboxPaths(ContainerOwner.TASK, run_dir / "netns", run_dir / "network" / "tasks")
+        self.standalone = SandboxPaths(ContainerOwner.STANDALONE, run_dir / "e" / "netns", run_dir / "e" / "network")
         self.attached: dict[str, Sandbox] = {}
         self.building: dict[str, Wiring] = {}
         self._standalone_ids: set[str] = set()  # those of the reserved and attached containers that are standalone
@@ -105,7 +105,9 @@ class Sandboxes:
     def standalone_wirings(self) -> dict[str, Wiring]:
         """The wirings of the standalone containers, by id."""
         return {
-            container_id: wiring for container_id, wiring in self.wirings().items() if wiring.owner is Owner.STANDALONE
+            container_id: wiring
+            for container_id, wiring in self.wirings().items()
+            if wiring.owner is ContainerOwner.STANDALONE
         }
 
     def described(self, attached: Sandbox) -> dict[str, object]:
@@ -139,8 +141,8 @@ class Sandboxes:
 
     # ------------------------------------------------------------------------------------------------------ changes
 
-    async def reserve(self, container_id: str, owner: Owner) -> Path:
-        if owner is Owner.STANDALONE:
+    async def reserve(self, container_id: str, owner: ContainerOwner) -> Path:
+        if owner is ContainerOwner.STANDALONE:
             self._standalone_ids.add(container_id)
         path = self.namespace(container_id)
         if container_id not in self.attached:
@@ -152,7 +154,7 @@ class Sandboxes:
     async def build(self, wiring: Wiring, sysctls: Mapping[str, str], rules_of: RulesOf) -> None:
         """Sets up the container's namespace and records it. Cleans up after a failure."""
         container_id = wiring.task_id
-        if wiring.owner is Owner.STANDALONE:
+        if wiring.owner is ContainerOwner.STANDALONE:
             self._standalone_ids.add(container_id)
         path = self.namespace(container_id)
         rules = rules_of(wiring)
@@ -348,7 +350,7 @@ def _adopted(paths: SandboxPaths) -> dict[str, Sandbox]:
     return found
 
 
-def _read(record: Path, owner: Owner) -> Wiring | None:
+def _read(record: Path, owner: ContainerOwner) -> Wiring | None:
     try:
         return Wiring.from_json(record.read_text(), owner) if record.suffix == ".json" else None
     except (ValueError, KeyError, TypeError):

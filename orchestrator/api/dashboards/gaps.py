@@ -28,7 +28,7 @@ Results = Mapping[str, Sequence[Series]]  # by query; lacks the queries that fai
 
 
 def queries(chart: model.Chart) -> Iterator[str]:
-    """Those whose results `partial_times` needs."""
+    """The queries whose results `partial_times` needs."""
     if chart.source:
         yield _SCRAPES
         yield from (query for line in chart.lines for query in _of_losses(chart, model.label_of(line)))

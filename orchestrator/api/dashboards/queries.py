@@ -19,7 +19,9 @@ TIMEOUT = 30.0  # seconds for all requests
 
 
 class Queries:
-    """`times` are those of the charts. They end shortly before `now`, up to which Prometheus has all samples."""
+    """Sends the queries of one dashboard, and collects their failures.
+
+    `times` are those of the charts. They end shortly before `now`, up to which Prometheus has all samples."""
 
     def __init__(self, ask: Ask, scope: Scope, times: range, now: int) -> None:
         self._ask, self._scope = ask, scope
@@ -38,7 +40,7 @@ class Queries:
         return await self.history(queries, self.times[-1])
 
     async def data(self, path: str, **parameters: str | int) -> Any:
-        """None if the request fails."""
+        """Asks Prometheus's API. None if the request fails."""
         try:
             async with asyncio.timeout_at(self._deadline):
                 return await self._ask(path, parameters)

@@ -28,7 +28,9 @@ MAX_LAG = 300  # seconds by which a chart may end before now
 async def read_dashboard(
     snapshot: Snapshot, prometheus: Prometheus, caller: Peer, request: DashboardRequest, now: float
 ) -> Dashboard:
-    """`now` is the wall-clock time. Raises InvalidArgument, NotFound or PermissionDenied."""
+    """Reads the figures and charts of a dashboard from Prometheus.
+
+    `now` is the wall-clock time. Raises InvalidArgument, NotFound or PermissionDenied."""
     seconds = request.seconds or DEFAULT_SECONDS
     if not MIN_SECONDS <= seconds <= MAX_SECONDS:
         raise InvalidArgument(f"a dashboard cannot show {seconds} seconds; choose between a minute and ten years")

@@ -53,7 +53,7 @@ def chart(panel: model.Chart, results: Results, times: range) -> Dashboard.Chart
 
 
 def tables(
-    panels: Sequence[model.Table], results: Results, exists: Callable[[str, str], bool]
+    panels: Sequence[model.TablePanel], results: Results, exists: Callable[[str, str], bool]
 ) -> Iterator[Dashboard.Table]:
     """Rows beyond their limits come first. `exists` gets the type and the name of a row."""
     for panel in panels:

@@ -7,14 +7,16 @@ from collections.abc import Iterator
 from swarm.v1.dashboards_pb2 import Dashboard
 
 from orchestrator.console.chart import Timeline, chart
-from orchestrator.console.dashboards.reading import NO_SPLIT, Choice
+from orchestrator.console.dashboards.reading import NO_SPLIT, DashboardChoice
 from orchestrator.console.markup import Content, Markup, breakable, tag
 from orchestrator.console.pages.parts import link_button
 
 TITLE, ID = "Own metrics", "exported"
 
 
-def exported_parts(choice: Choice, found: Dashboard.Exported, timeline: Timeline) -> Iterator[tuple[str, Markup]]:
+def exported_parts(
+    choice: DashboardChoice, found: Dashboard.Exported, timeline: Timeline
+) -> Iterator[tuple[str, Markup]]:
     """By the ids of the elements. The form is one of its own, so that no update discards what the user is typing."""
     if found.total:
         yield "metric-search", _search(choice)
@@ -25,7 +27,7 @@ def exported_parts(choice: Choice, found: Dashboard.Exported, timeline: Timeline
         yield "metric-pages", _pages(choice, found)
 
 
-def _search(choice: Choice) -> Markup:
+def _search(choice: DashboardChoice) -> Markup:
     kept = {"type": choice.type, "name": choice.name, "span": choice.span}
     return tag(
         "form",
@@ -46,11 +48,11 @@ def _search(choice: Choice) -> Markup:
     )
 
 
-def _listed(choice: Choice, search: str, skip: int = 0) -> str:
+def _listed(choice: DashboardChoice, search: str, skip: int = 0) -> str:
     return f"{choice._replace(search=search, skip=skip, splits=()).path()}#{ID}"
 
 
-def _summary(choice: Choice, found: Dashboard.Exported) -> Markup | None:
+def _summary(choice: DashboardChoice, found: Dashboard.Exported) -> Markup | None:
     if not found.total:
         text = "No metrics yet. Prometheus finds a new task within a minute."
         return tag("span", text, class_="note") if found.page_size else None  # otherwise a notice says what failed
@@ -61,7 +63,7 @@ def _summary(choice: Choice, found: Dashboard.Exported) -> Markup | None:
     return tag("span", f"Matches {shown}. " if found.matching else "No metric matches. ", everything, class_="note")
 
 
-def _prefixes(choice: Choice, found: Dashboard.Exported) -> Iterator[Markup]:
+def _prefixes(choice: DashboardChoice, found: Dashboard.Exported) -> Iterator[Markup]:
     if found.total > found.page_size:
         for prefix, count in sorted(found.prefixes.items()):
             current = prefix == choice.search and "true"
@@ -74,7 +76,7 @@ def _prefixes(choice: Choice, found: Dashboard.Exported) -> Iterator[Markup]:
             )
 
 
-def _pages(choice: Choice, found: Dashboard.Exported) -> Markup:
+def _pages(choice: DashboardChoice, found: Dashboard.Exported) -> Markup:
     before, after = max(0, found.skipped - found.page_size), found.skipped + len(found.metrics)
     return tag(
         "nav",
@@ -86,7 +88,7 @@ def _pages(choice: Choice, found: Dashboard.Exported) -> Markup:
     )
 
 
-def _metric(id_: str, metric: Dashboard.Metric, choice: Choice, timeline: Timeline) -> Markup:
+def _metric(id_: str, metric: Dashboard.Metric, choice: DashboardChoice, timeline: Timeline) -> Markup:
     name = metric.chart.title
     about = tag("p", metric.help, class_="help") if metric.help else None
     below = tag("div", tag("span", f"{metric.meaning}."), _splits(id_, metric, choice), class_="meaning")
@@ -96,7 +98,7 @@ def _metric(id_: str, metric: Dashboard.Metric, choice: Choice, timeline: Timeli
     return tag("figure", tag("figcaption", title, about), below, id=id_, class_="chart blank")
 
 
-def _splits(id_: str, metric: Dashboard.Metric, choice: Choice) -> Content:
+def _splits(id_: str, metric: Dashboard.Metric, choice: DashboardChoice) -> Content:
     def link(label: str) -> Markup:
         splits = {**dict(choice.splits), metric.chart.title: label or NO_SPLIT}
         path = choice._replace(splits=tuple(splits.items())).path()

@@ -12,7 +12,7 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.console.chart import DAY, Timeline, chart, unit_of
 from orchestrator.console.dashboards import exported
-from orchestrator.console.dashboards.reading import Choice, seconds_in
+from orchestrator.console.dashboards.reading import DashboardChoice, seconds_in
 from orchestrator.console.health import BAD, WAIT
 from orchestrator.console.markup import Content, Markup, Page, Region, breakable, moment, prose, tag
 from orchestrator.console.pages.overview import MAX_FINDINGS, finding_row
@@ -28,8 +28,10 @@ _TONES = {"critical": BAD, "warning": WAIT}
 _PAGES = {"service": service_path, "stack": stack_path, "node": node_path}
 
 
-def dashboard_page(choice: Choice, found: Dashboard, findings: Sequence[Finding] | None, rights: Rights) -> Page:
-    """`findings` are None if they are unknown."""
+def dashboard_page(
+    choice: DashboardChoice, found: Dashboard, findings: Sequence[Finding] | None, rights: Rights
+) -> Page:
+    """The page of a dashboard. `findings` are None if they are unknown."""
     whole = "Swarm" if rights.sees_all else "Your services"
     title = whole if choice.type == "swarm" else f"{choice.type.capitalize()} {found.name}"
     parts = (
@@ -44,7 +46,7 @@ def dashboard_page(choice: Choice, found: Dashboard, findings: Sequence[Finding]
     return Page(f"Dashboards – {title}", parts, FILES)
 
 
-def _title(title: str, whole: str, choice: Choice, found: Dashboard) -> Markup:
+def _title(title: str, whole: str, choice: DashboardChoice, found: Dashboard) -> Markup:
     stacks = [tag("a", f"Stack {name}", href=dashboard_path("stack", name, choice.span)) for name in found.stacks]
     above = None if choice.type == "swarm" else tag("a", whole, href=dashboard_path("swarm", "", choice.span))
     tables = [tag("a", each.title, href=f"#table-{each.type}") for each in found.tables]
@@ -66,7 +68,7 @@ def _spans(kept: int) -> list[str]:
     return [*(span for span in SPANS if seconds_in(span) < seconds_in(longest)), longest]
 
 
-def _problems(choice: Choice, found: Dashboard, findings: Sequence[Finding] | None, rights: Rights) -> Content:
+def _problems(choice: DashboardChoice, found: Dashboard, findings: Sequence[Finding] | None, rights: Rights) -> Content:
     """Those of `status`. They appear a minute before their alerts, and also without Prometheus."""
     if findings is None:
         return tag("p", "The leader does not report the swarm's health.", class_="warning")
@@ -92,7 +94,7 @@ def _tile(figure: Dashboard.Figure) -> Markup:
     return tag("li", tag("span", figure.title, class_="note"), tag("b", _text(figure), sign), class_=tone)
 
 
-def _alerts(choice: Choice, found: Dashboard, rights: Rights) -> Markup | None:
+def _alerts(choice: DashboardChoice, found: Dashboard, rights: Rights) -> Markup | None:
     def about(alert: Dashboard.Alert) -> Content:
         if alert.type == "service" or (alert.type == "node" and rights.may_open("node")):
             return tag("a", alert.summary or alert.name, href=dashboard_path(alert.type, alert.name, choice.span))
@@ -126,7 +128,7 @@ def _failures(found: Dashboard) -> Markup | None:
     )
 
 
-def _charts(choice: Choice, found: Dashboard) -> Iterator[tuple[str, Markup]]:
+def _charts(choice: DashboardChoice, found: Dashboard) -> Iterator[tuple[str, Markup]]:
     """By the ids of the elements."""
     has_own = found.HasField("exported")
     if not found.charts and not has_own:
@@ -161,7 +163,7 @@ def _updates(found: Dashboard) -> Markup | None:
     return tag("p", "Dashed lines are releases: ", named[:NAMED_UPDATES], more, class_="note") if named else None
 
 
-def _table(found: Dashboard.Table, choice: Choice) -> Content:
+def _table(found: Dashboard.Table, choice: DashboardChoice) -> Content:
     def cell(figure: Dashboard.Figure) -> Content:
         return pill(_TONES[figure.severity], _text(figure)) if figure.severity in _TONES else _text(figure)
 

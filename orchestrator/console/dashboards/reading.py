@@ -26,7 +26,7 @@ NO_SPLIT = "-"
 _SECONDS = {"m": 60, "h": 3600, "d": DAY}
 
 
-class Choice(NamedTuple):
+class DashboardChoice(NamedTuple):
     """Which dashboard, how much time, and which of a service's own metrics."""
 
     type: str
@@ -37,7 +37,7 @@ class Choice(NamedTuple):
     splits: tuple[tuple[str, str], ...] = ()  # metrics with their labels
 
     @classmethod
-    def of(cls, query: Mapping[str, str]) -> Choice:
+    def of(cls, query: Mapping[str, str]) -> DashboardChoice:
         """Reads the choice from the query of a page's address. Raises InvalidArgument."""
         span = query.get("span") or DEFAULT_SPAN
         if not re.fullmatch(r"[1-9][0-9]{0,3}[mhd]", span):
@@ -60,9 +60,9 @@ class DashboardReader:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._kept: dict[Choice, tuple[float, Dashboard]] = {}  # with the time until which each is used
+        self._kept: dict[DashboardChoice, tuple[float, Dashboard]] = {}  # with the time until which each is used
 
-    def read(self, managers: Caller[OverviewStub], choice: Choice, now: float) -> Dashboard:
+    def read(self, managers: Caller[OverviewStub], choice: DashboardChoice, now: float) -> Dashboard:
         """The dashboard for a choice, from the cache or from the managers. Raises the managers' errors."""
         with self._lock:
             self._kept = {key: kept for key, kept in self._kept.items() if kept[0] > now}

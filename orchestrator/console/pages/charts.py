@@ -23,7 +23,7 @@ DEFAULT_SPAN = "1h"
 
 
 def service_charts(details: ServiceDetails, history: UsageHistory | None, span: str) -> tuple[Markup | Region, ...]:
-    """`history` is None while the nodes are being asked."""
+    """The charts on a service's page. `history` is None while the nodes are being asked."""
     spec = details.summary.service.spec
     marks = [seconds_of(revision.meta.created_at) for revision in details.revisions if revision.number > 1]
     path, dashboard = service_path(spec.name), dashboard_path("service", spec.name)

@@ -83,7 +83,9 @@ async def remove(call: Call) -> None:
 
 @routes.add("POST", "/volumes/prune")
 async def prune(call: Call) -> Json:
-    """Without the filter `all`, only anonymous volumes. Volumes with options or a plugin always stay."""
+    """Removes unused volumes.
+
+    Without the filter `all`, only anonymous volumes. Volumes with options or a plugin always stay."""
     filters = call.filters(("label", "label!", "all"))
     every = call.api < (1, 42) or True in [is_true(word) for word in filters.pop("all", ())]
     removed, space = [], 0

@@ -7,7 +7,16 @@ No panel calls a service healthy: that is for the findings, because a crash loop
 from __future__ import annotations
 
 from orchestrator.monitoring.panels.counting import MINUTE, STEP, Counter
-from orchestrator.monitoring.panels.model import CRITICAL, WARNING, Chart, Dashboard, Figure, Limits, Table, Unit
+from orchestrator.monitoring.panels.model import (
+    CRITICAL,
+    WARNING,
+    Chart,
+    Dashboard,
+    Figure,
+    TablePanel,
+    Thresholds,
+    Unit,
+)
 
 MOST_SERIES = 20  # that a query returns for one point in time
 DAY = 86400
@@ -26,11 +35,11 @@ _EXPECTED = (
 _HEALTHY = f"max by (service) (swarm_service_tasks_healthy{{{_SERVICE}}})"
 _MISSING = f"clamp_min({_EXPECTED} - {_HEALTHY}, 0)"
 
-_NONE_WANTED, _FEW_WANTED = Limits(((1, CRITICAL),)), Limits(((1, WARNING),))
-_ERROR_LIMITS = Limits(((0.01, WARNING), (0.05, CRITICAL)))  # the alert fires at the second
-_LATENCY_LIMITS = Limits(((1, WARNING), (2.5, CRITICAL)))
-_HOST_LIMITS = Limits(((0.75, WARNING), (0.9, CRITICAL)))
-_EXPIRY_LIMITS = Limits(((DAY, WARNING), (7 * DAY, "")), below=CRITICAL)
+_NONE_WANTED, _FEW_WANTED = Thresholds(((1, CRITICAL),)), Thresholds(((1, WARNING),))
+_ERROR_LIMITS = Thresholds(((0.01, WARNING), (0.05, CRITICAL)))  # the alert fires at the second
+_LATENCY_LIMITS = Thresholds(((1, WARNING), (2.5, CRITICAL)))
+_HOST_LIMITS = Thresholds(((0.75, WARNING), (0.9, CRITICAL)))
+_EXPIRY_LIMITS = Thresholds(((DAY, WARNING), (7 * DAY, "")), below=CRITICAL)
 
 # The value is the time at which an update or a rollback began, in milliseconds.
 _STARTED = f"swarm_service_update_start_timestamp_seconds{{{_SERVICE}}}"
@@ -150,7 +159,7 @@ _MORE_USAGE = _from(
     _transfers("Disk", _SERVICE, read="disk_read", written="disk_written"),
     Chart("Connections from other tasks", Unit.COUNT, {"open": f"sum(swarm_virtual_ip_connections{{{_SERVICE}}})"}),
 )
-_SERVICES = Table(
+_SERVICES = TablePanel(
     "Services",
     "service",
     "service",
@@ -225,7 +234,7 @@ SWARM = Dashboard(
             Chart("Elections", Unit.COUNT, {"elections": "max(changes(swarm_raft_term[$__rate_interval]))"}),
         ),
     },
-    (_SERVICES, Table("Nodes", "node", "instance", (_NODE_DOWN, *_HOST_FIGURES))),
+    (_SERVICES, TablePanel("Nodes", "node", "instance", (_NODE_DOWN, *_HOST_FIGURES))),
 )
 NODE = Dashboard(
     (

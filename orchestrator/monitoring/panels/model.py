@@ -40,8 +40,10 @@ class Unit(enum.StrEnum):
     WATTS = "watts"
 
 
-class Limits(NamedTuple):
-    """`steps` has the severity from each value upwards, in ascending order. An empty severity is fine."""
+class Thresholds(NamedTuple):
+    """The values at which a figure becomes a problem.
+
+    `steps` has the severity from each value upwards, in ascending order. An empty severity is fine."""
 
     steps: tuple[tuple[float, str], ...] = ()
     below: str = ""
@@ -50,7 +52,7 @@ class Limits(NamedTuple):
         return next((severity for least, severity in reversed(self.steps) if value >= least), self.below)
 
 
-NO_LIMITS = Limits()
+NO_LIMITS = Thresholds()
 
 
 class Figure(NamedTuple):
@@ -59,16 +61,18 @@ class Figure(NamedTuple):
     title: str
     unit: Unit
     query: str
-    limits: Limits = NO_LIMITS
+    limits: Thresholds = NO_LIMITS
 
 
 class Chart(NamedTuple):
-    """`lines` has the queries by their names. `{{label}}` as a name makes a line for each value of that label."""
+    """A chart of a dashboard.
+
+    `lines` has the queries by their names. `{{label}}` as a name makes a line for each value of that label."""
 
     title: str
     unit: Unit
     lines: Mapping[str, str]
-    limits: Limits = NO_LIMITS
+    limits: Thresholds = NO_LIMITS
     reaches: float = 0.0  # the least top of its axis
     source: str = ""  # selects series of the agents that it adds up; the chart has a gap while one of those is lost
     host_label: str = "instance"  # names the host in those series
@@ -77,8 +81,8 @@ class Chart(NamedTuple):
     )
 
 
-class Table(NamedTuple):
-    """Has a row for each value of `label`, which links to the dashboard of this `type`."""
+class TablePanel(NamedTuple):
+    """A table with a row for each value of `label`, which links to the dashboard of this `type`."""
 
     title: str
     type: str
@@ -90,10 +94,10 @@ class Table(NamedTuple):
 class Dashboard:
     figures: tuple[Figure, ...]
     sections: Mapping[str, tuple[Chart, ...]]
-    tables: tuple[Table, ...] = ()
+    tables: tuple[TablePanel, ...] = ()
 
     def for_members(self) -> Dashboard:
-        """Without the panels about hosts, managers and other teams."""
+        """The dashboard for members of teams: without the panels about hosts, managers and other teams."""
         return Dashboard(
             tuple(each for each in self.figures if _are_filtered([each.query])),
             {

@@ -8,7 +8,7 @@ from swarm.monitoring.exposition import Metric
 
 
 @dataclass
-class Section:
+class MetricSection:
     """The metrics that the same daemons serve. `text` says which daemons these are."""
 
     title: str
@@ -32,7 +32,7 @@ class Section:
 SERVICE = ("service", "stack")  # `stack` is empty for services that belong to no stack
 CONTAINER = (*SERVICE, "task", "task_id")
 
-_cluster = Section(
+_cluster = MetricSection(
     "The cluster",
     "Only the leader serves these, so `sum()` counts nothing twice. Its counters and histograms start at 0 when its"
     " process starts.",
@@ -150,7 +150,7 @@ ISSUED_EXPIRY = _cluster.gauge(
     "role",
 )
 
-_manager = Section("Managers", "Each manager serves these about itself.")
+_manager = MetricSection("Managers", "Each manager serves these about itself.")
 RAFT_LEADER = _manager.gauge("swarm_raft_is_leader", "1 if this manager leads.")
 RAFT_HAS_LEADER = _manager.gauge("swarm_raft_has_leader", "1 if this manager knows a leader.")
 RAFT_TERM = _manager.gauge("swarm_raft_term", "The current term. Each election raises it.")
@@ -158,7 +158,7 @@ RAFT_COMMITTED = _manager.gauge("swarm_raft_commit_index", "Index of the last co
 RAFT_APPLIED = _manager.gauge("swarm_raft_applied_index", "Index of the last entry in this manager's store.")
 SESSIONS = _manager.gauge("swarm_dispatcher_sessions", "Agents with a session at this manager.")
 
-_agent = Section("Agents", "Each agent serves these about its node. Counters start at 0 when `swarmd` starts.")
+_agent = MetricSection("Agents", "Each agent serves these about its node. Counters start at 0 when `swarmd` starts.")
 AGENT_TASKS = _agent.gauge("swarm_agent_tasks", "Tasks of this node by observed state.", "state")
 AGENT_CONNECTED = _agent.gauge("swarm_agent_session_connected", "1 while there is a session with a manager.")
 AGENT_SESSIONS = _agent.counter("swarm_agent_sessions", "Sessions that began.")
@@ -220,7 +220,7 @@ NODE_EXPIRY = _agent.gauge(
     "When the node's certificate expires. The agent renews it earlier.",
 )
 
-_proxy = Section(
+_proxy = MetricSection(
     "Proxies",
     "The agents of proxy nodes serve these. `route` is a route's domain and path. Counters start at 0 when `swarmd` starts.",
 )
@@ -239,7 +239,7 @@ ROUTE_LATENCY = _proxy.histogram(
     "route",
 )
 
-_process = Section("Processes", "Every manager and agent serves these about its own process.")
+_process = MetricSection("Processes", "Every manager and agent serves these about its own process.")
 _process.counter("process_cpu_seconds", "CPU time that the process used.")
 _process.gauge("process_resident_memory_bytes", "Resident memory.")
 _process.gauge("process_virtual_memory_bytes", "Virtual memory.")

@@ -21,7 +21,7 @@ from typing import Any
 from swarm.host.cgroups import members
 from swarm.host.mount_table import read_mounts
 
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.runtime.cgroups import MONITORS
 from orchestrator.lab import hosts
 from tests.bench.docker_swarm import DockerSwarm, UnixConnection
@@ -129,7 +129,7 @@ def _ours(stack: ExitStack, directory: Path) -> Side:
     for host in lab.layout.hosts:
         isolate(lab, host.name)
         _move(hosts.processes(host).all, cgroup)
-        monitors += [cgroup.parent / owner.cgroup_parent(host.cgroup).strip("/") / MONITORS for owner in Owner]
+        monitors += [cgroup.parent / owner.cgroup_parent(host.cgroup).strip("/") / MONITORS for owner in ContainerOwner]
         swarmctl = Client(str(SWARMCTL), inherited | {"SWARM_LAB": lab.name, "SWARM_NODE": host.name})
         docker = _client(f"unix://{host.docker_socket}", directory)
         found.append(Host(host.address, host.namespace_path, docker, swarmctl))

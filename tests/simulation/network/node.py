@@ -16,7 +16,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalEndpoint
 
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.network.bridge.rules import bridge_records, bridge_table
 from agent.network.container.rules import BridgeMacs, balancing, task_tables
 from agent.network.dns.records import network_records
@@ -122,7 +122,11 @@ class Node:
 
     async def attach(self, name: str, *networks: types.Network) -> None:
         attachments = tuple(attachment(one, address(one, name[1:])) for one in networks)
-        more = {} if name in TASKS else {"owner": Owner.STANDALONE, "ports": (OpenPort("tcp", int(name[1:]), 80),)}
+        more = (
+            {}
+            if name in TASKS
+            else {"owner": ContainerOwner.STANDALONE, "ports": (OpenPort("tcp", int(name[1:]), 80),)}
+        )
         if await self.succeeds(self.plane.attach(name, attachments, hostname=name, **more)):
             self.containers[name] = {one.id for one in networks}
 

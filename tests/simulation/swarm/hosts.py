@@ -20,10 +20,10 @@ from swarm.v1.traffic_pb2_grpc import add_NodeProxyServicer_to_server
 from agent.containers.backends import Backends
 from agent.containers.engine import Engine
 from agent.containers.events import EventFeed
-from agent.host.layout import Directories, Owner
+from agent.host.layout import ContainerOwner, Directories
 from agent.logs.archive import LogArchive
 from agent.network.firewall.keeper import Firewall
-from agent.node.member import Member
+from agent.node.member import JoinedNode
 from agent.node.options import Options
 from agent.node.parts import NodeParts
 from agent.node.record import NodeFile
@@ -165,7 +165,7 @@ class Host:
 
     async def _run_swarmd(self):
         parts, file = self._parts(), NodeFile(self.options.state)
-        self.member = Member(parts, file, file.load(), partial(self._add_services, parts))
+        self.member = JoinedNode(parts, file, file.load(), partial(self._add_services, parts))
         local = RpcServer()
         self._add_services(parts, local)
         local.listen_unix(self.options.node_socket)
@@ -182,7 +182,7 @@ class Host:
             runtime=self.runtime,
             images=self.images,
             volumes=volumes,
-            networks={Owner.TASK: self.data_plane},
+            networks={ContainerOwner.TASK: self.data_plane},
             directories=directories,
             log_archive=LogArchive(directories.log_archive, self.options.log_retention, clock),
             events=EventFeed(clock),

@@ -27,7 +27,7 @@ from swarm.v1.builds_pb2 import BuildOptions, BuildOutput, BuildResult, StepProg
 from agent.containers.backends import Backends
 from agent.containers.engine import Engine
 from agent.containers.events import EventFeed
-from agent.host.layout import Directories, Owner
+from agent.host.layout import ContainerOwner, Directories
 from agent.images.build.client import BuildClient
 from agent.images.interface import (
     Image,
@@ -231,7 +231,9 @@ class FakeImages:
         finally:
             self.held -= 1
 
-    async def mount(self, container_id: str, image: Image, *, owner: Owner = Owner.TASK, brief: bool = False) -> Path:
+    async def mount(
+        self, container_id: str, image: Image, *, owner: ContainerOwner = ContainerOwner.TASK, brief: bool = False
+    ) -> Path:
         assert self.held, "an image that nobody holds may be pruned before a container stands on it"
         self.rootfs.add(container_id)
         return Path("/nonexistent") / container_id
@@ -552,7 +554,7 @@ class FakeHost:
                 runtime=self.runtime,  # type: ignore[arg-type]
                 images=self.images,  # type: ignore[arg-type]
                 volumes=self.volumes,
-                networks={Owner.TASK: self.data_plane},
+                networks={ContainerOwner.TASK: self.data_plane},
                 directories=Directories(self.state, self.state / "run"),
                 log_archive=LogArchive(self.state / "logs" / "tasks", Retention(), self.clock),
                 events=EventFeed(self.clock),

@@ -16,7 +16,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.network.firewall.keeper import Firewall
 from agent.node import manager_process
-from agent.node.member import Member
+from agent.node.member import JoinedNode
 from agent.node.membership import Membership
 from agent.node.options import Options
 from agent.node.parts import NodeParts
@@ -103,7 +103,7 @@ class Node:
         self.tls.write(material.key, material.certificate, material.ca)
         return material.peer
 
-    def begin(self) -> tuple[Member, Session]:
+    def begin(self) -> tuple[JoinedNode, Session]:
         """Takes up the membership. Without a certificate the node is a worker."""
         if not self.tls.exists():
             self.certify(WORKER)
@@ -111,7 +111,7 @@ class Node:
         assert isinstance(member.session, Session)
         return member, member.session
 
-    async def running(self, *task_ids: str) -> tuple[Member, Session]:
+    async def running(self, *task_ids: str) -> tuple[JoinedNode, Session]:
         """The member, once these tasks run."""
         member, session = self.begin()
         async with asyncio.timeout(10):

@@ -43,8 +43,8 @@ _AMOUNTS = {Unit.NUMBER, Unit.BYTES, Unit.BYTES_PER_SECOND, Unit.PER_SECOND, Uni
 _NO_AMOUNTS = {"max", "maximum", "min", "minimum", "avg", "average", "mean", "duration", "latency", "age", "lag"}
 
 
-class Plan(NamedTuple):
-    """`labels` are those by which it can be split."""
+class ChartPlan(NamedTuple):
+    """The chart for one of a service's own metrics. `labels` are those by which it can be split."""
 
     chart: model.Chart
     meaning: str
@@ -73,8 +73,8 @@ def _words(name: str) -> list[str]:
     return re.split("[_.:]", name.lower())
 
 
-def plan(service: str, metric: Metric, sample: Sequence[Series], wanted: str | None) -> Plan:
-    """`wanted` is the label that the user chose. One that the metric lacks means no split."""
+def plan(service: str, metric: Metric, sample: Sequence[Series], wanted: str | None) -> ChartPlan:
+    """Plans the chart for a metric. `wanted` is the label that the user chose. One that the metric lacks means no split."""
     values: dict[str, set[str]] = defaultdict(set)
     for each in sample:
         for label, value in each["metric"].items():
@@ -89,7 +89,7 @@ def plan(service: str, metric: Metric, sample: Sequence[Series], wanted: str | N
     chart = model.Chart(metric.name, unit, lines, source=selector(service, "up"), host_label="node")
     if metric.type is Type.COUNTER:
         chart = chart._replace(tasks=(chart.source, f"swarm_container_memory_bytes{{service={model.quoted(service)}}}"))
-    return Plan(chart, f"{metric.type.capitalize()}: {meaning}", labels, split)
+    return ChartPlan(chart, f"{metric.type.capitalize()}: {meaning}", labels, split)
 
 
 def _usual_split(metric: Metric, values: dict[str, set[str]], tasks: set[str]) -> str:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.core.dispatcher.assignments import wire
-from orchestrator.core.dispatcher.assignments.sections import Section
+from orchestrator.core.dispatcher.assignments.sections import SharedSection
 from orchestrator.core.dispatcher.assignments.wire import Fragments
 
 
@@ -20,7 +20,7 @@ class NetworkGroup:
     def __init__(self, network_id: str, service_id: str) -> None:
         self.network_id, self.service_id = network_id, service_id
         self.name = f"{network_id}/{service_id}"
-        self.endpoints = Section(self.name)
+        self.endpoints = SharedSection(self.name)
         self.on_node: dict[str, set[wire.Key]] = {}
         self.serving: dict[wire.Key, str] = {}  # endpoint → its node
         self.named: set[wire.Key] = set()  # endpoints whose hostname does not name their service
@@ -46,15 +46,15 @@ class Contents:
     """The serialized services and endpoints of each network. `take` ends a batch of changes."""
 
     def __init__(self) -> None:
-        self._shared: dict[str, Section] = {}  # by network
+        self._shared: dict[str, SharedSection] = {}  # by network
         self._groups: dict[tuple[str, str], NetworkGroup] = {}
         self._large: dict[str, dict[str, NetworkGroup]] = {}  # by network and service
         self._changes: dict[str, Fragments] = {}
         self._group_changes: dict[NetworkGroup, GroupChange] = {}
 
-    def shared(self, network_id: str) -> Section:
+    def shared(self, network_id: str) -> SharedSection:
         """What every node on the network holds."""
-        return self._shared.get(network_id) or Section(network_id)
+        return self._shared.get(network_id) or SharedSection(network_id)
 
     def large(self, network_id: str) -> Collection[NetworkGroup]:
         return self._large.get(network_id, {}).values()

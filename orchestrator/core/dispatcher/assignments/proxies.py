@@ -20,7 +20,7 @@ from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteCertificateSpec
 
 from orchestrator.core.dispatcher.assignments import wire
 from orchestrator.core.dispatcher.assignments.needs import STEP, Needs
-from orchestrator.core.dispatcher.assignments.sections import Section
+from orchestrator.core.dispatcher.assignments.sections import SharedSection
 from orchestrator.core.dispatcher.assignments.wire import Fragments
 from orchestrator.core.identity.users.site_cookies import proxy_login
 from orchestrator.core.queries.clone_guards import as_served
@@ -43,7 +43,7 @@ class Proxies:
         self._election: Election | None = None
         self._nodes: set[str] = set()
         self._up: set[str] = set()  # those of them that are not down
-        self._held = Section("proxies")
+        self._held = SharedSection("proxies")
         self._changes: Fragments = {}
         self._routed: set[str] = set()  # services
         self._clones: set[str] = set()  # those of them that follow the routes of an original

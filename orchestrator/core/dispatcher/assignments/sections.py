@@ -14,7 +14,7 @@ Digests = Mapping[str, bytes]  # of the sections that an agent holds, by name
 PACK_FROM = 16  # objects; compression saves little for fewer
 
 
-class Section:
+class SharedSection:
     """A set of serialized objects that many nodes hold. Change `fragments` only through `put`."""
 
     def __init__(self, name: str) -> None:

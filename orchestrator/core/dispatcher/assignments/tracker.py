@@ -47,7 +47,7 @@ from orchestrator.core.dispatcher.assignments.networks import Contents, GroupCha
 from orchestrator.core.dispatcher.assignments.objects import fragment_of, wire_key
 from orchestrator.core.dispatcher.assignments.proxies import Proxies
 from orchestrator.core.dispatcher.assignments.samples import Moves, SampleReader, Samples
-from orchestrator.core.dispatcher.assignments.sections import Digests, Section
+from orchestrator.core.dispatcher.assignments.sections import Digests, SharedSection
 from orchestrator.core.dispatcher.assignments.task_records import TaskRecords
 from orchestrator.core.dispatcher.assignments.volumes import VolumeLocations
 from orchestrator.core.dispatcher.assignments.wire import Fragments
@@ -80,7 +80,7 @@ class Mirrors:
         self._tasks = TaskRecords(self._needs, self._contents, self._ingress_id, self._faults)
         self._proxies = Proxies(self._needs, self._faults)
         self._service_networks: dict[str, tuple[str, ...]] = {}
-        self._peers: dict[str, Section] = {}  # by name
+        self._peers: dict[str, SharedSection] = {}  # by name
         self._mesh = wire.changed_mesh(snapshot.cluster)
         # node → its standalone containers, with their networks
         self._attachments: dict[str, frozenset[tuple[str, str]]] = {}
@@ -206,7 +206,7 @@ class Mirrors:
         peer = peer_of(node) if node is not None else None
         fragment = wire.changed(dispatcher.AssignedObject(peer=peer)) if peer is not None else None
         name, key = peer_section(node_id), wire.peer_key(node_id)
-        change = self._peers.setdefault(name, Section(name)).put(key, fragment)
+        change = self._peers.setdefault(name, SharedSection(name)).put(key, fragment)
         if change is not None and diff is not None:
             diff.all_nodes[key] = change
 

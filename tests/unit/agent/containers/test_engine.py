@@ -17,7 +17,7 @@ from swarm.v1.containers_pb2 import ContainerRequest, ListContainersRequest
 from agent.containers import states
 from agent.containers.events import EXITED, RUNNING
 from agent.containers.states import Event, State
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.unit.agent.standalone.support import Host, request
 
@@ -94,8 +94,8 @@ async def test_a_prefix_of_several_ids_is_refused(node: Node) -> None:
         node.engine.search(TASK[:-1], tasks=True)
 
 
-@pytest.mark.parametrize("owner", [Owner.TASK, Owner.STANDALONE])
-async def test_every_container_is_stopped_in_the_same_way(node: Node, owner: Owner) -> None:
+@pytest.mark.parametrize("owner", [ContainerOwner.TASK, ContainerOwner.STANDALONE])
+async def test_every_container_is_stopped_in_the_same_way(node: Node, owner: ContainerOwner) -> None:
     (container,) = node.engine.all(owner)
     node.runtime.obeys, held = False, node.runtime.held[container.id]
     waiting = node.service.Wait(containers.WaitContainerRequest(reference=container.id), None)
@@ -119,7 +119,7 @@ async def test_a_task_that_a_user_kills_has_failed_and_is_listed_until_it_is_for
         await node.service.Stop(containers.StopContainerRequest(reference=TASK), None)
     node.tasks.apply(mirror_of(index=2))
     await node.swarm.sink.until_gone(TASK)
-    assert node.engine.all(Owner.TASK) == []
+    assert node.engine.all(ContainerOwner.TASK) == []
     assert (await node.actions(container_id(TASK)))[-2:] == ["die", "destroy"]
 
 

@@ -11,7 +11,7 @@ from swarm.basics.errors import InvalidArgument
 from swarm.rpc import conversation as talk
 from swarm.rpc.conversation import Conversation, Frame
 
-from agent.exec.sessions import Sessions
+from agent.exec.sessions import ExecSessions
 from agent.runtime.interface import Program, Terminal
 
 ID = "0123456789abcdef"
@@ -21,7 +21,7 @@ class Client:
     """Speaks to one session."""
 
     def __init__(self, directory: Path) -> None:
-        self.sessions = Sessions(directory, lambda _: None)
+        self.sessions = ExecSessions(directory, lambda _: None)
         self.talk = Conversation()
         self.output = {talk.OUTPUT: b"", talk.ERROR_OUTPUT: b""}
         self.exit: Frame | None = None
@@ -37,7 +37,7 @@ class Client:
     async def again(self) -> None:
         """As after a restart of the agent: the session is no longer known."""
         self.writer.close()
-        found = await Sessions(self.sessions._directory.parent, lambda _: None).connect(ID)
+        found = await ExecSessions(self.sessions._directory.parent, lambda _: None).connect(ID)
         assert found is not None
         self.reader, self.writer = found
         self.talk.connected()
@@ -146,4 +146,4 @@ async def test_a_program_that_is_not_there_says_so(tmp_path: Path) -> None:
 
 async def test_ids_of_sessions_lead_nowhere_else(tmp_path: Path) -> None:
     with pytest.raises(InvalidArgument):
-        await Sessions(tmp_path, lambda _: None).connect("../../etc/passwd")
+        await ExecSessions(tmp_path, lambda _: None).connect("../../etc/passwd")

@@ -16,7 +16,7 @@ from swarm.v1.types_pb2 import TASK_STATE_SHUTDOWN, Network
 
 from agent.network.host.addresses import HostAddresses
 from agent.node.docker_socket import KEEPER, DockerSocket
-from agent.node.member import Member
+from agent.node.member import JoinedNode
 from agent.node.options import Options
 from agent.node.paths import PathProbes
 from agent.node.record import NodeFile, NodeRecord
@@ -33,7 +33,7 @@ __all__ = ["options"]
 NO_DESCRIPTORS = OSError(errno.EMFILE, "Too many open files")
 
 
-def reported(member: Member) -> str:
+def reported(member: JoinedNode) -> str:
     return " ".join(each.problem for each in member.described().problems)
 
 
@@ -164,14 +164,14 @@ async def test_a_membership_that_fails_ends_the_daemon(tmp_path: Path, monkeypat
     for name in ("run", "state"):
         (tmp_path / name).mkdir()
     NodeFile(tmp_path / "state").write(NodeRecord("n1", "c1", "127.0.0.1"))
-    monkeypatch.setattr(Member, "run", AsyncMock(side_effect=KeyError("a defect")))
+    monkeypatch.setattr(JoinedNode, "run", AsyncMock(side_effect=KeyError("a defect")))
     with pytest.raises(InternalError, match="a defect"):
         await asyncio.wait_for(daemon_of(tmp_path).run(), TIMEOUT)
 
 
 async def test_a_join_that_fails_is_undone_instead(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     node = Node(tmp_path)
-    monkeypatch.setattr(Member, "run", AsyncMock(side_effect=KeyError("a defect")))
+    monkeypatch.setattr(JoinedNode, "run", AsyncMock(side_effect=KeyError("a defect")))
     failed = asyncio.create_task(node.membership.until_failed())
     with pytest.raises(FailedPrecondition, match="a defect"):
         async with node.membership.entering("joining"), node.membership.undone_on_failure():

@@ -14,7 +14,7 @@ from swarm.enrolment.renewal import Renewal
 from swarm.identity.peers import Role, TlsFiles, TlsMaterial
 
 from agent.node.manager_process import ManagerProcess
-from agent.node.member import Member
+from agent.node.member import JoinedNode
 from tests.support.waiting import until
 from tests.unit.agent.nodes import WORKER, Node, Renewals, wanted
 from tests.unit.orchestrator.core.identity.certificates import MANAGER
@@ -33,7 +33,7 @@ def renewals(monkeypatch: pytest.MonkeyPatch, node: Node, role: int) -> Renewals
     return made
 
 
-async def manager_of(member: Member) -> ManagerProcess:
+async def manager_of(member: JoinedNode) -> ManagerProcess:
     async with asyncio.timeout(30):
         await until(lambda: member.role.manager is not None)
         await member.role.manager.ready.wait()

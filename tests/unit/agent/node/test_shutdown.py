@@ -12,7 +12,7 @@ import pytest
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from agent.node.member import Member
+from agent.node.member import JoinedNode
 from agent.node.shutdown import Timeouts, stop_containers
 from tests.support.waiting import until
 from tests.unit.agent.fakes import make_revision, make_task, mirror_of
@@ -35,7 +35,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
     await node.close()
 
 
-async def confirm(member: Member) -> None:
+async def confirm(member: JoinedNode) -> None:
     stored = types.Node(description=types.NodeDescription(shutting_down=True))
     await member.settings(dispatcher.SessionSettings(node=stored))
 

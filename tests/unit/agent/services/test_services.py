@@ -27,7 +27,7 @@ from swarm.v1.types_pb2 import LoginSpec
 
 from agent.containers.events import EXITED, RUNNING
 from agent.host.disk import scratch
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.images import contexts
 from agent.images.build.graph import MAIN_CONTEXT
 from agent.images.build.transfer.kept import KeptContexts
@@ -390,7 +390,7 @@ async def test_following_ends_only_when_a_stopped_task_shows_its_exit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engine = FakeHost(tmp_path).engine()
-    container = engine.add("t1", Owner.TASK, Mock())
+    container = engine.add("t1", ContainerOwner.TASK, Mock())
     container.publish(LocalContainer(id="t1", state=RUNNING))  # it is cleaned up, and its record is being written
 
     async def nothing_new(*_: object) -> AsyncIterator[list[Line]]:

@@ -16,7 +16,7 @@ from swarm.v1 import types_pb2 as types
 from agent.containers.backends import Backends
 from agent.containers.engine import Engine
 from agent.containers.events import EventFeed
-from agent.host.layout import Directories, Owner
+from agent.host.layout import ContainerOwner, Directories
 from agent.images.interface import ImageDetails
 from agent.logs.archive import LogArchive
 from agent.logs.retention import Retention
@@ -159,7 +159,7 @@ class Host:
             runtime=self.runtime,  # type: ignore[arg-type]
             images=self.images,  # type: ignore[arg-type]
             volumes=VolumeStore(self.directories),
-            networks={Owner.STANDALONE: self.networks, Owner.TASK: FakeDataPlane()},
+            networks={ContainerOwner.STANDALONE: self.networks, ContainerOwner.TASK: FakeDataPlane()},
             directories=self.directories,
             log_archive=LogArchive(self.directories.log_archive, Retention(), self.clock),
             events=EventFeed(self.clock),

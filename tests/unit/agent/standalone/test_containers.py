@@ -28,7 +28,7 @@ from swarm.v1.containers_pb2 import RestartRule
 from swarm.v1.types_pb2 import VolumeSpec
 
 from agent.containers.events import CREATED, EXITED, PAUSED, RUNNING
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.standalone import changes, launch
 from agent.standalone.containers import StandaloneContainers
 from tests.support.waiting import until
@@ -64,7 +64,7 @@ async def test_a_container_keeps_its_files_between_two_runs_and_goes_when_it_is_
         assert host.networks.attached == {}
     await controller.remove(force=False, volumes=True)
     assert (records(agent), host.images.rootfs, host.runtime.held) == ({}, set(), {})
-    assert not host.directories.container(container_id, Owner.STANDALONE).exists()
+    assert not host.directories.container(container_id, ContainerOwner.STANDALONE).exists()
 
 
 async def test_names_are_unique_and_found(host: Host) -> None:
@@ -89,7 +89,7 @@ async def test_a_missing_image_leaves_nothing(host: Host) -> None:
     with pytest.raises(NotFound, match="No such image"):
         await agent.create(request("web", image="missing"))
     assert records(agent) == {}
-    assert not host.directories.containers(Owner.STANDALONE).exists()
+    assert not host.directories.containers(ContainerOwner.STANDALONE).exists()
 
 
 @pytest.mark.parametrize(
@@ -306,7 +306,7 @@ async def test_after_a_reboot_policies_decide(host: Host) -> None:
     await before.find("u1").stop()
     await before.close()
     host.runtime.held.clear()
-    (host.directories.run_of(Owner.STANDALONE) / "booted").unlink(missing_ok=True)
+    (host.directories.run_of(ContainerOwner.STANDALONE) / "booted").unlink(missing_ok=True)
     agent = await host.agent()
     for name in ("a1", "r1"):
         controller = agent.find(name)
@@ -333,7 +333,7 @@ async def test_a_shutdown_stops_all_containers_and_their_policies_apply_after_th
         await before.find("no").start()
     await before.close()
 
-    (host.directories.run_of(Owner.STANDALONE) / "booted").unlink()
+    (host.directories.run_of(ContainerOwner.STANDALONE) / "booted").unlink()
     agent = await host.agent()
     await until(lambda: all(agent.find(name).container.is_running for name in ("always", "paused", "bad")))
     await asyncio.gather(*(agent.find(name).supervising for name in ("no", "good")))
@@ -347,7 +347,7 @@ async def test_reboots_use_up_no_restart_attempts(host: Host) -> None:
     for _ in range(3):
         await agent.close()
         host.runtime.held.clear()
-        (host.directories.run_of(Owner.STANDALONE) / "booted").unlink()
+        (host.directories.run_of(ContainerOwner.STANDALONE) / "booted").unlink()
         agent = await host.agent()
         controller = agent.find("web")
         await controller.container.until(
@@ -363,14 +363,14 @@ async def test_a_half_created_container_is_removed_and_a_removal_resumes(host: H
     await before.create(request("web"))
     controller = before.find("web")
     controller.save(state=containers.LOCAL_CONTAINER_STATE_REMOVING)
-    half = host.directories.container("f" * 64, Owner.STANDALONE)
+    half = host.directories.container("f" * 64, ContainerOwner.STANDALONE)
     half.mkdir()
     agent = await host.agent()
     if "web" in {record.name for record in records(agent).values()}:
         left = agent.find("web")
         await left.container.until(lambda: left.container.is_removed)
     assert records(agent) == {}
-    assert list(host.directories.containers(Owner.STANDALONE).iterdir()) == []
+    assert list(host.directories.containers(ContainerOwner.STANDALONE).iterdir()) == []
 
 
 async def test_a_restart_continues_if_its_client_is_gone(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 from swarm.basics.errors import NotFound
 
-from agent.host.layout import Directories, Owner
+from agent.host.layout import ContainerOwner, Directories
 from agent.tasks.sidecars import POLL, TIMEOUT, Partner, join, least_used
 
 
 def test_a_sidecar_waits_for_a_starting_replica_instead_of_sharing_another(tmp_path: Path) -> None:
     directories = Directories(tmp_path / "state", tmp_path / "run")
-    record = directories.container("sibling", Owner.TASK) / "partner"
+    record = directories.container("sibling", ContainerOwner.TASK) / "partner"
     record.parent.mkdir(parents=True)
     record.write_text("web1 11")
     first, starting, started = Partner("web1", 11), Partner("web2", 0), Partner("web2", 12)

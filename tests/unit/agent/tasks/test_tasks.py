@@ -13,7 +13,7 @@ from swarm.basics.clock import duration
 from swarm.basics.errors import CommandNotFound, NotFound, ResourceExhausted
 from swarm.v1 import types_pb2 as types
 
-from agent.host.layout import Directories, Owner
+from agent.host.layout import ContainerOwner, Directories
 from agent.images.messages import ImageNotFound, RegistryDenied
 from agent.images.peers.acquisition import Undelivered
 from agent.runtime.interface import ContainerState, ExecResult
@@ -659,7 +659,7 @@ async def test_a_container_whose_network_was_not_there_yet_is_recreated_by_the_n
     tasks.apply(world(make_task()))
     await host.sink.until("t1", RUNNING)
     assert host.runtime.log == ["create t1", "delete t1", "create t1", "start t1"]
-    etc = Directories(host.state, host.state / "run").etc("t1", Owner.TASK)
+    etc = Directories(host.state, host.state / "run").etc("t1", ContainerOwner.TASK)
     assert {path.name: path.read_text() for path in etc.iterdir()} == {
         "hostname": "t1\n", "hosts": "127.0.0.1 localhost\n", "resolv.conf": "nameserver 127.0.0.53\n"
     }  # fmt: skip

@@ -11,7 +11,7 @@ from swarm.v1.dashboards_pb2 import Dashboard
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.console.dashboards.page import dashboard_page
-from orchestrator.console.dashboards.reading import Choice
+from orchestrator.console.dashboards.reading import DashboardChoice
 from orchestrator.console.guard import Guard
 from orchestrator.console.rights import ADMIN
 from tests.unit.orchestrator.console.test_pages import words_in
@@ -36,7 +36,7 @@ def week() -> Dashboard:
 
 def test_a_dashboard_shows_days_releases_and_the_cause_of_its_own_problem() -> None:
     findings = [Finding(type="service", name=name, problem=f"{name} keeps failing") for name in ("web", "db")]
-    page = dashboard_page(Choice("service", "web", "7d"), week(), findings, ADMIN)
+    page = dashboard_page(DashboardChoice("service", "web", "7d"), week(), findings, ADMIN)
     html, chart = page.html(), page.regions()["charts"].children["chart-0-0"]
     assert MARKUP not in html and "web keeps failing" in html and "db keeps failing" not in html
     assert words_in(page.regions()["title"].html()).endswith("15m 1h 6h 24h 7d 30d 90d")
@@ -54,7 +54,7 @@ def test_a_services_own_metrics_stay_text_and_their_links_keep_the_choice() -> N
     metric.chart.MergeFrom(Dashboard.Chart(title=f"a&{MARKUP}", unit="number", fits_values=True))
     metric.chart.lines.add(name=MARKUP, values=[-0.002, *[0.004] * 6])
     own.metrics.add(chart=Dashboard.Chart(title=MARKUP), meaning="Left out")
-    choice = Choice("service", "web", "7d", f'">{MARKUP}', 12, (("other", "code"),))
+    choice = DashboardChoice("service", "web", "7d", f'">{MARKUP}', 12, (("other", "code"),))
     page = dashboard_page(choice, found, [], ADMIN)
     words = words_in(page.html())
     assert MARKUP not in page.html() and "Matches 13–14 of 30" in words and "Left out." in words
@@ -62,8 +62,8 @@ def test_a_services_own_metrics_stay_text_and_their_links_keep_the_choice() -> N
 
     links = {words_in(text): path for path, text in re.findall(r'<a [^>]*href="([^"]*)"[^>]*>(.*?)</a>', page.html())}
 
-    def chosen(link: str) -> Choice:
-        return Choice.of(dict(parse_qsl(urlsplit(unescape(links[link])).query)))
+    def chosen(link: str) -> DashboardChoice:
+        return DashboardChoice.of(dict(parse_qsl(urlsplit(unescape(links[link])).query)))
 
     assert chosen("1h") == choice._replace(span="1h")
     assert chosen("task") == choice._replace(splits=(("other", "code"), (f"a&{MARKUP}", "task")))

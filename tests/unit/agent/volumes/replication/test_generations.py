@@ -14,7 +14,7 @@ from swarm.basics.errors import Conflict, FailedPrecondition, InUse, ResourceExh
 from swarm.rules import volume_versions
 from swarm.v1 import types_pb2 as types
 
-from agent.host.layout import Directories, Owner
+from agent.host.layout import ContainerOwner, Directories
 from agent.volumes.copies import About, write_about
 from agent.volumes.replication.generations import activate, note_successor, protect_copy
 from agent.volumes.replication.primary import NEVER, ReplicationState
@@ -40,7 +40,7 @@ class Node:
     def __init__(self, directory: Path) -> None:
         directories = Directories(directory / "state", directory / "run")
         for container_id in (STANDALONE, OTHER):
-            directories.container(container_id, Owner.STANDALONE).mkdir(parents=True, exist_ok=True)
+            directories.container(container_id, ContainerOwner.STANDALONE).mkdir(parents=True, exist_ok=True)
         self.store = VolumeStore(directories)
         self.place = self.store.path("data")
 

@@ -20,7 +20,7 @@ from swarm.v1.node_pb2 import ArchivedLog
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.system_pb2_grpc import add_NodeSystemServicer_to_server
 
-from agent.host.layout import Directories, Owner
+from agent.host.layout import ContainerOwner, Directories
 from agent.node import checks
 from agent.node.options import Options
 from agent.services import system as services
@@ -55,9 +55,9 @@ class Node:
         self._tasks.apply(mirror_of(revision, running, ended))
         for id_ in ("t1", "t2"):
             await self.host.sink.until(id_, types.TASK_STATE_RUNNING)
-            self.directories.log(id_, Owner.TASK).parent.mkdir(parents=True, exist_ok=True)
-            self.directories.log(id_, Owner.TASK).write_text("x" * 5000)
-            os.utime(self.directories.log(id_, Owner.TASK), (1.0, 1.0))
+            self.directories.log(id_, ContainerOwner.TASK).parent.mkdir(parents=True, exist_ok=True)
+            self.directories.log(id_, ContainerOwner.TASK).write_text("x" * 5000)
+            os.utime(self.directories.log(id_, ContainerOwner.TASK), (1.0, 1.0))
         ended.desired_state = SHUTDOWN
         self._tasks.apply(mirror_of(revision, running, ended, index=2))
         await self.host.sink.until("t2", SHUTDOWN)
@@ -88,7 +88,7 @@ class Node:
         await self._tasks.close()
 
     def logs(self) -> set[str]:
-        return {id_ for id_ in ("t1", "t2") if self.directories.log(id_, Owner.TASK).exists()}
+        return {id_ for id_ in ("t1", "t2") if self.directories.log(id_, ContainerOwner.TASK).exists()}
 
 
 Run = Callable[..., tuple[int, str, str]]
@@ -156,7 +156,7 @@ def test_pruning_removes_only_what_no_task_needs(run: Run, node: Node) -> None:
 
 def test_archived_logs_are_counted_and_pruned(run: Run, node: Node) -> None:
     archived = ArchivedLog(task_id="t0", task_name="db.1", labels={"tier": "db"})
-    asyncio.run(node.engine.backends.log_archive.add(node.directories.log("t2", Owner.TASK), archived))
+    asyncio.run(node.engine.backends.log_archive.add(node.directories.log("t2", ContainerOwner.TASK), archived))
     assert "db.1" not in run("system", "prune", "-f", "--filter", "label=tier=web")[1]
     assert "db.1" in run("system", "df", "-v", "w1")[1]
     assert run("system", "prune", "-f", "--filter", "label=tier=db")[1].endswith("Total reclaimed space: 5kB\n")

@@ -30,7 +30,7 @@ from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2
 from swarm.v1.inside_pb2_grpc import add_InsideServicer_to_server, add_NodeInsideServicer_to_server
 
-from agent.exec.sessions import Sessions
+from agent.exec.sessions import ExecSessions
 from agent.runtime.interface import ContainerPhase, ContainerState
 from agent.services.inside import InsideService as NodeInsideService
 from orchestrator.api.nodes.inside import InsideService
@@ -87,7 +87,7 @@ class Cluster:
     async def start_agent(self) -> None:
         self._agent = RpcServer()
         add_NodeInsideServicer_to_server(
-            NodeInsideService(FakeHost(self._run).engine(), Sessions(self._run, lambda _: None)), self._agent.server
+            NodeInsideService(FakeHost(self._run).engine(), ExecSessions(self._run, lambda _: None)), self._agent.server
         )
         self._agent.listen_unix(self.node)
         await self._agent.start()

@@ -13,7 +13,7 @@ from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2_grpc import add_NodeAgentServicer_to_server
 
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.runtime.masks import Masks
 from agent.services.logs import NodeAgentService
 from orchestrator.cli import main
@@ -54,7 +54,7 @@ def api(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[ServedApi]:
         tasks.apply(mirror_of(revision, old, new))
         for day, id_, text in ((2, OLD, "old"), (3, NEW, "\033[31mnew")):
             await host.sink.until(id_, types.TASK_STATE_RUNNING)
-            log = engine.backends.directories.log(id_, Owner.TASK)
+            log = engine.backends.directories.log(id_, ContainerOwner.TASK)
             log.parent.mkdir(parents=True, exist_ok=True)
             log.write_text(f"2001-01-0{day}T00:00:00Z stdout F {text}\n")
             (secrets := engine.backends.directories.files / id_).mkdir(parents=True, exist_ok=True)
