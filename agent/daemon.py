@@ -58,7 +58,7 @@ from agent.network import drift
 from agent.network.bridge.networks import StandaloneNetworks
 from agent.network.firewall.keeper import Firewall
 from agent.network.host.addresses import HostAddresses
-from agent.network.host.notifications import Change
+from agent.network.host.notifications import HostChange
 from agent.network.plane import LinuxDataPlane
 from agent.node import children, shutdown, updates
 from agent.node.cleanup import CleanedStore, Cleanup
@@ -349,11 +349,11 @@ class Daemon:
             reads.CONTAINERS: self._containers.List,
         }
 
-    def _keepers(self, change: Change) -> Iterator[drift.Keeper]:
-        if Change.OURS in change:
+    def _keepers(self, change: HostChange) -> Iterator[drift.Keeper]:
+        if HostChange.OURS in change:
             yield lambda: self._data_plane.verify(repair=True, containers=False)
             yield self._repair_builds
-        if Change.RULESET in change:
+        if HostChange.RULESET in change:
             yield self._restore_firewall
 
     def _repaired(self, reason: str) -> None:

@@ -17,7 +17,7 @@ class ChangeKind(enum.IntEnum):
     DELETED = 2
 
 
-class Change(NamedTuple):
+class ChangedPath(NamedTuple):
     path: str
     kind: ChangeKind
 

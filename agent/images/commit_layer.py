@@ -11,7 +11,7 @@ from typing import IO, Any
 
 from swarm.host.copying import without_names
 
-from agent.images.changes import CAPABILITY, Change, ChangeKind, attribute
+from agent.images.changes import CAPABILITY, ChangedPath, ChangeKind, attribute
 
 _WHITEOUT = ".wh."  # before the name of a deleted file in a layer
 
@@ -43,7 +43,7 @@ class _Padded:
         return self._file.read(size).ljust(size, b"\0")
 
 
-def pack(changes: Iterable[Change], tree: Path, archive: IO[bytes]) -> _Hashed:
+def pack(changes: Iterable[ChangedPath], tree: Path, archive: IO[bytes]) -> _Hashed:
     """Writes a layer with these changes. The files come from `tree`. Files that have vanished are left out."""
     target = _Hashed(archive)
     without_names()

@@ -18,7 +18,7 @@ from swarm.basics.errors import NotFound
 from swarm.host.operations import Values, call
 
 from agent.host.disk import scratch, tree_sizes
-from agent.images.changes import Change, ChangeKind
+from agent.images.changes import ChangedPath, ChangeKind
 from agent.images.interface import ImageDetails, RootSize
 from agent.images.storage.directory import Storage
 from agent.images.storage.importing import ImageParts, add_image, takes_unpacked
@@ -56,10 +56,10 @@ class ContainerFiles:
             sizes[container_id] = RootSize(written, image + written)
         return sizes
 
-    async def changes(self, container_id: str) -> list[Change]:
+    async def changes(self, container_id: str) -> list[ChangedPath]:
         """See `ImageStore`."""
         found = (await self._compared(container_id, "changes"))["changes"]
-        return [Change(path, ChangeKind(kind)) for path, kind in found]
+        return [ChangedPath(path, ChangeKind(kind)) for path, kind in found]
 
     async def _compared(self, container_id: str, operation: str, **values: str) -> Values:
         """Runs `differences` in its process."""

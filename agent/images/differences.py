@@ -18,7 +18,7 @@ from swarm.basics.errors import FailedPrecondition
 from swarm.host.operations import Operations, Values, main
 
 from agent.host.mount_calls import enter_private_mounts, mount_layers
-from agent.images.changes import CAPABILITY, Change, ChangeKind, attribute
+from agent.images.changes import CAPABILITY, ChangedPath, ChangeKind, attribute
 
 # The OCI runtime creates these empty mount points.
 MOUNT_POINTS = frozenset(
@@ -29,7 +29,7 @@ _PIECE = 1 << 20  # bytes that are compared at once
 _DEPTH = 10_000  # nested directories
 
 
-def compare(written: str, image: str, *, whole: bool, exact: bool = False) -> list[Change]:
+def compare(written: str, image: str, *, whole: bool, exact: bool = False) -> list[ChangedPath]:
     """Returns how a container's files differ from those of its image, sorted by path.
 
     `written` is the overlay's `upper`. With `whole` it is the container's whole file tree. `exact` also compares the
@@ -39,7 +39,7 @@ def compare(written: str, image: str, *, whole: bool, exact: bool = False) -> li
 
 def _compare(
     written: str, image: str | None, inside: str, hidden: bool, whole: bool, *, exact: bool
-) -> Iterator[Change]:
+) -> Iterator[ChangedPath]:
     """`image` is the same directory of the image, if it has one. `hidden`: its files do not show through."""
     names = set()
     with os.scandir(written) as entries:
@@ -50,23 +50,25 @@ def _compare(
             kind = ChangeKind.ADDED if before is None else ChangeKind.MODIFIED
             if stat.S_ISCHR(status.st_mode) and status.st_rdev == 0:
                 if before is not None:
-                    yield Change(path, ChangeKind.DELETED)
+                    yield ChangedPath(path, ChangeKind.DELETED)
             elif stat.S_ISDIR(status.st_mode):
                 below = f"{image}/{entry.name}" if before is not None and stat.S_ISDIR(before.st_mode) else None
                 covers = hidden or attribute(entry.path, _OPAQUE) == b"y"
                 inner = list(_compare(entry.path, below, path, covers, whole, exact=exact))
                 if inner or (exact or path not in MOUNT_POINTS if before is None else _owned(before) != _owned(status)):
-                    yield Change(path, kind)
+                    yield ChangedPath(path, kind)
                 yield from inner
             elif whole and before is not None and _content(before) == _content(status):
                 if exact and not _same_data(entry.path, f"{image}/{entry.name}", status):
-                    yield Change(path, kind)
+                    yield ChangedPath(path, kind)
             elif exact or before is not None or status.st_size or path not in MOUNT_POINTS:
-                yield Change(path, kind)
+                yield ChangedPath(path, kind)
     if hidden and image is not None:
         with os.scandir(image) as entries:
             yield from (
-                Change(f"{inside}/{entry.name}", ChangeKind.DELETED) for entry in entries if entry.name not in names
+                ChangedPath(f"{inside}/{entry.name}", ChangeKind.DELETED)
+                for entry in entries
+                if entry.name not in names
             )
 
 
@@ -98,7 +100,7 @@ def _same_data(one: str, other: str, status: os.stat_result) -> bool:
 # ------------------------------------------------------------------------------------------------------- in the other process
 
 
-def _changes(values: Values) -> list[Change]:
+def _changes(values: Values) -> list[ChangedPath]:
     """Mounts the image and compares. See `container_files` for the values."""
     sys.setrecursionlimit(_DEPTH)
     try:

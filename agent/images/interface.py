@@ -12,7 +12,7 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec, Platform
 
 from agent.host.layout import ContainerOwner
-from agent.images.changes import Change
+from agent.images.changes import ChangedPath
 from agent.images.registry.credentials import Logins, OwnLogins, no_logins
 from agent.images.signatures.verifier import Verifier
 
@@ -212,7 +212,7 @@ class ImageStore(Protocol):
         """The image below a container's root filesystem. Raises NotFound."""
         ...
 
-    async def changes(self, container_id: str) -> list[Change]:
+    async def changes(self, container_id: str) -> list[ChangedPath]:
         """Returns how the container's files differ from its image, sorted by path."""
         ...
 

@@ -39,7 +39,7 @@ from swarm.v1.types_pb2 import LoginSpec
 from agent.host import disk
 from agent.host.layout import ContainerOwner
 from agent.images.build.builder import Builder
-from agent.images.changes import Change
+from agent.images.changes import ChangedPath
 from agent.images.container_files import ContainerFiles
 from agent.images.interface import (
     Image,
@@ -270,7 +270,7 @@ class BuildahImages:
     async def root_sizes(self, container_ids: Sequence[str]) -> dict[str, RootSize]:
         return await self._files.root_sizes(container_ids)
 
-    async def changes(self, container_id: str) -> list[Change]:
+    async def changes(self, container_id: str) -> list[ChangedPath]:
         return await self._files.changes(container_id)
 
     def export(self, container_id: str, output: IO[bytes] | None = None) -> AsyncGenerator[bytes, None]:

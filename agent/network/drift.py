@@ -20,7 +20,7 @@ from swarm.concurrency.timers import sleep_about
 
 from agent.host.disk import text_or_empty
 from agent.network.host.devices import BRIDGE_FILTER
-from agent.network.host.notifications import Change, Notifications
+from agent.network.host.notifications import HostChange, Notifications
 from agent.network.layout import LEGACY_TABLES
 
 log = logging.getLogger(__name__)
@@ -52,11 +52,11 @@ class HostChanges:
         """Whether `take` may find any. This is quick, so the event loop can ask."""
         return self._polled != _read_polled() or bool(self._notifications and self._notifications.are_waiting())
 
-    def take(self) -> Change:
+    def take(self) -> HostChange:
         """What was changed since the last call."""
         before, self._polled = self._polled, _read_polled()
-        found = self._notifications.take() if self._notifications else Change.NONE
-        return found if before == self._polled else Change.ANY
+        found = self._notifications.take() if self._notifications else HostChange.NONE
+        return found if before == self._polled else HostChange.ANY
 
     def close(self) -> None:
         if self._notifications:
@@ -68,20 +68,20 @@ def _read_polled() -> list[str]:
 
 
 async def watch_host(
-    keepers: Callable[[Change], Iterable[Keeper]], report: Callable[[str], None], clock: Clock
+    keepers: Callable[[HostChange], Iterable[Keeper]], report: Callable[[str], None], clock: Clock
 ) -> None:
     """Runs `watch` for this host until it is cancelled."""
     with contextlib.closing(HostChanges()) as changes:
 
-        async def take() -> Change:
-            return await asyncio.to_thread(changes.take) if changes.are_possible() else Change.NONE
+        async def take() -> HostChange:
+            return await asyncio.to_thread(changes.take) if changes.are_possible() else HostChange.NONE
 
         await watch(take, keepers, report, clock)
 
 
 async def watch(
-    take: Callable[[], Awaitable[Change]],
-    keepers: Callable[[Change], Iterable[Keeper]],
+    take: Callable[[], Awaitable[HostChange]],
+    keepers: Callable[[HostChange], Iterable[Keeper]],
     report: Callable[[str], None],
     clock: Clock,
     sleep: Callable[[float], Awaitable[None]] = sleep_about,
@@ -95,7 +95,7 @@ async def watch(
         await sleep(INTERVAL)
         change = await take()
         if failed or clock.monotonic() - checked_at >= FULL_INTERVAL:
-            change, checked_at = Change.ANY, clock.monotonic()
+            change, checked_at = HostChange.ANY, clock.monotonic()
         if not change:
             continue
         await sleep(SETTLING)

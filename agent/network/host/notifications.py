@@ -32,7 +32,7 @@ _NEW_GENERATION = 10 << 8 | 15  # the last message of a transaction
 _TABLE_NAME, _PROCESS_NAME = 1, 3
 
 
-class Change(enum.Flag):
+class HostChange(enum.Flag):
     NONE = 0
     OURS = enum.auto()  # our tables or interfaces
     RULESET = enum.auto()  # any table
@@ -54,40 +54,40 @@ class Notifications:
     def are_waiting(self) -> bool:
         return has_unread(self._links, self._rules)
 
-    def take(self) -> Change:
+    def take(self) -> HostChange:
         """What was changed since the last call. Does not wait."""
-        found = Change.NONE
+        found = HostChange.NONE
         for source, judge in ((self._links, self._of_link), (self._rules, self._of_rules)):
             for message in _unread(source):
-                found |= Change.ANY if message is None else judge(*message)
+                found |= HostChange.ANY if message is None else judge(*message)
         return found
 
-    def _of_rules(self, kind: int, body: bytes) -> Change:
+    def _of_rules(self, kind: int, body: bytes) -> HostChange:
         values = attributes(body[4:])
         if kind != _NEW_GENERATION:
             self._tables.add(values.get(_TABLE_NAME, b"").rstrip(b"\0").decode(errors="replace"))
-            return Change.NONE
+            return HostChange.NONE
         # Our own comparisons may come from the `nft` binary, and must not cause the next one.
         tables, self._tables = [name for name in self._tables if not name.endswith(COPY_SUFFIX)], set()
         if not tables or values.get(_PROCESS_NAME, b"").rstrip(b"\0") == self._name:
-            return Change.NONE
-        return Change.ANY if any(name.startswith(TABLE) for name in tables) else Change.RULESET
+            return HostChange.NONE
+        return HostChange.ANY if any(name.startswith(TABLE) for name in tables) else HostChange.RULESET
 
-    def _of_link(self, kind: int, body: bytes) -> Change:
+    def _of_link(self, kind: int, body: bytes) -> HostChange:
         if kind == rtnetlink.RTM_DELADDR:
-            return Change.OURS
+            return HostChange.OURS
         if kind not in (rtnetlink.RTM_NEWLINK, rtnetlink.RTM_DELLINK) or body[0] == socket.AF_BRIDGE:
-            return Change.NONE
+            return HostChange.NONE
         link = rtnetlink.decode_link(body)
         before = self._devices.pop(link.index, None)
         if not ours(link.alias) or link.group == REMOVAL_GROUP:
-            return Change.NONE
+            return HostChange.NONE
         if kind == rtnetlink.RTM_DELLINK:
-            return Change.OURS
+            return HostChange.OURS
         if link.kind == "veth":
-            return Change.NONE if link.up and link.master else Change.OURS
+            return HostChange.NONE if link.up and link.master else HostChange.OURS
         self._devices[link.index] = link  # a bridge also sends a notification for each port that comes or goes
-        return Change.NONE if link == before else Change.OURS
+        return HostChange.NONE if link == before else HostChange.OURS
 
 
 def subscribe_to_routes() -> socket.socket:

@@ -21,15 +21,15 @@ from swarm.basics.ids import id_source
 
 from orchestrator.client.calls import retry_conflicts
 from orchestrator.console.changes import nodes, secrets, services, stacks, users
-from orchestrator.console.changes.plan import CONTENT, Change, Form, Plan, Report, Subject
+from orchestrator.console.changes.plan import CONTENT, ConsoleChange, Form, Plan, Report, Subject
 from orchestrator.console.paths import FRONT
 
 if TYPE_CHECKING:
     from orchestrator.client.session import Session
     from orchestrator.console.rights import Rights
 
-_OF_ADMINISTRATORS: Mapping[str, Change[Any]] = {**nodes.CHANGES, **users.CHANGES}
-CHANGES: Mapping[str, Change[Any]] = {
+_OF_ADMINISTRATORS: Mapping[str, ConsoleChange[Any]] = {**nodes.CHANGES, **users.CHANGES}
+CHANGES: Mapping[str, ConsoleChange[Any]] = {
     **services.CHANGES,
     **stacks.CHANGES,
     **secrets.CHANGES,

@@ -13,7 +13,7 @@ from swarm.v1.overview_pb2 import ForecastRequest
 
 from orchestrator.client.forecasts import get_forecast
 from orchestrator.client.objects import AVAILABILITIES, get_node
-from orchestrator.console.changes.plan import Change, Form, Plan, Subject
+from orchestrator.console.changes.plan import ConsoleChange, Form, Plan, Subject
 from orchestrator.console.paths import node_path
 from orchestrator.console.reading import read_routes
 from orchestrator.wording.departures import Departures
@@ -75,8 +75,8 @@ def _make_available(session: Session, node: types.Node, availability: types.Avai
     session.control().call(lambda stub: stub.UpdateNode, request)
 
 
-CHANGES: Mapping[str, Change[Any]] = {
-    "renew": Change(_read_domain, _renew),
-    "drain": Change(_read, _drain),
-    "activate": Change(_read, _activate),
+CHANGES: Mapping[str, ConsoleChange[Any]] = {
+    "renew": ConsoleChange(_read_domain, _renew),
+    "drain": ConsoleChange(_read, _drain),
+    "activate": ConsoleChange(_read, _activate),
 }

@@ -54,6 +54,6 @@ class Plan:
 
 
 @dataclass(frozen=True)
-class Change(Generic[T]):
+class ConsoleChange(Generic[T]):
     read: Callable[[Session, str], Subject[T]]  # takes the field `of`
     plan: Callable[[Session, T, Form], Plan]

@@ -11,7 +11,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.client import files
 from orchestrator.client.objects import change_object, get_object, list_services
-from orchestrator.console.changes.plan import CONTENT, Change, Form, Plan, Report, Subject
+from orchestrator.console.changes.plan import CONTENT, ConsoleChange, Form, Plan, Report, Subject
 from orchestrator.wording import words
 
 if TYPE_CHECKING:
@@ -76,4 +76,4 @@ def _roll(managers: Caller[ControlStub], secret: types.Secret) -> Iterator[str]:
             yield from warnings
 
 
-CHANGES: Mapping[str, Change[types.Secret]] = {"rotate": Change(_read, _rotate)}
+CHANGES: Mapping[str, ConsoleChange[types.Secret]] = {"rotate": ConsoleChange(_read, _rotate)}

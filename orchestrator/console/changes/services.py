@@ -23,7 +23,7 @@ from orchestrator.client.objects import (
     restart_service,
     roll_back,
 )
-from orchestrator.console.changes.plan import Change, Form, Plan, Report, Subject
+from orchestrator.console.changes.plan import ConsoleChange, Form, Plan, Report, Subject
 from orchestrator.console.paths import FRONT, service_path
 from orchestrator.wording import words
 from orchestrator.wording.spec_diff import difference_lines, differences, effects
@@ -150,14 +150,14 @@ def _remove(session: Session, service: Service, _: Form) -> Plan:
     return Plan(f"Remove {name}?", lines, remove, is_final=True)
 
 
-CHANGES: Mapping[str, Change[Service]] = {
-    "scale": Change(_read, _scale),
-    "image": Change(_read, _update_image),
-    "rollback": Change(_read, _roll_back),
-    "end-canary": Change(_read, _end_canary),
-    "promote": Change(_read, _promote),
-    "restart": Change(_read, _restart),
-    "stop": Change(_read, _stop),
-    "start": Change(_read, _start),
-    "remove": Change(_read, _remove),
+CHANGES: Mapping[str, ConsoleChange[Service]] = {
+    "scale": ConsoleChange(_read, _scale),
+    "image": ConsoleChange(_read, _update_image),
+    "rollback": ConsoleChange(_read, _roll_back),
+    "end-canary": ConsoleChange(_read, _end_canary),
+    "promote": ConsoleChange(_read, _promote),
+    "restart": ConsoleChange(_read, _restart),
+    "stop": ConsoleChange(_read, _stop),
+    "start": ConsoleChange(_read, _start),
+    "remove": ConsoleChange(_read, _remove),
 }

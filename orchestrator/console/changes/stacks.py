@@ -16,7 +16,7 @@ from orchestrator.client.objects import RESOLVE_TIMEOUT, change_object, get_obje
 from orchestrator.client.stacks.current import of_stack, read_current
 from orchestrator.client.stacks.removal import begin_removal, check_unshared, finish_removal, forget_releases
 from orchestrator.client.stacks.target import RemoteTarget
-from orchestrator.console.changes.plan import Change, Form, Plan, Report, Subject
+from orchestrator.console.changes.plan import ConsoleChange, Form, Plan, Report, Subject
 from orchestrator.console.paths import number_in, stack_path
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import Remove, removals
@@ -132,10 +132,10 @@ def _set_paused(session: Session, source: Source, _: Form, *, paused: bool) -> P
     return Plan(f"Resume following for {source.spec.name}?", lines, write)
 
 
-CHANGES: Mapping[str, Change[Any]] = {
-    "release": Change(_read, _roll_back),
-    "approve": Change(_read, _approve),
-    "remove-stack": Change(_read, _remove),
-    "pause-source": Change(_read_source, partial(_set_paused, paused=True)),
-    "resume-source": Change(_read_source, partial(_set_paused, paused=False)),
+CHANGES: Mapping[str, ConsoleChange[Any]] = {
+    "release": ConsoleChange(_read, _roll_back),
+    "approve": ConsoleChange(_read, _approve),
+    "remove-stack": ConsoleChange(_read, _remove),
+    "pause-source": ConsoleChange(_read_source, partial(_set_paused, paused=True)),
+    "resume-source": ConsoleChange(_read_source, partial(_set_paused, paused=False)),
 }

@@ -20,7 +20,7 @@ from orchestrator.client.lockout import lockout_warnings, revocation_warnings
 from orchestrator.client.login.addresses import LoginAddress
 from orchestrator.client.objects import get_object
 from orchestrator.client.users import find_user, login_address
-from orchestrator.console.changes.plan import Change, Form, Plan, Report, Subject
+from orchestrator.console.changes.plan import ConsoleChange, Form, Plan, Report, Subject
 from orchestrator.console.paths import user_path
 from orchestrator.validation.users import check_rights, check_user_name
 from orchestrator.wording import words
@@ -192,12 +192,12 @@ def _remove(session: Session, user: users.User, _: Form) -> Plan:
     return Plan(f"Remove the user {name}?", lines, remove, warnings=warnings, is_final=True)
 
 
-CHANGES: Mapping[str, Change[users.User]] = {
-    "invite": Change(_read_invited, _invite),
-    "add-right": Change(_read, _add_right),
-    "remove-right": Change(_read, _remove_right),
-    "disable": Change(_read, partial(_set_disabled, disabled=True)),
-    "enable": Change(_read, partial(_set_disabled, disabled=False)),
-    "revoke": Change(_read, _revoke),
-    "remove-user": Change(_read, _remove),
+CHANGES: Mapping[str, ConsoleChange[users.User]] = {
+    "invite": ConsoleChange(_read_invited, _invite),
+    "add-right": ConsoleChange(_read, _add_right),
+    "remove-right": ConsoleChange(_read, _remove_right),
+    "disable": ConsoleChange(_read, partial(_set_disabled, disabled=True)),
+    "enable": ConsoleChange(_read, partial(_set_disabled, disabled=False)),
+    "revoke": ConsoleChange(_read, _revoke),
+    "remove-user": ConsoleChange(_read, _remove),
 }

@@ -8,7 +8,7 @@ import tarfile
 from datetime import UTC, datetime
 from pathlib import Path
 
-from agent.images.changes import Change, ChangeKind
+from agent.images.changes import ChangedPath, ChangeKind
 from agent.images.commit_layer import pack
 from agent.images.container_files import image_document, joined_config
 from agent.images.differences import compare
@@ -58,7 +58,7 @@ def test_a_layer_has_files_and_the_names_of_deleted_ones(tmp_path: Path) -> None
     (tree / "a/link").symlink_to("file")
     (tree / "a/twin").hardlink_to(tree / "a/file")
     names = [("/a", MODIFIED), ("/a/file", ADDED), ("/a/link", ADDED), ("/a/twin", ADDED), ("/a/vanished", ADDED)]
-    changes = [Change(*name) for name in (*names, ("/a/gone", DELETED), ("/top", DELETED))]
+    changes = [ChangedPath(*name) for name in (*names, ("/a/gone", DELETED), ("/top", DELETED))]
     archive = io.BytesIO()
     written = pack(changes, tree, archive)
     assert written.size == len(archive.getvalue())

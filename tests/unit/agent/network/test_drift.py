@@ -8,7 +8,7 @@ import pytest
 from swarm.basics.errors import InternalError
 
 from agent.network import drift
-from agent.network.host.notifications import Change
+from agent.network.host.notifications import HostChange
 from tests.support.clock import ManualClock
 
 
@@ -16,7 +16,7 @@ class Over(Exception):
     pass
 
 
-async def watched(seconds: float, changes: Callable[[], Change], *keepers: drift.Keeper) -> list[str]:
+async def watched(seconds: float, changes: Callable[[], HostChange], *keepers: drift.Keeper) -> list[str]:
     """The reports of so many seconds."""
     clock, reports = ManualClock(0.0), []
 
@@ -25,7 +25,7 @@ async def watched(seconds: float, changes: Callable[[], Change], *keepers: drift
         if clock.now > seconds:
             raise Over
 
-    async def take() -> Change:
+    async def take() -> HostChange:
         return changes()
 
     with pytest.raises(Over):
@@ -33,9 +33,9 @@ async def watched(seconds: float, changes: Callable[[], Change], *keepers: drift
     return reports
 
 
-def once() -> Callable[[], Change]:
-    changes = iter([Change.OURS])
-    return lambda: next(changes, Change.NONE)
+def once() -> Callable[[], HostChange]:
+    changes = iter([HostChange.OURS])
+    return lambda: next(changes, HostChange.NONE)
 
 
 async def gone() -> list[str]:
@@ -43,8 +43,8 @@ async def gone() -> list[str]:
 
 
 async def test_an_untouched_host_is_compared_only_now_and_then() -> None:
-    assert await watched(drift.FULL_INTERVAL - 1, lambda: Change.NONE, gone) == []
-    assert len(await watched(2.5 * drift.FULL_INTERVAL, lambda: Change.NONE, gone)) == 2
+    assert await watched(drift.FULL_INTERVAL - 1, lambda: HostChange.NONE, gone) == []
+    assert len(await watched(2.5 * drift.FULL_INTERVAL, lambda: HostChange.NONE, gone)) == 2
 
 
 async def test_one_change_is_one_report_and_a_false_alarm_none() -> None:
@@ -67,5 +67,5 @@ async def test_a_failed_repair_is_repeated_without_another_change() -> None:
 
 
 async def test_a_program_that_keeps_undoing_repairs_causes_few() -> None:
-    reports = await watched(3600, lambda: Change.ANY, gone)
+    reports = await watched(3600, lambda: HostChange.ANY, gone)
     assert 3600 / drift.PAUSE / 2 < len(reports) <= drift.BURST + 3600 / drift.PAUSE

@@ -7,7 +7,7 @@ from typing import Any
 from swarm.basics.errors import NotFound, to_status
 from swarm.v1.containers_pb2 import ContainerRequest
 
-from agent.images.changes import Change, ChangeKind
+from agent.images.changes import ChangedPath, ChangeKind
 from tests.unit.agent.standalone.support import Host, Images, request
 from tests.unit.agent.standalone.test_containers import host
 
@@ -18,7 +18,7 @@ LATIN_1 = b"/caf\xe9".decode(errors="surrogateescape")
 async def test_changed_files_are_listed(host: Host) -> None:
     class Changed(Images):
         async def changes(self, container_id: str) -> Any:
-            return [Change(LATIN_1, ChangeKind.ADDED), Change("/café", ChangeKind.ADDED)]
+            return [ChangedPath(LATIN_1, ChangeKind.ADDED), ChangedPath("/café", ChangeKind.ADDED)]
 
     host.images = Changed()
     agent = await host.agent()
