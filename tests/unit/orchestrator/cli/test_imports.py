@@ -61,8 +61,8 @@ def test_a_command_loads_nothing_that_it_does_not_use() -> None:
     program = """
 import sys
 from orchestrator.cli.startup.imports import is_loaded
-from orchestrator.cli.startup.lazy import Entry, load
-load("create", Entry(".service.create:create", ""))
+from orchestrator.cli.startup.lazy import CommandEntry, load
+load("create", CommandEntry(".service.create:create", ""))
 from types import SimpleNamespace
 from orchestrator.cli.invocation import new_session
 from orchestrator.client.target import Target
@@ -79,9 +79,9 @@ print(*filter(is_loaded, heavy))
 def test_only_a_format_loads_the_translation_for_docker() -> None:
     program = """
 from orchestrator.cli.startup.imports import is_loaded
-from orchestrator.cli.startup.lazy import Entry, load
+from orchestrator.cli.startup.lazy import CommandEntry, load
 for command in (".service.listing:ls", ".nodes:ls", ".files:secret_ls", ".system.info:info", ".system.events:events"):
-    load("any", Entry(command, ""))
+    load("any", CommandEntry(command, ""))
 print(*filter(is_loaded, ("orchestrator.docker.parts", "orchestrator.cli.formatting.records")))
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
