@@ -37,9 +37,9 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host import disk
-from agent.host.layout import Owner
+from agent.host.layout import ContainerOwner
 from agent.images.build.builder import Builder
-from agent.images.changes import Change
+from agent.images.changes import ChangedPath
 from agent.images.container_files import ContainerFiles
 from agent.images.interface import (
     Image,
@@ -209,7 +209,12 @@ class BuildahImages:
             yield
 
     async def mount(
-        self, container_id: str, image: Image | None = None, *, owner: Owner = Owner.TASK, brief: bool = False
+        self,
+        container_id: str,
+        image: Image | None = None,
+        *,
+        owner: ContainerOwner = ContainerOwner.TASK,
+        brief: bool = False,
     ) -> Path:
         """See `ImageStore`. Raises NotFound if the image was removed, and ResourceExhausted if the disk is full."""
         layers, filesystems = await self.storage.open()
@@ -220,7 +225,11 @@ class BuildahImages:
                 name = image.reference if image is not None else image_id[:12]
                 raise NotFound(f"image {name} is not on this node any more; it will be pulled again")
             layers.record_use(record.id)
-            if owner is Owner.TASK and any("@" in name for name in record.names) and not layers.is_deployed(record.id):
+            if (
+                owner is ContainerOwner.TASK
+                and any("@" in name for name in record.names)
+                and not layers.is_deployed(record.id)
+            ):
                 layers.mark_deployed(record.id, (), by_deployment=True)
             if image is None:
                 return await filesystems.remount(container_id, record)
@@ -261,7 +270,7 @@ class BuildahImages:
     async def root_sizes(self, container_ids: Sequence[str]) -> dict[str, RootSize]:
         return await self._files.root_sizes(container_ids)
 
-    async def changes(self, container_id: str) -> list[Change]:
+    async def changes(self, container_id: str) -> list[ChangedPath]:
         return await self._files.changes(container_id)
 
     def export(self, container_id: str, output: IO[bytes] | None = None) -> AsyncGenerator[bytes, None]:
