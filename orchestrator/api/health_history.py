@@ -23,6 +23,7 @@ from swarm.v1 import control_pb2
 from orchestrator.api.listing import fitting
 from orchestrator.core.controllers.progress import TaskCounts
 from orchestrator.core.store import Snapshot, Store
+from orchestrator.core.store.collector import acyclic
 from orchestrator.core.store.threads import in_thread
 
 log = logging.getLogger(__name__)
@@ -32,6 +33,7 @@ KEPT = 6 * 60  # periods
 SAMPLE_INTERVAL = 2.0  # seconds between two samples of a state that keeps changing
 
 
+@acyclic
 class Health(NamedTuple):
     """The health of a service at one moment."""
 
@@ -45,6 +47,7 @@ class Health(NamedTuple):
         return self.failing, self.desired - self.healthy
 
 
+@acyclic
 class HealthSeries:
     """The health of one service over time.
 

@@ -22,10 +22,12 @@ from orchestrator.core.controllers.updates import is_watched
 from orchestrator.core.queries.update_status import is_paused
 from orchestrator.core.services.update_defaults import config_of, parallelism
 from orchestrator.core.store import Snapshot
+from orchestrator.core.store.collector import acyclic
 from orchestrator.core.store.states import is_healthy
 from orchestrator.core.store.task_table import SlotKey
 
 
+@acyclic
 @dataclass
 class Agenda:
     idle: set[SlotKey] = field(default_factory=set)

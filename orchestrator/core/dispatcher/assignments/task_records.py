@@ -31,6 +31,7 @@ from orchestrator.core.store.tables import NodeTable
 from orchestrator.core.store.task_table import TaskTable
 
 
+@acyclic
 class _Uses(NamedTuple):
     """What a task uses. Equal tasks share one object."""
 
@@ -46,6 +47,7 @@ class _Record(NamedTuple):
     uses: _Uses
 
 
+@acyclic
 class _Tally:
     """The number of a service's tasks in each phase."""
 

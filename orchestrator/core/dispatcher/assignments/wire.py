@@ -21,6 +21,8 @@ from swarm.network.mesh import MESH_KEY
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.core.store.collector import acyclic
+
 CHUNK_BYTES = 3 << 20  # below the 4 MiB limit of a message, with room for the header
 
 _CHANGE_TAG = b"\x2a"  # Assignments.changes = 5, length-delimited
@@ -32,6 +34,7 @@ _ENDPOINT_TAG = b"\x22"  # AssignedObject.endpoint = 4, length-delimited
 _ASSIGNMENTS_TAG = b"\x12"  # ManagerMessage.assignments = 2, length-delimited
 
 
+@acyclic
 class Key(NamedTuple):
     """The kind and id of an object in a node's mirror. The id of an endpoint is `NETWORK/TASK`."""
 
