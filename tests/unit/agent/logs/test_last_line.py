@@ -24,6 +24,8 @@ def stderr(second: int, *lines: str) -> str:
         (stderr(2, "Error: no module", "    at load (error:1)", "Node.js v20"), "Error: no module"),
         (stderr(2, "KeyError: a", "Traceback (most recent call last):", "  File x", "BadSetting: a"), "BadSetting: a"),
         (stderr(1, "error: will retry") + stderr(2, "giving up"), "giving up"),
+        (stderr(2, "\x1b[1;31mFATAL\x1b[0m: no token", "\x1b[2m  at main", "bye"), "FATAL: no token"),
+        (stderr(2, "\x1b[31mno token", "\x1b[0m\x1b[?25h"), "no token"),
         ("", ""),
     ],
 )

@@ -62,3 +62,9 @@ async def test_a_long_last_line_is_masked_before_it_is_cut(tmp_path: Path, line:
     assert await last_line(tmp_path / "log", Masks.of([b"SESAME-SESAME"]).hide) == text.replace(
         "SESAME-SESAME", "********"
     )
+
+
+@pytest.mark.parametrize(("secret", "printed"), [("ses-ame", "ses\x1b[1m-\x1b[0mame"), ("ses\x01ame", "ses\x01ame")])
+async def test_a_last_line_is_masked_with_and_without_its_escapes(tmp_path: Path, secret: str, printed: str) -> None:
+    (tmp_path / "log").write_text(f"2024-01-01T00:00:00.000000000+00:00 stderr F bad {printed}\n")
+    assert await last_line(tmp_path / "log", Masks.of([secret.encode()]).hide) == "bad ********"
