@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -11,6 +11,7 @@ from swarm.basics.names import some_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1.sources_pb2 import Source, SourceSpec
 from swarm.v1.stacks_pb2 import Release, StackRequest
+from swarm.v1.types_pb2 import Service
 
 from orchestrator.client.objects import RESOLVE_TIMEOUT, change_object, get_object
 from orchestrator.client.stacks.current import of_stack, read_current
@@ -46,9 +47,19 @@ def _read(session: Session, name: str) -> Subject[Stored]:
     facts = {
         "Last release": f"{last.number} by {last.actor.user or 'the swarm'}" if last else "",
         "Objects": f"{len(steps)}, the newest from change #{newest}" if steps else "",
+        "Last command": _last_command(step.stored for step in steps if step.kind == "service"),
         "Waiting requests": ", ".join(str(each.number) for each in _waiting(history)),
     }
     return Subject("stack", name, Stored(name, history, steps), facts, stack_path(name))
+
+
+def _last_command(services: Iterable[Service]) -> str:
+    """The edits of releases do not count, so a release that is under way can be rolled back."""
+    commands = [(edit.index, edit.user, each.spec.name) for each in services for edit in each.edits if not edit.release]
+    if not commands:
+        return ""
+    index, user, name = max(commands)
+    return f"#{index} for {name} by {user or 'the swarm'}"
 
 
 def _waiting(history: control.GetStackResponse) -> list[StackRequest]:

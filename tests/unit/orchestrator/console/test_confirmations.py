@@ -177,6 +177,18 @@ async def test_a_stale_rollback_does_nothing_and_says_what_has_changed(
     assert image(swarm) == "v1" and "Roll back…" not in text(await get(site, "service?name=web"))
 
 
+@pytest.mark.parametrize("change", ["release", "remove-stack"])
+async def test_a_change_of_a_stack_does_not_undo_a_colleagues_change_of_its_service(
+    swarm: Swarm, sites: tuple[UserSite, UserSite], change: str
+) -> None:
+    site, _ = sites
+    run(swarm, COMPOSE, SECOND)
+    question = await ask(site, change, "s", number="1")
+    swarm.run("service update -q --env-add FIX=1 s_worker")
+    before, page = changes(swarm), text(await answer(site, question))
+    assert STALE in page and "for s_worker by" in page and changes(swarm) == before
+
+
 async def test_a_reload_does_not_remove_a_stack_that_was_deployed_again(
     swarm: Swarm, sites: tuple[UserSite, UserSite]
 ) -> None:
