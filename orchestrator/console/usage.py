@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from swarm.basics.errors import SwarmError
 from swarm.v1 import inside_pb2 as inside
+from swarm.v1 import types_pb2 as types
 from swarm.v1.monitoring_pb2 import UsageHistory, UsageHistoryRequest
 
 from orchestrator.client.calls import ALL_NODES_TIMEOUT
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
     from orchestrator.client.caller import Caller
     from orchestrator.client.session import Session
+    from orchestrator.console.reading import NamedTask
 
 PERIOD = 30.0  # seconds between two measurements while a page is open
 SAMPLE_SECONDS = 2.0  # seconds over which CPU usage is measured
@@ -67,9 +69,16 @@ class Usage:
     hosts: Mapping[str, MeasuredHost] = field(default_factory=dict)  # by node id
     tasks: Mapping[str, TaskUsage] = field(default_factory=dict)  # by task id
 
-    def of(self, task_ids: Iterable[str]) -> TaskUsage | None:
-        """What these tasks use together. None if nothing is known of them."""
-        known = [self.tasks[id_] for id_ in task_ids if id_ in self.tasks]
+    def of_host(self, node: types.Node) -> MeasuredHost | None:
+        """None if the node has gone down since the measurement."""
+        return None if node.status.state == types.NODE_STATE_DOWN else self.hosts.get(node.id)
+
+    def of(self, tasks: Iterable[NamedTask]) -> TaskUsage | None:
+        """What those of the tasks that still run use together. None if nothing is known of them."""
+        ids = (
+            task.id for task, names in tasks if task.status.state <= types.TASK_STATE_RUNNING and not names.node_problem
+        )
+        known = [self.tasks[id_] for id_ in ids if id_ in self.tasks]
         return TaskUsage(sum(use.cpus for use in known), sum(use.memory for use in known)) if known else None
 
 

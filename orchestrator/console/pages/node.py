@@ -37,7 +37,7 @@ def facts(details: NodeDetails, now: float) -> Markup:
         _problem(node.status, now),
         tag("p", f"{description.address} · {size} · version {description.engine_version}", class_="note"),
         tag("p", f"Only this node has {details.only_here}.") if details.only_here else None,
-        meters(details.usage.hosts.get(node.id), exact=True),
+        meters(details.usage.of_host(node), exact=True),
         id="now",
         class_="card",
     )

@@ -217,7 +217,7 @@ def node_column(node: types.Node, cluster: Cluster, tasks: Sequence[NamedTask], 
         "li",
         tag("h3", tag("a", breakable(name_of(node)), href=node_path(node.id))),
         tag("p", *node_words(node, status), class_="note"),
-        meters(cluster.usage.hosts.get(node.id)),
+        meters(cluster.usage.of_host(node)),
         cells(tasks, labelled),
         id=f"n-{node.id}",
         class_="node down" if node.status.state == types.NODE_STATE_DOWN else "node",
@@ -281,10 +281,10 @@ def sign_of(seen: Badge) -> Markup:
 
 def usage_of_services(cluster: Cluster) -> dict[str, TaskUsage]:
     """What the tasks of each service use together, by its id."""
-    tasks: dict[str, list[str]] = {}
-    for task, _ in cluster.tasks:
-        tasks.setdefault(task.service_id, []).append(task.id)
-    return {service: use for service, ids in tasks.items() if (use := cluster.usage.of(ids)) is not None}
+    tasks: dict[str, list[NamedTask]] = {}
+    for each in cluster.tasks:
+        tasks.setdefault(each.task.service_id, []).append(each)
+    return {service: use for service, own in tasks.items() if (use := cluster.usage.of(own)) is not None}
 
 
 def service_row(

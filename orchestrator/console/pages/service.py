@@ -76,7 +76,7 @@ def state(details: ServiceDetails, traffic: Traffic | None) -> Markup:
     """The health, now and in the last hours."""
     summary, health = details.summary, Health(details.findings)
     seen, found = health.badge(summary), health.problem(summary)
-    used = details.usage.of(each.task.id for each in details.tasks)
+    used = details.usage.of(details.tasks)
     span = curve.span_of([details.health], details.now)
     update, problem = summary.service.update_status, found.problem if found else ""
     return tag(
@@ -186,7 +186,7 @@ def _rows(tasks: Iterable[NamedTask], details: ServiceDetails, nothing: str) -> 
 def task_row(each: NamedTask, details: ServiceDetails) -> Markup:
     """A task, with the reason if something is wrong with it."""
     task, names = each
-    used = details.usage.of([task.id])
+    used = details.usage.of([each])
     seen = badge_of(task, names.node_problem)
     problem = problem_of(task) or names.node_problem or names.held_up
     terminal = tag("a", "terminal", href=terminal_path(task.id), aria_label=f"terminal of {names.task}")

@@ -57,7 +57,7 @@ def stack_page(details: StackDetails, traffic: Traffic | None) -> Page:
             Region("services", services, "ul", {"class": "services"}),
             block("source", source_parts(source, details.now, may_change=may_change) if source.id else ()),
             block("source-log", source_log(source)),
-            tag("h2", "Requests"),
+            tag("h2", "Requests for releases"),
             request_table(details),
             rehearsal_reports(details),
             tag("h2", "Releases"),

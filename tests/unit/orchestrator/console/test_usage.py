@@ -50,6 +50,16 @@ def test_nodes_and_services_show_what_they_use() -> None:
     assert "0.5 CPUs, 2GB" in words_in(service.regions()["tasks"].children["t-id-web.2"])
 
 
+def test_what_was_lost_or_has_ended_since_the_measurement_uses_nothing() -> None:
+    lost, ended = task("web.1"), task("web.2", types.TASK_STATE_FAILED)
+    lost.names.node_problem = "the node is down"
+    swarm = cluster(lost, ended, services=[summary("web", 2, 0)], usage=USAGE)
+    swarm.nodes[0].status.state = types.NODE_STATE_DOWN
+    service = ServiceDetails(NOW, summary("web", 2, 0), [lost, ended], usage=USAGE)
+    for page in (overview(swarm), node_page(NodeDetails(swarm.nodes[0], usage=USAGE)), service_page(service)):
+        assert "Disk" not in page.html() and "GB" not in page.html()
+
+
 def test_a_new_task_has_no_usage_yet() -> None:
     assert between(inside.LookResponse(), look(1, 1)) == Usage()
 
