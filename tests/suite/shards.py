@@ -48,6 +48,7 @@ SHARDS = (
     Shard("compatibility", "cluster/compatibility/test_*"),
     Shard("like-docker", "cluster/like_docker/test_*"),
     Shard("upgrades", "cluster/test_upgrades.py"),
+    Shard("figures", "cluster/https/test_figures.py"),
     Shard("https", "cluster/https/*test_*"),
     Shard(
         "networks",
