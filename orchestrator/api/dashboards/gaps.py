@@ -51,8 +51,15 @@ def _of_losses(chart: model.Chart, label: str) -> Iterator[str]:
     before = f"last_over_time({chart.source}[{model.SCRAPE}s] offset $__rate_interval)"  # an exact count begins there
     series = f"(last_over_time({chart.source}[$__rate_interval]) or {before}) and on ({chart.host_label}) {lost}"
     yield f"group by ({model.grouping(label)}) ({series})"
-    if chart.tasks:
-        yield _of_changing_tasks(*chart.tasks, by="task" if label == "task" else "")
+    if tasks := chart.tasks:
+        of_tasks = _of_changing_tasks if tasks.is_rate else _of_new_tasks
+        yield of_tasks(tasks.targets, tasks.containers, "task" if label == "task" else "")
+
+
+def _of_new_tasks(targets: str, containers: str, by: str) -> str:
+    """They run, but were not scraped yet. An older task that cannot be scraped is a finding instead."""
+    new = f"{containers} unless {containers} offset {2 * UNSEEN}s"
+    return f"count by ({by}) ({new} unless on (task_id) {targets} == 1) / count by ({by}) ({containers}) > 1 - {ENOUGH}"
 
 
 def _of_changing_tasks(targets: str, containers: str, by: str) -> str:

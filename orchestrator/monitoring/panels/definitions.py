@@ -125,7 +125,8 @@ def _cpu(labels: str, by: str, window: str = STEP) -> str:
 
 
 def _memory(labels: str, by: str) -> str:
-    return f"sum by ({by}) (swarm_container_memory_bytes{{{labels}}})"
+    joined = "max" if by == "task" else "sum"  # during an update, a task and its successor have the same name
+    return f"{joined} by ({by}) (swarm_container_memory_bytes{{{labels}}})"
 
 
 def _transfers(title: str, labels: str, **metrics: str) -> Chart:

@@ -64,6 +64,14 @@ class Figure(NamedTuple):
     limits: Thresholds = NO_LIMITS
 
 
+class Exporters(NamedTuple):
+    """Selects the tasks whose own metrics a chart adds up."""
+
+    targets: str
+    containers: str
+    is_rate: bool  # which needs a whole window of scrapes, and not only one
+
+
 class Chart(NamedTuple):
     """A chart of a dashboard.
 
@@ -76,9 +84,7 @@ class Chart(NamedTuple):
     reaches: float = 0.0  # the least top of its axis
     source: str = ""  # selects series of the agents that it adds up; the chart has a gap while one of those is lost
     host_label: str = "instance"  # names the host in those series
-    tasks: tuple[str, str] | None = (
-        None  # for a rate of tasks' own counters: selects their targets, and their containers
-    )
+    tasks: Exporters | None = None
 
 
 class TablePanel(NamedTuple):

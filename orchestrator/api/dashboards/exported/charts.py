@@ -69,6 +69,10 @@ def measure_of(name: str) -> Measure:
     return found._replace(unit=found.rate) if name.endswith("_per_second") else found
 
 
+def _is_amount(metric: Metric) -> bool:
+    return measure_of(metric.name).unit in _AMOUNTS and _NO_AMOUNTS.isdisjoint(_words(metric.name))
+
+
 def _words(name: str) -> list[str]:
     return re.split("[_.:]", name.lower())
 
@@ -87,8 +91,10 @@ def plan(service: str, metric: Metric, sample: Sequence[Series], wanted: str | N
     split = wanted if wanted in labels else ""
     unit, lines, meaning = _Lines(service, metric, split).of_type(sample)
     chart = model.Chart(metric.name, unit, lines, source=selector(service, "up"), host_label="node")
-    if metric.type is Type.COUNTER:
-        chart = chart._replace(tasks=(chart.source, f"swarm_container_memory_bytes{{service={model.quoted(service)}}}"))
+    is_sum = metric.type in (Type.GAUGE, Type.UNTYPED) and _is_amount(metric) and split != "task"
+    if is_sum or metric.type is Type.COUNTER:
+        containers = f"swarm_container_memory_bytes{{service={model.quoted(service)}}}"
+        chart = chart._replace(tasks=model.Exporters(chart.source, containers, is_rate=metric.type is Type.COUNTER))
     return ChartPlan(chart, f"{metric.type.capitalize()}: {meaning}", labels, split)
 
 
@@ -96,6 +102,8 @@ def _usual_split(metric: Metric, values: dict[str, set[str]], tasks: set[str]) -
     """The label with the fewest values, and one with words before one with numbers: the mode of a CPU, not its number."""
     if metric.type in (Type.HISTOGRAM, Type.SUMMARY):
         return ""
+    if metric.name.endswith("_info") and "version" in values:  # its value is always 1
+        return "version"
     varied = [(all(map(str.isdigit, each)), len(each), label) for label, each in values.items() if len(each) > 1]
     if varied:
         return min(varied)[-1]
@@ -133,9 +141,12 @@ class _Lines:
         if self._is_date(sample):
             age = f"time() - {self._scaled(f'max {by} ({self._series()} > 0)')}"
             return unit, self._named("age", age), "how long ago the latest time was"
-        if unit in _AMOUNTS and _NO_AMOUNTS.isdisjoint(_words(self._metric.name)):
-            return unit, self._line("all", f"sum {by} ({self._series()})"), "the value, summed"
-        return unit, self._line("all", f"max {by} ({self._series()})"), "the highest value"
+        if not _is_amount(self._metric):
+            return unit, self._line("all", f"max {by} ({self._series()})"), "the highest value"
+        summed = f"sum {by} ({self._series()})"
+        if self._split == "task":  # during an update, a task and its successor have the same name
+            summed = f"max {by} (sum by (task, task_id) ({self._series()}))"
+        return unit, self._line("all", summed), "the value, summed"
 
     def _is_date(self, sample: Sequence[Series]) -> bool:
         values = [float(each["value"][1]) * self._measure.factor for each in sample]

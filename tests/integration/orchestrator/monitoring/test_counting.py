@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import AsyncIterator, Iterator, Sequence
+from itertools import groupby
 from pathlib import Path
 
 import pytest
@@ -58,6 +59,15 @@ def samples(at: int) -> Iterator[tuple[str, float]]:
         yield f'up{{{task},node="m1",port="9100"}}', 1
         yield f'commits_total{{{task},node="m1",port="9100"}}', 4 * (at - began)
 
+    # The task of blog_web overlaps with its successor. Later the service gets a second one.
+    for slot, task_id, began, ended_at in ((1, "a", 0, 500), (1, "b", 430, SECONDS), (2, "c", 1000, SECONDS)):
+        task = f'service="blog_web",task="blog_web.{slot}",task_id="{task_id}"'
+        if began < at < ended_at:
+            yield f"swarm_container_memory_bytes{{{AGENT},{task}}}", 1000
+        if began + 30 < at < ended_at:
+            yield f'up{{{task},node="m1",port="9100"}}', 1
+            yield f'connections{{{task},node="m1",port="9100"}}', 10
+
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory, programs: Path) -> Iterator[Server]:
@@ -70,7 +80,7 @@ def server(tmp_path_factory: pytest.TempPathFactory, programs: Path) -> Iterator
 
 @pytest.fixture
 async def agent(server: Server, tmp_path: Path) -> AsyncIterator[Agent]:
-    async with agent_of(server, state("shop.db"), tmp_path) as made:
+    async with agent_of(server, state("shop.db", "blog_web"), tmp_path) as made:
         yield made
 
 
@@ -107,3 +117,14 @@ async def test_failed_tasks_are_exact(agent: Agent, service: str, failures: int,
 async def test_a_replaced_task_leaves_a_gap_and_no_dip(agent: Agent) -> None:
     (metric,) = (await agent.read("service", "shop.db", 900)).exported.metrics
     assert set(known(metric.chart)) == {4} and len(known(metric.chart)) > 40
+
+
+async def test_the_line_of_a_task_does_not_add_its_successor(agent: Agent) -> None:
+    found = await agent.read("service", "blog_web", 900)
+    (metric,), (memory,) = found.exported.metrics, (each for each in found.charts if each.title == "Memory")
+    assert (metric.split, set(known(metric.chart)), set(known(memory))) == ("task", {10}, {1000})
+
+
+async def test_the_sum_of_a_gauge_has_a_gap_until_a_new_task_is_scraped(agent: Agent) -> None:
+    (metric,) = (await agent.read("service", "blog_web", 300, splits={"connections": ""})).exported.metrics
+    assert [value for value, _ in groupby(map(str, metric.chart.lines[0].values))] == ["10.0", "nan", "20.0"]

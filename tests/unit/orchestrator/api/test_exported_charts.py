@@ -28,3 +28,8 @@ def test_the_name_of_a_gauge_decides_its_unit_and_whether_it_adds_up(name: str, 
 def test_a_gauge_of_several_tasks_has_a_line_for_each(slots: list[str], split: str) -> None:
     sample = [{"metric": {"task": f"web.{slot}", "node": f"n{slot}"}, "value": [0, "1"]} for slot in slots]
     assert plan("web", Metric("load", Type.GAUGE), sample, None).split == split
+
+
+def test_a_build_is_shown_by_its_version() -> None:
+    sample = [{"metric": {"task": "web.1", "version": "1.2", "branch": "main"}, "value": [0, "1"]}]
+    assert plan("web", Metric("web_build_info", Type.GAUGE), sample, None).split == "version"
