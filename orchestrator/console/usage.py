@@ -18,11 +18,12 @@ from orchestrator.console.markup import Markup, tag
 from orchestrator.wording import words
 
 if TYPE_CHECKING:
+    from swarm.v1.control_pb2 import TaskNames
     from swarm.v1.inside_pb2_grpc import InsideStub
 
     from orchestrator.client.caller import Caller
     from orchestrator.client.session import Session
-    from orchestrator.console.reading import NamedTask
+
 
 PERIOD = 30.0  # seconds between two measurements while a page is open
 SAMPLE_SECONDS = 2.0  # seconds over which CPU usage is measured
@@ -73,7 +74,7 @@ class Usage:
         """None if the node has gone down since the measurement."""
         return None if node.status.state == types.NODE_STATE_DOWN else self.hosts.get(node.id)
 
-    def of(self, tasks: Iterable[NamedTask]) -> TaskUsage | None:
+    def of(self, tasks: Iterable[tuple[types.Task, TaskNames]]) -> TaskUsage | None:
         """What those of the tasks that still run use together. None if nothing is known of them."""
         ids = (
             task.id for task, names in tasks if task.status.state <= types.TASK_STATE_RUNNING and not names.node_problem
