@@ -358,6 +358,7 @@ class BuildahImages:
             record = lookup.by_reference(layers, wanted)
             if record is None:
                 return
+            before = [] if team else layers.records()  # a team must not learn the names of others
             if not may_repeat or await integrity.check_image(record, earlier):
                 await integrity.require_genuine(record, str(wanted))
                 layers.mark_deployed(record.id, [wanted.pullable], by_deployment=False)
@@ -365,7 +366,7 @@ class BuildahImages:
                     layers.mark_pulled(record.id)
                 yield f"sha256:{record.id}"
                 return
-            yield f"The stored files of {wanted.familiar} were damaged; getting them again"
+            yield _damage_notice(wanted, layers, before)
 
     async def _is_current(self, layers: Layers, wanted: Reference, auth: str) -> bool:
         """Whether the registry has just confirmed the image that has this name here. Only a pull applies a policy."""
@@ -582,6 +583,16 @@ class BuildahImages:
 
     def save(self, references: Sequence[str]) -> AsyncGenerator[bytes, None]:
         return self._outgoing.save(references)
+
+
+def _damage_notice(wanted: Reference, layers: Layers, before: Collection[ImageRecord]) -> str:
+    """Names the other tags that went with the damaged layers, because the pull does not bring them back."""
+    names = {name for record in before if layers.by_id(record.id) is None for name in record.visible_names}
+    lost = ", ".join(sorted(name for name in names - {wanted.pullable} if "@" not in name))
+    notice = f"The stored files of {wanted.familiar} were damaged; getting them again"
+    if lost:
+        notice += f". These images shared them and were removed, so pull, tag or build them again: {lost}"
+    return notice
 
 
 async def _nameless_results(layers: Layers, records: Sequence[ImageRecord]) -> list[ImageRecord]:

@@ -1,7 +1,8 @@
 """Finds out whether a stored layer or image is damaged. The functions block, and return what is wrong, or "".
 
 A power cut leaves files that are missing or too short, so comparing sizes finds its damage. A *thorough* check also reads
-all files. A damaged image gets deleted, so an error that may pass, such as a lack of memory, never counts as damage.
+all files, and looks for links and empty files. A damaged image gets deleted, so an error that may pass, such as a lack of
+memory, never counts as damage.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ from agent.images.storage.layers import ImageRecord, Layer, Layers, chain
 log = logging.getLogger(__name__)
 
 _SIGNS = (FileNotFoundError, gzip.BadGzipFile, zlib.error, EOFError, ValueError)
+_TYPE = slice(-356, -355)  # of the raw bytes before a member, which end with its header
+_ALWAYS_UNPACKED = (b"0", b"\0", b"1", b"2")  # the types of files and links; not every host makes devices
 
 
 def of_image(layers: Layers, image_id: str) -> str:
@@ -64,8 +67,11 @@ def _of_files(layers: Layers, layer: Layer, thorough: bool) -> str:
         return "its list of files is empty"
     root = os.open(layers.own_files(layer.id), os.O_PATH | os.O_DIRECTORY)
     try:
-        if short := next((name for name, size in sizes.items() if _size(root, name) < size), None):
-            return f"{os.fsdecode(short)!r} is too short"
+        for name, size in sizes.items():
+            if size and _size(root, name) < size:
+                return f"{os.fsdecode(name)!r} is too short"
+            if thorough and not size:
+                os.close(open_in_root(root, name, os.O_PATH | os.O_NOFOLLOW))
     finally:
         os.close(root)
     # Otherwise even intact files do not add up to the archive: it had sparse files, or some were replaced.
@@ -79,18 +85,20 @@ def _of_files(layers: Layers, layer: Layer, thorough: bool) -> str:
 
 
 def _expected_sizes(tar_split: Path) -> tuple[dict[bytes, int], int]:
-    """The sizes of the non-empty files that unpacking leaves, and the bytes of the archive's headers and padding."""
+    """The sizes of the files and links that unpacking leaves, and the bytes of the archive's headers and padding."""
     members: dict[bytes, tuple[int, int]] = {}  # path → position in the archive, size; without directories
-    described = 0
+    described, header, optional = 0, b"", set[int]()
     for position, entry in enumerate(layer_archives.entries(tar_split)):
         if isinstance(entry, bytes):
-            described += len(entry)
+            described, header = described + len(entry), entry
             continue
         path = os.path.normpath(b"/" + entry.name.lstrip(b"/"))
         if entry.name.endswith(b"/") or b"/.wh." in path:
             members.pop(path.replace(b"/.wh.", b"/"), None)
         else:
             members[path] = position, entry.size
+            if not entry.size and header[_TYPE] not in _ALWAYS_UNPACKED:
+                optional.add(position)
 
     def is_replaced(path: bytes, position: int) -> bool:
         while path := path.rpartition(b"/")[0]:
@@ -98,7 +106,8 @@ def _expected_sizes(tar_split: Path) -> tuple[dict[bytes, int], int]:
                 return True
         return False
 
-    return {path: size for path, (at, size) in members.items() if size and not is_replaced(path, at)}, described
+    left = {path: size for path, (at, size) in members.items() if at not in optional and not is_replaced(path, at)}
+    return left, described
 
 
 def _size(root: int, name: bytes) -> int:
