@@ -59,6 +59,7 @@ class StoredImage:
     size_bytes: int
     created_at: float  # seconds since the epoch
     labels: Mapping[str, str] = field(default_factory=dict)  # if they were asked for
+    layers: Mapping[str, int] = field(default_factory=dict)  # the id of each stored layer → its bytes
 
 
 @dataclass(frozen=True)

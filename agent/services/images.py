@@ -30,6 +30,7 @@ from agent.host.disk import scratch
 from agent.images.build.interface import BuildingStore
 from agent.images.interface import CacheRecord, PushResult, StoredImage
 from agent.images.reference import is_image_id
+from agent.images.storage.usage import sharing
 from agent.services import archives
 
 if TYPE_CHECKING:
@@ -115,7 +116,9 @@ class ImagesService(ImagesServicer):
     async def List(self, request: node.ListImagesRequest, context: Any) -> node.ListImagesResponse:
         found = await self._images.images(nameless=request.nameless)
         users = self._users()
-        return node.ListImagesResponse(images=[_information(image, users) for image in found])
+        total, shared = sharing(found) if request.sharing else (0, {})
+        listed = [_information(image, users) for image in found]
+        return node.ListImagesResponse(images=listed, total_bytes=total, shared_bytes=shared)
 
     async def Inspect(self, request: node.InspectImageRequest, context: Any) -> node.InspectImageResponse:
         if request.HasField("rights"):

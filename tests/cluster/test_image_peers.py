@@ -38,6 +38,7 @@ from agent.images.peers.receiving import Download, Limits
 from agent.images.peers.sending import contents
 from agent.images.storage import layer_archives
 from agent.images.storage.importing import ImageParts, add_image
+from agent.images.storage.usage import sharing
 from agent.images.store import BuildahImages
 from agent.services.image_peers import MAX_UPLOADS_TO_ONE, ImagePeersService
 from orchestrator.api.forwarding.channels import PeerChannels, agent_address
@@ -377,6 +378,28 @@ async def test_a_pull_repairs_an_image_and_its_running_containers_keep_their_fil
     assert len(list(b.directory.rglob("big"))) == 1
 
 
+@pytest.mark.parametrize("name", ["dangling", "blank"])
+async def test_a_pull_repairs_a_lost_link_or_empty_file_and_names_what_else_it_removed(swarm: Swarm, name: str) -> None:
+    a, data = await swarm.node("a", NODE_ROLE_MANAGER), layer({"dangling": "nowhere", "blank": b""})
+    digest = await swarm.add(a, "web:1", data)
+    swarm.world.publish("web:1", ["a"], 1, **{NATIVE: digest})
+    assert await lines(a.pull("web:1", verify=True)) == ["Got web:1 from the swarm", digest]
+    b = await swarm.needing("b", digest)
+    await b.ensure("web:1", digest, own=True)
+    await swarm.add(b, "localhost/derived:1", data, OTHER)
+    next(path for path in b.directory.rglob("*") if path.name == name).unlink()
+
+    said = await lines(b.pull("web:1", verify=True))
+    assert any(line.endswith("build them again: localhost/derived:1") for line in said)
+    assert os.path.lexists(await b.mount("new", await b.ensure("web:1")) / name)
+
+
+async def test_layers_that_listed_images_share_count_once(swarm: Swarm) -> None:
+    a = swarm.store("a")
+    one, two = await swarm.add(a, "one", BASE, TOP), await swarm.add(a, "two", BASE, OTHER)
+    assert sharing(await a.images()) == (len(BASE + TOP + OTHER), {one: len(BASE), two: len(BASE)})
+
+
 async def test_a_damaged_layer_of_an_interrupted_pull_is_not_reused(swarm: Swarm) -> None:
     earlier = swarm.store("a")
     await swarm.add(earlier, "web", OTHER)
@@ -390,7 +413,15 @@ async def test_a_damaged_layer_of_an_interrupted_pull_is_not_reused(swarm: Swarm
 
 
 @pytest.mark.parametrize(
-    "files", [{"a": b"long", "/a": b"1"}, {"a/b": b"1", "a": b"2"}, {".wh.a": b"1", "b": b"2"}, {}]
+    "files",
+    [
+        {"a": b"long", "/a": b"1"},
+        {"a/b": b"1", "a": b"2"},
+        {".wh.a": b"1", "b": b"2"},
+        {"a/b": "c", "a": b""},
+        {"a": "b", ".wh.c": b""},
+        {},
+    ],
 )
 async def test_a_layer_whose_archive_differs_from_its_files_is_not_damaged(swarm: Swarm, files: dict) -> None:
     a = await swarm.node("a", NODE_ROLE_MANAGER)

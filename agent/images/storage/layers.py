@@ -300,8 +300,9 @@ class Layers:
         return self._size(record.layer, self.sizes())
 
     def _stored(self, record: ImageRecord, sizes: Mapping[str, tuple[str, int]]) -> StoredImage:
-        size = self._size(record.layer, sizes)
-        return StoredImage(f"sha256:{record.id}", record.visible_names, record.digest, size, record.created_at)
+        layers = {layer: sizes[layer][1] for layer in chain(record.layer, sizes)}
+        id_, size = f"sha256:{record.id}", sum(layers.values())
+        return StoredImage(id_, record.visible_names, record.digest, size, record.created_at, layers=layers)
 
     def parents(self) -> dict[str, str]:
         """Returns a map from each layer to the layer below it."""

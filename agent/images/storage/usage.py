@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 
 from swarm.basics.clock import timestamp
 from swarm.v1 import system_pb2 as system
 
-from agent.images.interface import CacheRecord
+from agent.images.interface import CacheRecord, StoredImage
 from agent.images.storage.layers import ImageRecord
 
 
@@ -58,6 +59,14 @@ def disk_usage(
     for one in cache:
         _add_record(found[1], one)
     return found
+
+
+def sharing(images: Collection[StoredImage]) -> tuple[int, dict[str, int]]:
+    """The bytes of these images together, and by each image's id the bytes that another one has too."""
+    sizes = {layer: size for image in images for layer, size in image.layers.items()}
+    users = Counter(layer for image in images for layer in image.layers)
+    shared = {image.id: sum(sizes[layer] for layer in image.layers if users[layer] > 1) for image in images}
+    return sum(sizes.values()), shared
 
 
 def _add_record(usage: system.DiskUsage, record: CacheRecord) -> None:

@@ -100,12 +100,13 @@ async def disk_usage(call: Call) -> Json:
         response["BuildCache"] = [build_cache.listed(record) | hidden for record in records]
     if "image" in wanted:
         registry = await default_registry(call)
-        found = (await call.node.images.List(node.ListImagesRequest(nameless=True))).images
-        # Without a shared size, Docker's command line calls even the images of containers reclaimable.
+        found = await call.node.images.List(node.ListImagesRequest(nameless=True, sharing=True))
         response["Images"] = [
-            images.listed(each, registry, call.api) | {"Containers": each.containers, "SharedSize": 0} for each in found
+            images.listed(each, registry, call.api)
+            | {"Containers": each.containers, "SharedSize": found.shared_bytes[each.id]}
+            for each in found.images
         ]
-        response["LayersSize"] = sum(each.size_bytes for each in found)
+        response["LayersSize"] = found.total_bytes
     if "container" in wanted:
         now = time.time()
         known = await lookup.all_containers(call, sizes=True)

@@ -109,7 +109,8 @@ class Images:
         return await self.ListBuildCache(request)
 
     async def List(self, request: Any) -> node.ListImagesResponse:
-        return node.ListImagesResponse(images=[IMAGE])
+        sizes = {"total_bytes": 9, "shared_bytes": {IMAGE.id: 4}} if request.sharing else {}
+        return node.ListImagesResponse(images=[IMAGE], **sizes)
 
     async def Inspect(self, request: Any) -> node.InspectImageResponse:
         if request.reference not in ("alpine", IMAGE.id):
@@ -353,7 +354,7 @@ async def test_images_and_volumes(api: Any) -> None:
 async def test_disk_usage(api: Any) -> None:
     found = (await ask(api, "GET", "/system/df")).json
     assert [len(found[key]) for key in ("Images", "Containers", "Volumes", "BuildCache")] == [1, 0, 1, 1]
-    assert found["Images"][0]["SharedSize"] == 0, "with -1, images in use count as reclaimable"
+    assert (found["LayersSize"], found["Images"][0]["SharedSize"]) == (9, 4)
     assert found["BuildCache"][0]["Description"] == "RUN login secret"
     pruned = await ask(api, "POST", "/build/prune?all=1&keep-storage=3", filters='{"until": ["100"]}')
     assert pruned.json == {"CachesDeleted": ["c"], "SpaceReclaimed": 5}
