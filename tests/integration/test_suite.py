@@ -82,7 +82,12 @@ def test_a_change_of_the_product_touches_the_shards_of_its_directory_and_its_sub
     commands = {"like-docker", "services", "operations"}
     assert changes.touched_by([]) == []
     assert touched("orchestrator/cli/formatting/new.py") == commands
-    assert touched("orchestrator/cli/commands/volume/new.py", "agent/proxy/sites.py") == {*commands, "volumes", "https"}
+    assert touched("orchestrator/cli/commands/volume/new.py", "agent/proxy/sites.py") == {
+        *commands,
+        "volumes",
+        "https",
+        "figures",
+    }
     for path in ("proto/swarm/basics/errors.py", "agent/new/volumes.py"):
         assert changes.touched_by([path]) == list(SHARDS)
 
