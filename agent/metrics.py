@@ -74,10 +74,11 @@ class AgentMetrics:
         disk = os.statvfs(membership.options.state)
         page.add(table.DISK_SIZE, disk.f_blocks * disk.f_frsize)
         page.add(table.DISK_FREE, disk.f_bavail * disk.f_frsize)
-        _add_host(page, host_usage(membership.options.state))
+        host = host_usage(membership.options.state)
+        _add_host(page, host)
         if membership.member is not None:
             _add_member(page, membership.member)
-            await _add_containers(page, membership.member, runtime, self._called)
+            await _add_containers(page, membership.member, runtime, host, self._called)
         if self._meter is not None:
             await self._meter.add_metrics(page)
         return await asyncio.to_thread(page.text)  # hundreds of routes take a while
@@ -110,7 +111,7 @@ def _add_member(page: Page, member: JoinedNode) -> None:
         log.warning("the metrics lack the certificate's expiry: %s", error)
 
 
-async def _add_containers(page: Page, member: JoinedNode, runtime: Runtime, known: set[str]) -> None:
+async def _add_containers(page: Page, member: JoinedNode, runtime: Runtime, host: HostUsage, known: set[str]) -> None:
     """Adds services that tasks of this node call to `known`. Most nodes know all services, but call only a few."""
     services = {each.virtual_ip: each.name for each in member.assigned.mirror.services.values() if each.virtual_ip}
     known &= set(services.values())
@@ -131,7 +132,8 @@ async def _add_containers(page: Page, member: JoinedNode, runtime: Runtime, know
             page.add(counter, 0, *worker.service)
         page.add(table.CPU, stats.cpu_seconds, *labels)
         page.add(table.MEMORY, stats.memory_bytes, *labels)
-        page.add(table.MEMORY_LIMIT, stats.memory_limit, *labels)
+        if stats.memory_limit < host.memory_limit:  # without a limit, the runtime reports the host's memory
+            page.add(table.MEMORY_LIMIT, stats.memory_limit, *labels)
         page.add(table.PROCESSES, stats.pids, *labels)
         page.add(table.RECEIVED, stats.received_bytes, *labels)
         page.add(table.SENT, stats.sent_bytes, *labels)

@@ -194,7 +194,7 @@ MEMORY = _agent.gauge(
 )
 MEMORY_LIMIT = _agent.gauge(
     "swarm_container_memory_limit_bytes",
-    "The container's memory limit, or the node's memory if there is none.",
+    "The container's memory limit. Absent without a limit below the node's memory.",
     *CONTAINER,
 )
 PROCESSES = _agent.gauge("swarm_container_processes", "Processes and threads in the container.", *CONTAINER)

@@ -5,9 +5,12 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
+import pytest
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from agent.metrics import AgentMetrics
+from agent.node.host_usage import host_usage
+from agent.runtime.interface import ContainerStats
 from tests.support.metrics import check_format, samples
 from tests.unit.agent.fakes import make_revision, make_task, mirror_of
 from tests.unit.agent.nodes import Node
@@ -36,6 +39,26 @@ async def test_the_page_describes_the_node_and_its_containers(tmp_path: Path) ->
     assert found["swarm_node_certificate_expiry_timestamp_seconds"] > time.time()
     assert 0 < found["swarm_disk_free_bytes"] < found["swarm_disk_size_bytes"]
     check_format(page)
+
+
+@pytest.mark.parametrize("is_limited", [True, False])
+async def test_only_a_real_memory_limit_is_exported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_limited: bool
+) -> None:
+    limit = 1 << 20 if is_limited else host_usage(tmp_path).memory_limit
+
+    async def stats(_: str) -> ContainerStats:
+        return ContainerStats(0.0, 0, 0, memory_limit=limit)
+
+    node = Node(tmp_path)
+    await node.running("t1")
+    monkeypatch.setattr(node.host.runtime, "stats", stats)
+    try:
+        found = samples(await AgentMetrics().page(node.membership, node.host.runtime))
+    finally:
+        await node.close()
+    limits = [value for name, value in found.items() if name.startswith("swarm_container_memory_limit_bytes")]
+    assert limits == ([limit] if is_limited else [])
 
 
 async def test_a_host_outside_a_swarm_has_metrics_too(tmp_path: Path) -> None:
