@@ -41,11 +41,11 @@ class ImageUsers:
 
     def of(self, image: DiskItem) -> set[str]:
         """The names of the tasks, on any node. If no node has named a task's digest, the name of its image decides."""
-        own = _comparable(image.name)
+        own = {_comparable(name) for name in (image.name, *image.tags)}
         return {
             task
             for (name, digest), tasks in self._tasks.items()
-            if (not self._ids[digest].isdisjoint(image.digests) if digest in self._ids else name == own)
+            if (not self._ids[digest].isdisjoint(image.digests) if digest in self._ids else name in own)
             for task in tasks
         }
 

@@ -42,6 +42,7 @@ def disk_usage(
                 tasks=sorted(users.get(record.id, ())),
                 created_at=timestamp(record.created_at),
                 digests=record.all_digests,
+                tags=sorted(name for name in record.visible_names if "@" not in name),
             )
             for record in chosen
         ]

@@ -108,7 +108,7 @@ def images_page(found: Aged[system.DiskUsageResponse] | None, users: ImageUsers)
             images[id_][usage.node_name] = item
     users.learn(item for by_node in images.values() for item in by_node.values())
     types = list(dict.fromkeys(type_ for usages in nodes.values() for type_ in usages))
-    rows = {id_: _image(images[id_], users) for id_ in sorted(images, key=lambda id_: (_name(images[id_]), id_))}
+    rows = {id_: _image(images[id_], users) for id_ in sorted(images, key=lambda id_: (_names(images[id_]), id_))}
     space = {name: _space(name, nodes[name], types) for name in sorted(nodes)}
     return titled(
         "Images",
@@ -120,19 +120,19 @@ def images_page(found: Aged[system.DiskUsageResponse] | None, users: ImageUsers)
     )
 
 
-def _name(by_node: Mapping[str, system.DiskItem]) -> str:
-    """A name with a tag, if a node has one."""
-    return min(
-        (item.name for item in by_node.values()), key=lambda name: (":" not in name, name.endswith(UNTAGGED), name)
-    )
+def _names(by_node: Mapping[str, system.DiskItem]) -> list[str]:
+    """The image's tags on all nodes. Without any, its repository or else its id."""
+    names = {name for item in by_node.values() for name in (item.name, *item.tags)}
+    tagged = sorted(name for name in names if ":" in name and not name.endswith(UNTAGGED))
+    return tagged or [min(names, key=lambda name: (":" not in name, name))]
 
 
 def _image(by_node: Mapping[str, system.DiskItem], users: ImageUsers) -> Row:
-    name = _name(by_node)
+    names = _names(by_node)
     tasks = sorted({task for item in by_node.values() for task in (*item.tasks, *users.of(item))})
-    shown = tag("strong", breakable(short_name(name.removesuffix(UNTAGGED), "")))
+    shown = tag("strong", breakable(", ".join(short_name(name.removesuffix(UNTAGGED), "") for name in names)))
     cells = (
-        (shown, tag("span", " by digest", class_="note") if name.endswith(UNTAGGED) else None),
+        (shown, tag("span", " by digest", class_="note") if names[0].endswith(UNTAGGED) else None),
         words.size(max(item.size_bytes for item in by_node.values())),
         some_of(sorted(by_node), MAX_NAMED),
         some_of(tasks, MAX_NAMED) if tasks else "unused",

@@ -86,6 +86,9 @@ def test_an_image_in_use_is_not_unused() -> None:
     assert shown(built, runs="app").endswith("new.1")
     older = system.DiskItem(name="docker.io/library/app:<none>", digests=["sha256:older"])
     assert shown(built, older, runs="app:latest@sha256:older").endswith("new.1 app:latest 0B w0 unused")
+    twice = system.DiskItem(name="app:1", tags=["app:1", "app:2"], digests=built.digests)
+    assert shown(twice, built, pulled).endswith("Used by app:1, app:2, app:latest 0B w0, w1, w2 app.1")
+    assert shown(twice, runs="app:2").endswith("new.1")
 
 
 def test_tasks_use_the_digest_that_their_service_has_pinned(tmp_path: Path) -> None:

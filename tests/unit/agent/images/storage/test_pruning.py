@@ -87,6 +87,11 @@ def test_layers_that_images_share_take_their_space_once() -> None:
     assert (images.active, images.reclaimable_bytes) == (1, 0), "a rollback needs it"
 
 
+def test_the_usage_of_an_image_has_all_its_tags() -> None:
+    images, _ = disk_usage([record("web", "r:5000/web:2", "r:5000/web@sha256:a", "r:5000/web:1")], {}, {})
+    assert list(images.items[0].tags) == ["r:5000/web:1", "r:5000/web:2"]
+
+
 def test_under_disk_pressure_the_least_recently_used_image_goes_first_and_nothing_that_a_user_named() -> None:
     built = record("built", "r:5000/web:3")
     ages = {"tagged": 3.0, "old": 1.0, "bare": 2.0, "removed": 0.0, "built": 0.0}
