@@ -16,7 +16,7 @@ from swarm.http.messages import Request
 
 from orchestrator.console.changes import confirmation
 from orchestrator.console.changes.confirmation import REQUEST, Question, Stale
-from orchestrator.console.changes.plan import Form, Report
+from orchestrator.console.changes.plan import HOST, Form, Report
 from orchestrator.console.markup import Page
 from orchestrator.console.pages.change import question_page, report_page, stale_page
 
@@ -37,16 +37,17 @@ class Answers:
     async def to(self, request: Request) -> Page | str:
         """A page, or the address of one. Only a POST changes something. Raises SwarmError."""
         if request.method == "POST":
-            return _shown(await self._confirmed(await request.content(MAX_FORM_BYTES)))
+            body = await request.content(MAX_FORM_BYTES)
+            return _shown(await self._confirmed(body, request.headers.get("host", "")))
         form = dict(request.query)
         return _shown(await self._run(confirmation.ask if form.get(REQUEST) else confirmation.address, form))
 
-    async def _confirmed(self, body: bytes) -> Report | Stale | str:
+    async def _confirmed(self, body: bytes, host: str) -> Report | Stale | str:
         key = hashlib.sha256(body).digest()
         answer = self._kept.get(key)
         if answer is None or (answer.done() and (answer.cancelled() or answer.exception())):
             form = dict(parse_qsl(body.decode(errors="replace"), keep_blank_values=True))
-            answer = self._kept[key] = self._run(confirmation.confirm, form)
+            answer = self._kept[key] = self._run(confirmation.confirm, {**form, HOST: host})
             if len(self._kept) > MAX_KEPT:
                 del self._kept[next(iter(self._kept))]
         elif answer.done() and isinstance(report := answer.result(), Report):

@@ -35,11 +35,11 @@ async def ask(site: UserSite, change: str, of: str, **form: str) -> str:
     return text(await get(site, f"change?{urlencode({'change': change, 'of': of, **form})}"))
 
 
-async def answer(site: UserSite, question: str, **typed: str) -> Document:
+async def answer(site: UserSite, question: str, host: str = "", **typed: str) -> Document:
     """Presses Confirm on that page."""
     assert ">Confirm<" in question, question.partition("<main")[2]
     body = sent(urlencode({**fields_of(question), **typed}).encode())
-    return await site.handle(Request("POST", "change", body=body), "change")
+    return await site.handle(Request("POST", "change", headers=MultiMap([("host", host)]), body=body), "change")
 
 
 async def confirm(site: UserSite, change: str, of: str, content: str = "", **form: str) -> str:

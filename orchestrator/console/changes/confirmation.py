@@ -21,7 +21,7 @@ from swarm.basics.ids import id_source
 
 from orchestrator.client.calls import retry_conflicts
 from orchestrator.console.changes import nodes, secrets, services, stacks, users
-from orchestrator.console.changes.plan import CONTENT, ConsoleChange, Form, Plan, Report, Subject
+from orchestrator.console.changes.plan import CONTENT, HOST, ConsoleChange, Form, Plan, Report, Subject
 from orchestrator.console.paths import FRONT
 
 if TYPE_CHECKING:
@@ -121,5 +121,5 @@ def _sentences(plan: Plan) -> dict[str, str]:
 
 
 def _path(form: Form, **more: str) -> str:
-    asked = {name: value for name, value in form.items() if name not in (REQUEST, SEEN, SHOWN, CONTENT)}
+    asked = {name: value for name, value in form.items() if name not in (REQUEST, SEEN, SHOWN, CONTENT, HOST)}
     return f"change?{urlencode({**asked, **more})}"

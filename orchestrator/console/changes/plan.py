@@ -17,6 +17,7 @@ T = TypeVar("T")
 Form = Mapping[str, str]
 Facts = Mapping[str, str]  # short texts by their titles; addresses hold them, so they must not be secret
 CONTENT = "content"  # the field that `Plan.asks_for` adds to the confirmation
+HOST = "host"  # the request's header of that name, which a confirmed form gets as a field
 
 
 @dataclass(frozen=True)

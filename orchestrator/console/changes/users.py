@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from copy import deepcopy
@@ -16,11 +17,12 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import users_pb2 as users
 from swarm.v1.users_pb2_grpc import UsersStub
 
+from orchestrator.client import lab_ports
 from orchestrator.client.lockout import lockout_warnings, revocation_warnings
 from orchestrator.client.login.addresses import LoginAddress
 from orchestrator.client.objects import get_object
 from orchestrator.client.users import find_user, login_address
-from orchestrator.console.changes.plan import ConsoleChange, Form, Plan, Report, Subject
+from orchestrator.console.changes.plan import HOST, ConsoleChange, Form, Plan, Report, Subject
 from orchestrator.console.paths import user_path
 from orchestrator.validation.users import check_rights, check_user_name
 from orchestrator.wording import words
@@ -101,11 +103,18 @@ def _invite(session: Session, user: users.User, form: Form) -> Plan:
         request = users.InviteRequest(user=name, reusable=is_token)
         issued = session.managers(UsersStub).call(lambda stub: stub.Invite, request)
         own = replace(address, token=issued.token)
-        ways = _token_use(own) if is_token else _invitation_use(own, cluster.spec.console.domain)
+        console = _with_port(cluster.spec.console.domain, form.get(HOST, ""))
+        ways = _token_use(own) if is_token else _invitation_use(own, console)
         shown = [*ways, f"It expires {when(issued.expires_at)}. No other page shows it."]
         return Report(f"{'Token' if is_token else 'Invitation'} for {name}", shown, user_path(name))
 
     return Plan(f"Create a CI token for {name}?" if is_token else f"Invite {name}?", lines, invite)
+
+
+def _with_port(domain: str, host: str) -> str:
+    """The console's domain, with the port on which the user has reached it. `host` never chooses the domain."""
+    is_console = domain and re.fullmatch(rf"{re.escape(domain)}(:[0-9]{{1,5}})?", host)
+    return host if is_console else lab_ports.with_port(domain)
 
 
 def _token_use(address: LoginAddress) -> list[str]:

@@ -16,8 +16,8 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.console.site import UserSite
-from orchestrator.core.store import Create, kinds
-from tests.support.confirmations import ask, confirm, get, text
+from orchestrator.core.store import Create, Update, copy_of, kinds
+from tests.support.confirmations import answer, ask, confirm, get, text
 from tests.support.members import served_to_members
 from tests.unit.orchestrator.api.support import ServedApi, web
 from tests.unit.orchestrator.console.test_pages import words_in
@@ -69,6 +69,23 @@ async def test_a_rotation_updates_the_services_and_never_shows_the_content(site:
     secret = served.api.snapshot.table(kinds.SECRET).get(stored(served).spec.task.container.secrets[0].id)
     assert secret is not None and secret.spec.data.startswith("new\nlïnes%".encode())
     assert "Revision 2" in (page := words_in(text(await get(site, "service?name=web")))) and "Secret" in page
+
+
+@pytest.mark.parametrize(
+    ("host", "linked"),
+    [
+        ("console.test:8443", "console.test:8443"),
+        ("127.0.0.1:8080", "console.test"),
+        ("other.test:8443", "console.test"),
+        ("console.test:1@other.test", "console.test"),
+    ],
+)
+async def test_a_link_keeps_the_consoles_port(site: UserSite, served: ServedApi, host: str, linked: str) -> None:
+    cluster = copy_of(served.api.snapshot.cluster)
+    cluster.spec.console.domain = "console.test"
+    served.commit([Update(cluster)])
+    report = text(await answer(site, await ask(site, "invite", "cy", right="shop"), host))
+    assert f"https://{linked}/login?" in report
 
 
 async def test_a_user_is_invited_changed_and_removed(site: UserSite, served: ServedApi) -> None:
