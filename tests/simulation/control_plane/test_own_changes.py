@@ -16,6 +16,7 @@ from orchestrator.core.store import copy_of, kinds
 from orchestrator.features.delivery.releases.contents import captured, drift, stack_of
 from orchestrator.features.delivery.requests.approval import approve
 from orchestrator.features.delivery.requests.rollbacks import roll_back
+from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.stacks.states import has_served
 from tests.simulation.control_plane.databases import DataWorld, forum
 from tests.simulation.control_plane.stacks import version_of
@@ -350,3 +351,24 @@ def test_a_partial_rollback_is_completed_before_the_stack_goes_further_back(data
     world.finish()
     assert world.releases[-1].restores == 2 and not world.releases[-1].kept
     assert world.running("shop_db") == [("db:1", "")] and world.running("shop_web") == [("good", "B")]
+
+
+def test_a_failed_rotation_has_its_own_advice_and_ends_with_a_rollback_of_the_stack(world) -> None:
+    stack = files("B")
+    stack.services[1].update.monitor.seconds = 60
+    stack.services[1].update.failure_action = types.FAILURE_ACTION_ROLLBACK
+    for count in (2, 3):  # the rollback then leaves the tasks of web as they are
+        stack.services[3].mode.replicated.replicas = count
+        world.submit(stack)
+        world.finish()
+    rotate(world, "web")
+    world.run(10)
+    tasks = world.snapshot.tasks.of_service(world.service("web").id)
+    failing = next(task for task in tasks if task.revision_id == world.service("web").revision_id and task.node_id)
+    world.container_ends(world.agents[failing.node_id], failing.id)
+    world.run(200)
+    (found,) = service_findings(world.snapshot, world.now)
+    assert "swarmctl secret update shop_key FILE" in found.advice and "stack's files" not in found.advice
+    world.ask(roll_back)
+    world.finish()
+    assert not list(service_findings(world.snapshot, world.now))

@@ -8,6 +8,8 @@ from swarm.basics.clock import seconds_of
 from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import some_of, task_name
 from swarm.rules import task_causes
+from swarm.specs.containers.secret_variables import secrets_of
+from swarm.specs.containers.task_parts import configs_of, containers_of
 from swarm.specs.https.closed import is_closed, open_routes, opening_command
 from swarm.specs.https.routes import route_name
 from swarm.specs.images.references import parse_image_reference
@@ -232,20 +234,46 @@ def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.T
         and now - since < ROLLED_BACK_FOR
         and service.update_status.cause != types.UPDATE_CAUSE_STACK
     ):
-        origin = origin_of(snapshot, service.spec.labels)
-        repeat = origin.deploy() if origin.stack else "repeat it"
-        stay = swarmctl("service update {}", name)
-        if origin.stack:
-            stay = f"take the change out of the stack's files, and run `{stay}`"
         yield finding(
             "service",
             name,
             "rolled-back",
             f"runs its previous version, because the update failed: {service.update_status.reason}",
-            f"correct the update and {repeat}. To stay with this version: {stay}",
+            _after_rollback(snapshot, service),
             since=since,
         )
     yield from _left_data(snapshot, service, tasks, now)
+
+
+def _after_rollback(snapshot: Snapshot, service: types.Service) -> str:
+    """The advice for a service whose update was rolled back."""
+    origin, stay = origin_of(snapshot, service.spec.labels), swarmctl("service update {}", service.spec.name)
+    if rotation := _rotation_to_repeat(snapshot, service):
+        correct = f"correct the new content: `{rotation}`"
+    elif origin.stack:
+        correct = f"correct the update and {origin.deploy()}"
+        stay = f"take the change out of the stack's files, and run `{stay}`"
+    else:
+        correct = "correct the update and repeat it"
+    return f"{correct}. To stay with this version: {stay}"
+
+
+def _rotation_to_repeat(snapshot: Snapshot, service: types.Service) -> str:
+    """The command, if the failed update came from one that gave a secret or config new content. Otherwise empty."""
+    last = next((edit for edit in reversed(service.edits) if edit.revision_id != edit.served_revision_id), None)
+    if last is None or last.release or (failed := snapshot.revisions.get(last.revision_id)) is None:
+        return ""
+    running = _file_ids(service.spec.task)
+    for (command, name), id_ in _file_ids(failed.spec.task).items():
+        if running.get((command, name), id_) != id_:
+            return swarmctl(command, name)
+    return ""
+
+
+def _file_ids(task: types.TaskSpec) -> dict[tuple[str, str], str]:
+    """The versions of its secrets and configs, by the command that changes each and by its name."""
+    files = {"secret update {} FILE": secrets_of(*containers_of(task)), "config update {} FILE": configs_of(task)}
+    return {(command, each.name): each.id for command, used in files.items() for each in used}
 
 
 def _left_data(
