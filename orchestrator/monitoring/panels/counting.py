@@ -1,20 +1,33 @@
-"""Queries that count events exactly, from the counters of the swarm's daemons. Pure.
+"""Queries that count events, including the first ones of a series. Pure.
 
 Prometheus's `rate()` and `increase()` estimate. They miss the first value of a series, which may be all that a new domain has.
-They also stretch what they see to the whole window, so a burst reads up to a third too high. These queries subtract a
-counter's value at the start of the window from that at its end. A series that began in between starts at 0.
-Only if a counter was reset, or a scrape at either end has failed, does the estimate remain.
+So here a series that was absent while its target was scraped counts from 0. What a target has at its first scrape may be old.
 
-That is right only for counters whose series begin at 0. An exporter's series may return with its old value after a pause.
+The estimates also stretch what they see to the whole window, so a burst reads up to a third too high. For the swarm's daemons,
+`Counter` subtracts the value at the start of the window from that at its end.
+Only if a counter was reset, or a scrape at either end has failed, does the estimate remain.
 """
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-_TARGET = "on (job, instance)"
+_TARGET, _TASK = "on (job, instance)", "on (instance, task_id, port)"
+_LONGEST_PAUSE = "1h"  # after which an exporter's series may return with its old value
 _STARTED, _UP = 'process_start_time_seconds{service=""}', 'up{service=""}'  # tasks have these series too
 MINUTE, STEP = "1m", "$__rate_interval"  # the windows of a figure and of a chart
+
+
+def _while_scraped(series: str, target: str, up: str, window: str) -> str:
+    """The series whose target was scraped at the start of the window."""
+    return f"{series} and {target} {up} offset {window} == 1"
+
+
+def exported_rate(series: str, up: str, by: str) -> str:
+    """The events a second of a task's own counter. It may be reset at any time, so a known series keeps the estimate."""
+    new = f"{series} unless last_over_time({series}[{_LONGEST_PAUSE}] offset {STEP})"
+    from_zero = f"({_while_scraped(new, _TASK, up, STEP)}) / ($__rate_interval_ms / 1000)"
+    return f"sum by ({by}) ({from_zero} or rate({series}[{STEP}]))"
 
 
 class Counter(NamedTuple):
@@ -45,8 +58,8 @@ class Counter(NamedTuple):
         last = f"last_over_time({series}[$__range])"
         scrapes = f"max by (job, instance) (sum_over_time({_UP}[$__range]))"
         began_later = (
-            f"last_over_time({fresh}[$__range]) and {_TARGET} {_UP} offset $__range == 1"
-            f" or {fresh} and count_over_time({fresh}[$__range]) < {_TARGET} group_left () {scrapes}"
+            _while_scraped(f"last_over_time({fresh}[$__range])", _TARGET, _UP, "$__range")
+            + f" or {fresh} and count_over_time({fresh}[$__range]) < {_TARGET} group_left () {scrapes}"
         )
         before = f"({series} offset $__range or 0 * ({began_later}) or min_over_time({series}[$__range]))"
         exact = f"{last} - {before} >= 0 unless resets({series}[$__range]) > 0"

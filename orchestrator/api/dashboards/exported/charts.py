@@ -11,6 +11,7 @@ from orchestrator.api.dashboards.exported.catalogue import MAX_NAME, Metric, Typ
 from orchestrator.api.dashboards.gaps import Series
 from orchestrator.core.queries.scraping import TARGET_LABELS
 from orchestrator.monitoring.panels import model
+from orchestrator.monitoring.panels.counting import exported_rate
 from orchestrator.monitoring.panels.definitions import MOST_SERIES
 from orchestrator.monitoring.panels.model import Unit
 
@@ -163,7 +164,7 @@ class _Lines:
         return selector(self._service, self._metric.name + suffix)
 
     def _rate(self, suffix: str = "", kept: str = "") -> str:
-        return f"sum by ({model.grouping(self._split, kept)}) (rate({self._series(suffix)}[$__rate_interval]))"
+        return exported_rate(self._series(suffix), selector(self._service, "up"), model.grouping(self._split, kept))
 
     def _scaled(self, query: str) -> str:
         return f"{query} * {self._measure.factor}"

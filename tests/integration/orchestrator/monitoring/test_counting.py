@@ -68,6 +68,24 @@ def samples(at: int) -> Iterator[tuple[str, float]]:
             yield f'up{{{task},node="m1",port="9100"}}', 1
             yield f'connections{{{task},node="m1",port="9100"}}', 10
 
+    yield from exported_by_shop(at)
+
+
+def exported_by_shop(at: int) -> Iterator[tuple[str, float]]:
+    """Its second task is scraped late, and one series pauses. The first errors come all at once."""
+    for slot in (1, 2) if at > REPLACED else (1,):
+        target = f'service="shop_web",task="shop_web.{slot}",task_id="api{slot}",node="m1",port="9100"'
+        yield f"up{{{target}}}", 1
+        yield f'requests_total{{{target},code="200"}}', 10**6
+        if not 100 < at < RESTART:
+            yield f'requests_total{{{target},code="404"}}', 10**6
+        if slot == 1 and at > NEW_DOMAIN:
+            yield f'requests_total{{{target},code="500"}}', 20
+            yield f"wait_seconds_count{{{target}}}", 20
+            yield f"wait_seconds_sum{{{target}}}", 30
+            for bound, count in (("1.0", 0), ("2.0", 20), ("+Inf", 20)):
+                yield f'wait_seconds_bucket{{{target},le="{bound}"}}', count
+
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory, programs: Path) -> Iterator[Server]:
@@ -80,7 +98,7 @@ def server(tmp_path_factory: pytest.TempPathFactory, programs: Path) -> Iterator
 
 @pytest.fixture
 async def agent(server: Server, tmp_path: Path) -> AsyncIterator[Agent]:
-    async with agent_of(server, state("shop.db", "blog_web"), tmp_path) as made:
+    async with agent_of(server, state("shop.db", "blog_web", "shop_web"), tmp_path) as made:
         yield made
 
 
@@ -128,3 +146,14 @@ async def test_the_line_of_a_task_does_not_add_its_successor(agent: Agent) -> No
 async def test_the_sum_of_a_gauge_has_a_gap_until_a_new_task_is_scraped(agent: Agent) -> None:
     (metric,) = (await agent.read("service", "blog_web", 300, splits={"connections": ""})).exported.metrics
     assert [value for value, _ in groupby(map(str, metric.chart.lines[0].values))] == ["10.0", "nan", "20.0"]
+
+
+async def test_a_new_series_of_a_task_counts_from_zero_and_an_old_one_makes_no_spike(agent: Agent) -> None:
+    found = await agent.read("service", "shop_web", 900)
+    charts = {each.chart.title: each.chart for each in found.exported.metrics}
+    counted = {
+        line.name: round(sum(value for value in line.values if value > 0) * found.step)
+        for line in charts["requests_total"].lines
+    }
+    assert counted == {"500": 20}  # the other lines are 0 throughout
+    assert set(known(charts["wait_seconds"])) == {1.99}
