@@ -95,6 +95,7 @@ class Trial:
             resolve_image={spec.name: "never" for spec in stack.services},
             expires=duration(expires or LIFETIME * self.timeout),
             built=[self.image],
+            leaves_data=True,  # else a new part would count as a renamed one, whose volume it does not mount
         )
         return int((await self.call(lambda stub: stub.DeployStack, request)).release.number)
 
