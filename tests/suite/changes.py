@@ -108,6 +108,7 @@ SUBJECTS = {
     "upgrade": "upgrades servers-upgrade",
     "setup maintenance": "servers-setup servers",
     "lab": "first-hour",
+    "doctor acceptance": "doctor",
 }
 
 _IMPORT = re.compile(r"^ *(?:from (tests[\w.]*) import (\([^)]*\)|.*)|import (tests[\w.]*))", re.MULTILINE)

@@ -96,9 +96,10 @@ SHARDS = (
         "cluster/test_leaving.py cluster/test_*join* cluster/test_large_swarm.py cluster/test_session* "
         "cluster/test_new_addresses.py",
     ),
+    Shard("doctor", "cluster/test_doctor.py"),
     Shard(
         "operations",
-        "cluster/test_dashboard.py cluster/test_monitoring.py cluster/test_doctor.py cluster/test_status.py "
+        "cluster/test_dashboard.py cluster/test_monitoring.py cluster/test_status.py "
         "cluster/test_system.py cluster/test_overview.py cluster/test_log* cluster/test_labs.py cluster/test_readme.py "
         "cluster/test_guide.py cluster/test_bad_links.py cluster/test_charts.py cluster/test_live_pages.py",
     ),

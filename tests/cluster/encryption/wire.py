@@ -144,6 +144,7 @@ class Pair:
             listener.listen()
             client.connect(listener.getsockname())
             with listener.accept()[0] as server:
+                listener.close()  # or the agent would note its port, and the task's successor would have to open it
                 server.settimeout(30)
 
                 def exchange() -> None:
