@@ -64,7 +64,7 @@ def test_the_guide_can_be_followed(lab: TestLab, tmp_path: Path) -> None:
                     eventually(lambda line=line: run(line))  # type: ignore[misc]
                 else:
                     run(line)
-        assert [task.node for task in lab.running("shop_cache")] == ["w2"]
+        assert [task.node for task in lab.wait_running("shop_cache", 1)] == ["w2"]
     finally:
         lab.swarmctl("stack", "rm", "shop")
 
