@@ -30,7 +30,7 @@ def test_a_bad_release_rolls_back_and_canaries_get_their_share(https: HttpsLab) 
     assert re.search(
         r"rolled back: .* of \d+ \(100 %\) from the new revision, 0 of \d+ \(0 %\) from the old", done.stderr
     )
-    assert re.search(r"^2 +\d+ +\d+ \(100 %\) +\d", done.stdout, re.MULTILINE), done.stdout
+    assert re.search(r"^2 +\d+ +\d+ \(100 %\) +~\d", done.stdout, re.MULTILINE), done.stdout
 
     shown = lab.swarmctl(
         "service", "update", "--update-monitor=0s", "--canary=1", "--canary-share=20", "--env-add=VERSION=2", "shop"

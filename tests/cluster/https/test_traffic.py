@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 
 from playwright.sync_api import expect
@@ -31,7 +32,7 @@ def test_a_service_that_answers_with_errors_is_seen_everywhere(https: HttpsLab) 
             expect(page.locator("#services .routes", has_text="till.test").locator(".errors")).to_contain_text(
                 "5xx, p95"
             )
-            page.locator("#services").get_by_role("link", name="till").click()
+            page.locator("#services").get_by_role("link", name=re.compile(r"^\W*till$")).click()
             expect(page.locator("#route-0")).to_contain_text("5xx, p95")
 
         def logged_by() -> set[str]:
