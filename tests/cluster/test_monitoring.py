@@ -97,7 +97,7 @@ def test_a_changed_stack_finds_everything_and_alerts_fire_and_clear(lab: TestLab
         # The dashboard of a node shows its containers, so the chosen one needs one.
         lab.swarmctl(
             "service", "create", "--name=web", "--detach", f"--constraint=node.hostname=={NODE}",
-            "--label=prometheus.port=9100", "web", "sh", "-c", EXPORTER,
+            "--label=prometheus.port=9100", "--limit-memory=64M", "web", "sh", "-c", EXPORTER,
         )  # fmt: skip
         targets = {"web web.1", *(f"swarm-agent {host.name}" for host in lab.layout.hosts)}
         targets |= {f"swarm-manager {host.name}" for host in lab.layout.managers}
