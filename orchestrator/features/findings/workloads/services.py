@@ -264,16 +264,14 @@ def _rotation_to_repeat(snapshot: Snapshot, service: types.Service) -> str:
     if last is None or last.release or (failed := snapshot.revisions.get(last.revision_id)) is None:
         return ""
     running = _file_ids(service.spec.task)
-    for (command, name), id_ in _file_ids(failed.spec.task).items():
-        if running.get((command, name), id_) != id_:
-            return swarmctl(command, name)
-    return ""
+    tried = _file_ids(failed.spec.task)
+    return next((command for command, id_ in tried.items() if running.get(command, id_) != id_), "")
 
 
-def _file_ids(task: types.TaskSpec) -> dict[tuple[str, str], str]:
-    """The versions of its secrets and configs, by the command that changes each and by its name."""
-    files = {"secret update {} FILE": secrets_of(*containers_of(task)), "config update {} FILE": configs_of(task)}
-    return {(command, each.name): each.id for command, used in files.items() for each in used}
+def _file_ids(task: types.TaskSpec) -> dict[str, str]:
+    """The versions of its secrets and configs, by the command that changes each."""
+    secrets = {swarmctl("secret update {} FILE", each.name): each.id for each in secrets_of(*containers_of(task))}
+    return secrets | {swarmctl("config update {} FILE", each.name): each.id for each in configs_of(task)}
 
 
 def _left_data(
