@@ -36,9 +36,11 @@ async def watch_scrapes(store: Store, to_agent: AgentChannel, observer: Observer
     prometheus = Prometheus(to_agent)
     while True:
         await sleep_about(INTERVAL)
+        if not any(labelled_services(store.snapshot())):
+            observer.unscraped = {}
+            continue
         with suppress(SwarmError):  # the last answer stays; a Prometheus that does not run has a finding of its own
-            has_labels = any(labelled_services(store.snapshot()))
-            rows, errors = await read_targets(prometheus.find(store.snapshot())) if has_labels else ([], {})
+            rows, errors = await read_targets(prometheus.find(store.snapshot()))
             observer.unscraped = unscraped_services(store.snapshot(), rows, errors, observer.unscraped, clock.wall())
 
 
