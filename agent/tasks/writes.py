@@ -98,7 +98,7 @@ class TaskWrites:
                 await send()
 
     async def settle(self) -> None:
-        """Finds out finally where the task has written. Call this when the task has ended, while it still has its volumes."""
+        """Checks the task's writes a last time. Call this when the task has ended, while it still has its volumes."""
         await self._watch.settle()
 
     def close(self) -> None:

@@ -2,7 +2,7 @@
 
 If a container uses a volume that does not exist yet, `VolumeStore` creates it, fills it from the image and mounts it if it
 has options or a plugin. As in Docker, a new container also fills a volume that exists, but is empty.
-Its base, `VolumeInventory`, knows where the volumes and their records are on the disk.
+Its base, `VolumeInventory`, finds the volumes and their records on the disk.
 
 Each volume has a lock. Creating, removing, copying or replacing a volume takes it, and containers that need it wait.
 

@@ -78,7 +78,7 @@ def _unescape(source: str) -> str:
 class PatternList:
     """Patterns that select files, as in a `.dockerignore`.
 
-    Raises InvalidArgument if a pattern is malformed. `origin` says where the patterns are from."""
+    Raises InvalidArgument if a pattern is malformed. `origin` names the source of the patterns."""
 
     def __init__(self, patterns: Sequence[str], origin: str) -> None:
         cleaned = [_clean_pattern(pattern) for pattern in patterns if pattern.strip()]
