@@ -15,6 +15,7 @@ from swarm.images.limits import MAX_ARCHIVE_BYTES
 from swarm.monitoring import table
 from swarm.rpc import bounds
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
+from swarm.rules import long_lines
 from swarm.specs import services
 from swarm.specs.containers import log_drivers
 from swarm.specs.containers.files import MAX_UNPACKED_BYTES
@@ -27,7 +28,6 @@ from swarm.text.escaping import MAX_QUOTED
 
 from agent.images import archives as image_archives
 from agent.images import contexts
-from agent.logs import reading
 from agent.runtime.spec import access
 from orchestrator.cli.flags import text_files
 from orchestrator.cli.main import app
@@ -115,7 +115,7 @@ LIMITS = {
         ),
     ),
     "Logs": (
-        ("one line for a log server or Docker's API; a longer one arrives in pieces", _size(reading.MAX_LINE)),
+        ("one line for a log server or Docker's API; a longer one arrives in pieces", _size(long_lines.PIECE_BYTES)),
         ("log of a task, unless its options say otherwise", _size(log_drivers.DEFAULT_SIZE)),
         ("options of a log driver", log_drivers.MAX_OPTIONS),
     ),

@@ -31,7 +31,6 @@ from agent.logs.files import NumberedFile, files_with_output
 
 CHUNK = 64 * 1024
 FIRST_TAIL_BYTES = 8 * 1024  # most tails are short, and all that is read is parsed
-MAX_LINE = PIECE_BYTES  # longer lines are returned in pieces
 # How many unread files a reader keeps open, and how many bytes. Rotation may have deleted them.
 FILES_AHEAD, BYTES_AHEAD = 64, 64 << 20
 
@@ -86,7 +85,7 @@ class Joiner:
         pieces += text
         self._newest[fields[1]] = at
         whole = fields[2].startswith(b"F")
-        if not whole and len(pieces) < MAX_LINE:
+        if not whole and len(pieces) < PIECE_BYTES:
             return None
         line = LogLine(at, fields[1].decode(), bytes(pieces), whole)
         pieces.clear()
@@ -154,7 +153,7 @@ async def tail_offset(stream: BinaryIO, lines: int, until_ns: int | None = None)
 
 def skip_to_line(stream: BinaryIO) -> None:
     """Moves from any offset to the start of the next line of output. In an endless line it stops at a record."""
-    limit = stream.tell() + MAX_LINE
+    limit = stream.tell() + PIECE_BYTES
     stream.readline()
     while (record := stream.readline()) and not _is_last_piece(record) and stream.tell() < limit:
         pass
@@ -352,7 +351,7 @@ class LogFile:
 
     def _lines_in(self, data: bytes) -> list[LogLine]:
         *complete, last = (self._rest + data).split(b"\n")
-        self._rest = last if len(last) < 4 * MAX_LINE else b""  # the monitor never writes records this long
+        self._rest = last if len(last) < 4 * PIECE_BYTES else b""  # the monitor never writes records this long
         lines = [line for record in complete if (line := self._joiner.feed(record)) is not None]
         if self._skip_before_ns and (lines := list(dropwhile(lambda line: line.at_ns < self._skip_before_ns, lines))):
             self._skip_before_ns = 0
@@ -392,7 +391,7 @@ class LogFile:
             return next((at >= since_ns for at in times if at is not None), True)
 
         # A line has the time of its last piece, so its first pieces may be older.
-        first = bisect_left(range(0, starts[-1], CHUNK), True, key=is_late) * CHUNK - CHUNK - 2 * MAX_LINE
+        first = bisect_left(range(0, starts[-1], CHUNK), True, key=is_late) * CHUNK - CHUNK - 2 * PIECE_BYTES
         if first > 0:
             self._start_at(files, *located(first))
 

@@ -12,6 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 from asyncinotify import Inotify, Mask
+from swarm.rules.long_lines import PIECE_BYTES
 
 from agent.host import inotify
 from agent.logs import reading
@@ -71,8 +72,8 @@ def test_pieces_of_a_line_are_joined_for_each_stream_by_itself() -> None:
 def test_an_endless_line_is_given_out_in_pieces() -> None:
     joiner = Joiner()
     text = record(1, "x" * 8192, tag="P").encode().strip()
-    found = [line for _ in range(2 * reading.MAX_LINE // 8192) if (line := joiner.feed(text)) is not None]
-    assert [len(line.line) for line in found] == [reading.MAX_LINE, reading.MAX_LINE]
+    found = [line for _ in range(2 * PIECE_BYTES // 8192) if (line := joiner.feed(text)) is not None]
+    assert [len(line.line) for line in found] == [PIECE_BYTES, PIECE_BYTES]
     assert [line.line for line in joiner.unfinished()] == [b""], "readers learn that no further piece comes"
 
 
