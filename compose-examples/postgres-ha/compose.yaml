@@ -93,7 +93,9 @@ services:
     x-readiness: {url: "http://localhost:2379/health", interval: 2s}
     x-start-timeout: 10m  # the first member waits until another host has the image
     stop_grace_period: 5s
-    deploy: *one-for-each-host
+    deploy:
+      <<: *one-for-each-host
+      labels: {swarm.quorum: postgres-etcd}  # planned work keeps a majority of them
 
   # Checks the archive, and makes a base backup if one is due. Both need the primary's files, so the primary runs them.
   postgres-archive:
