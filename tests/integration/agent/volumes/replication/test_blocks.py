@@ -413,7 +413,11 @@ def test_a_patch_stays_inside_the_copy(tmp_path: Path, path: bytes) -> None:
         ("ext4", (trace.Trace, "read", lambda _: []), "a test write did not appear"),
         ("xfs", (trace, "_REMAP_EVENTS", ()), "a test reflink did not appear"),
         ("ext4", (trace, "exists", lambda path: path.name != "mq" and os.access(path, os.F_OK)), "not a plain disk"),
-        ("xfs", (Path, "read_bytes", lambda _: b"/dev/a /a xfs rw,rtdev=/dev/b 0 0"), "XFS has a realtime device"),
+        (
+            "xfs",
+            (Path, "read_bytes", lambda _: b"2 1 8:0 / /a rw - xfs /dev/a rw,rtdev=/dev/b"),
+            "XFS has a realtime device",
+        ),
     ],
     indirect=["table"],
 )
