@@ -179,9 +179,9 @@ class PrimaryVolumes:
 
         The managers learn of this round in time: nodes report their copies when the primary is lost (`is_last_copy`)."""
         volume = self.store.swarm.declared(name)
-        if volume is None or volume.id not in self._progress:
+        if volume is None or volume not in self.mine():
             return
-        progress = self._progress[volume.id]
+        progress = self._progress.setdefault(volume.id, ReplicationState())  # `run` may not have seen the volume yet
         progress.wanted_at = self.clock.monotonic()
         self.changed()
         await self._changed.wait_until(

@@ -121,6 +121,15 @@ async def test_a_comparison_begins_early_after_a_restart(pair: Pair, side: str) 
         assert files_of(pair.copy) == files_of(pair.source)
 
 
+async def test_catching_up_waits_for_a_round_even_if_the_agent_has_only_just_started(pair: Pair) -> None:
+    async with pair.running():
+        await pair.n1.stop()
+        pair.write("note", b"written while the agent was down")
+        await pair.n1.start()
+        await pair.n1.primaries.catch_up("data")
+        assert files_of(pair.copy) == files_of(pair.source)
+
+
 async def test_a_comparison_continues_where_a_restart_has_interrupted_it(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
