@@ -17,11 +17,12 @@ from tests.simulation.advice.cases import CASES, FOLLOWED
 NOT_RUN = {
     "its command only shows something": """
         node:cloned plugin:plugin-failed service:job-failed service:no-node service:not-ready service:restarting
-        service:server-errors service:stalled service:starting volume:copy-in-use""",
+        service:server-errors service:stalled service:starting""",
     "it has no command: users wait, or repair their program, image or files": """
         certificate:ca-rotation stack:ignored-protection image:image-lost image:image-one-holder service:not-listening
         service:unreachable service:untrusted-image stack:not-removed stack:restoring volume:others-ahead
-        service:writes-to-image service:runs-ahead volume:backups-ahead swarm:just-started swarm:not-checked""",
+        service:writes-to-image service:runs-ahead volume:backups-ahead swarm:just-started swarm:not-checked
+        volume:copy-in-use""",
     "it acts on a host, its network or its version": """
         manager:certificate-expired manager:no-leader manager:not-compared manager:unreachable node:cannot-encrypt
         node:unconnected node:unfit node:too-old swarm:address-doubled swarm:key-rotation

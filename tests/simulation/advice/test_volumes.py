@@ -20,12 +20,14 @@ from tests.simulation.advice.cases import (
     change,
     check,
     lose,
+    opened,
     start,
     swarm,
     with_volume,
 )
 from tests.simulation.control_plane.copying import CopyingWorld
 from tests.simulation.control_plane.world import World, service_spec
+from tests.simulation.volumes.test_sets import Shop
 
 
 def copied() -> CopyingWorld:
@@ -39,6 +41,18 @@ def copied() -> CopyingWorld:
 def the_primary_node_is_lost() -> World:
     world = copied()
     return lose(world, world.volume.home.node_id)
+
+
+@pytest.mark.slow
+def test_a_promotion_names_the_volumes_that_it_takes_along(capsys: pytest.CaptureFixture[str]) -> None:
+    world = Shop(files={"copies"}, rows={"copies"})
+    with opened(world) as terminal:
+        lose(world, "n3")
+        terminal.enter("swarmctl volume promote --force rows")
+        assert f"files also continues on {world.volume('rows').home.node_id}, with its copy" in capsys.readouterr().err
+        world.run(30)
+        advice = [each.advice for each in terminal.findings() if "volume backup --node n3 rows" in each.advice]
+        assert len(advice) == 1, "one note says how to read what the lost node has"
 
 
 @case("volume:copies-unusable", "--constraint-rm")

@@ -31,7 +31,7 @@ from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.objects.generic import ChangeFlags, NewFlags, ObjectCommands, change_labels
 from orchestrator.cli.objects.volumes import declarations, summary_of
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client.objects import get_node, get_service
+from orchestrator.client.objects import get_node, get_service, list_objects
 
 NONE = "none"  # as a value of --failover
 POLL_INTERVAL = 0.5  # seconds
@@ -193,7 +193,9 @@ def promote(
         warn_of_quorum(managers, summary)
     if not force:
         confirm_off(managers, volume)
-    primary = promoted(managers, control.PromoteVolumeRequest(reference=volume, node=node, empty=empty, own=own)).home
+    before = _destinations(managers)
+    chosen = promoted(managers, control.PromoteVolumeRequest(reference=volume, node=node, empty=empty, own=own))
+    primary = chosen.home
     if not primary.node_id:
         output.line(f"The tasks that waited for {volume} continue {f'on {node}' if node else 'elsewhere'}, without it")
         return
@@ -203,6 +205,16 @@ def promote(
     output.line(f"{volume} continues on {name}, {'with the contents of that node' if primary.keeps_own else contents}")
     if at and not primary.keeps_own and primary.HasField("comparison"):
         output.note(f"That copy {last_compared(primary.comparison)}")
+    for other, node_id in sorted(_destinations(managers).items()):
+        if other != chosen.spec.name and node_id == primary.node_id != before.get(other, node_id):
+            output.note(f"{other} also continues on {name}, with its copy")
+
+
+def _destinations(managers: Managers) -> dict[str, str]:
+    """The id of the node on which each volume is, or to which it was promoted, by the volume's name."""
+    return {
+        each.spec.name: each.home.promoted_node_id or each.home.node_id for each in list_objects(managers, "volume")
+    }
 
 
 def warn_of_quorum(managers: Managers, volume: control.VolumeSummary) -> None:

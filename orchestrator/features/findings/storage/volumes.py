@@ -244,20 +244,11 @@ def _useless(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
 
 
 def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
+    """Says what the volume lacks. `other_contents` says where that still is."""
     name, at = volume.spec.name, seconds_of(volume.home.contents_at)
     contents = f"with its contents of {show_time(at, '', seconds=True)}" if at else "with an empty or restored volume"
-    others = [
-        (seconds_of(used.used_at), node.id)
-        for node, used in _elsewhere(snapshot, name, volume.home.node_id)
-        if not used.by_hand
-    ]
-    advice, comparison = "", volume.home.comparison
+    comparison = volume.home.comparison
     compared = f"; that copy {last_compared(comparison)}" if at and volume.home.HasField("comparison") else ""
-    if others:
-        lost = snapshot.nodes[max(others)[1]]
-        there = reference(snapshot, lost)
-        command = _to_read(there, name)
-        advice = f"{there} still has its own contents. To read them{_when_back(lost)}: {command}"
     return finding(
         "volume",
         name,
@@ -265,7 +256,7 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
         f"continued {contents} on {snapshot.nodes.name_of(volume.home.node_id)}"
         + (", and lacks the writes since then" if at else "")
         + compared,
-        advice,
+        "",
         since=seconds_of(volume.home.since),
         severity=NOTE,
     )
@@ -287,12 +278,9 @@ def _others_ahead(snapshot: Snapshot, volume: types.Volume) -> Iterator[Finding]
         )
 
 
-def _when_back(node: types.Node) -> str:
-    return " when it is back" if node.status.state == types.NODE_STATE_DOWN else ""
-
-
-def _to_read(node: str, volume: str) -> str:
-    return swarmctl("volume backup --node {} {} > FILE", node, volume)
+def _to_read(snapshot: Snapshot, node: types.Node, volume: str) -> str:
+    when = " when it is back" if node.status.state == types.NODE_STATE_DOWN else ""
+    return f"to read them{when}: {swarmctl('volume backup --node {} {} > FILE', reference(snapshot, node), volume)}"
 
 
 def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:
@@ -328,7 +316,7 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
             name,
             "other-contents",
             f"is in use on {snapshot.nodes.name_of(node_id)}; other contents are on {', '.join(shown)}",
-            f"to read them{_when_back(unique[0])}: {_to_read(reference(snapshot, unique[0]), name)}"
+            _to_read(snapshot, unique[0], name)
             if unique
             else f"if you no longer need them{' (a copy there stays)' if has_copies else ''}: "
             + swarmctl("volume rm --node {} {}", older[0] if len(older) == 1 else "NODE", name),

@@ -103,7 +103,8 @@ def test_the_advice_knows_whether_the_lost_node_is_back() -> None:
         lost.description.used_volumes.add(name="rows")
         copy, other = found(node("w1"), node("w2", copied=90), lost, used)
         assert f"w3 (may have writes of its own, {'down' if down else 'last used'}" in other.problem
-        assert "backup --node w3 rows" in copy.advice and ("when it is back" in copy.advice) == down
+        assert "backup --node w3 rows" in other.advice and ("when it is back" in other.advice) == down
+        assert not copy.advice, "one note gives the command"
 
 
 def test_a_failed_copy_is_reported_before_copies_are_late() -> None:
