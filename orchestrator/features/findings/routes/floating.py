@@ -17,7 +17,7 @@ from orchestrator.core.queries.routes import all_routed
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.features.findings.finding import CRITICAL, Kind, finding
+from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, Kind, finding
 
 UNHELD: Kind = "address-unheld"
 DOUBLED: Kind = "address-doubled"
@@ -32,7 +32,7 @@ def floating_findings(snapshot: Snapshot) -> Iterator[Finding]:
     if not all_routed(snapshot):
         problem = f"no node holds {some_of(addresses)}: proxies run only while the swarm has a route"
         advice = "give a service a domain: " + swarmctl("service update --domain-add DOMAIN SERVICE")
-        yield finding("swarm", "", UNHELD, problem, advice)
+        yield finding("swarm", "", UNHELD, problem, advice, severity=WARNING if snapshot.services else NOTE)
         return
     proxies = proxy_nodes(snapshot)
     for node in sorted(proxies, key=node_name):

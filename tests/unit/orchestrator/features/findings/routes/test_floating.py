@@ -47,6 +47,14 @@ def test_none_or_several_holders_are_one_problem(nodes: list[str], expected: lis
     assert [(each.kind, each.severity) for each in floating_findings(swarm_of(*nodes))] == expected
 
 
+def test_an_address_without_a_route_is_no_problem_before_the_first_service() -> None:
+    cluster = types.Cluster(id="c", spec=types.ClusterSpec(proxy=ProxySpec(addresses=ADDRESSES)))
+    new = Snapshot().with_changes([Create(cluster), Create(proxy_node(1))])
+    assert [each.severity for each in floating_findings(new)] == ["note"]
+    used = new.with_changes([Create(types.Service(id="s", spec=types.ServiceSpec(name="web")))])
+    assert [each.severity for each in floating_findings(used)] == ["warning"]
+
+
 def test_a_node_that_is_down_stays_a_candidate() -> None:
     assert election_of(swarm_of("", "down", "nat")).candidates == ["192.0.2.1", "192.0.2.2"]
 
