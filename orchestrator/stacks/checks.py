@@ -38,7 +38,7 @@ def refusals(stack: Stack, current: CurrentObjects, *, prune: bool) -> Iterator[
     for kind, name in dict.fromkeys(stack.external):
         if name not in current.by_name(kind):
             yield NotFound(
-                f'{kind} "{name}" is external, but does not exist; create it first (`swarmctl {kind} create`)'
+                f'{kind} "{name}" does not exist, and the stack does not create it; create it first (`swarmctl {kind} create`)'
             )
     yield from _lost_objects(stack, current)
     yield from _network_refusals(stack, current, prune=prune)

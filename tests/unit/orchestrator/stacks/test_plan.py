@@ -206,7 +206,7 @@ def test_all_refusals_are_listed() -> None:
         (AlreadyExists, 'service "s_cache" exists already, and this stack did not create it'),
         (FailedPrecondition, 'service "s_db" is replicated and cannot become global'),
         (AlreadyExists, 'by service "s_web"; the files no longer name that one, so --prune removes it'),
-        (NotFound, 'network "hub" is external'),
+        (NotFound, 'network "hub" does not exist'),
         (FailedPrecondition, 'network "s_default" differs from the files in internal'),
         (FailedPrecondition, 'secret "s_key" is empty'),
     ]

@@ -314,7 +314,7 @@ def test_external_objects_that_are_missing_are_reported_together(swarmctl: Run, 
     )
     script.answers = swarm()
     done = swarmctl("stack", "deploy", "--detach", "-c", str(compose), "s")
-    assert 'network "hub" is external, but does not exist' in done.err and 'secret "key" is external' in done.err
+    assert 'network "hub" does not exist' in done.err and 'secret "key" does not exist' in done.err
 
 
 @pytest.mark.parametrize(
