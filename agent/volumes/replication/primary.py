@@ -35,7 +35,13 @@ from agent.volumes.copies import About, copied_to
 from agent.volumes.replication.comparison.schedule import Comparisons
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.generations import activate, note_successor, set_namesakes_aside
-from agent.volumes.replication.reporting import differs, is_last_copy, order_for_cutting, without_progress
+from agent.volumes.replication.reporting import (
+    differs,
+    has_passed_backup,
+    is_last_copy,
+    order_for_cutting,
+    without_progress,
+)
 from agent.volumes.replication.room import RoomReporter, Subjects
 from agent.volumes.replication.sizes import ReplacedSizes
 from agent.volumes.replication.snapshots import next_label
@@ -234,7 +240,7 @@ class PrimaryVolumes:
                 age = self.clock.monotonic() - self._reported_at
                 versions = list(map(without_progress, versions))
                 has_changed = (used, missing, versions) != (self.used, self.missing, self._reported_contents)
-                if has_changed or differs(self._reported, held, age) or self._has_unreported_last_copy(held):
+                if has_changed or differs(self._reported, held, age) or self._has_urgent_news(held):
                     self._reported, self._reported_at = held, self.clock.monotonic()
                     self.used, self.missing, self._reported_contents = used, missing, versions
                     self.report()
@@ -265,9 +271,10 @@ class PrimaryVolumes:
             [each.name for each in self.used], sending, [each for each in wanted if not copies.complete(each)]
         )
 
-    def _has_unreported_last_copy(self, held: Sequence[types.HeldVolume]) -> bool:
+    def _has_urgent_news(self, held: Sequence[types.HeldVolume]) -> bool:
+        """Whether the managers need the exact time of a copy now."""
         return any(
-            is_last_copy(each, volume, self.clock.wall())
+            is_last_copy(each, volume, self.clock.wall()) or has_passed_backup(each, volume, self._reported)
             for each in held
             if each not in self._reported and (volume := self.mirror().find(types.Volume, each.volume_id))
         )

@@ -52,6 +52,13 @@ def is_last_copy(held: types.HeldVolume, volume: types.Volume, now: float) -> bo
     return held.HasField("contents_at") and (volume.home.HasField("leaving_since") or now > next_at + OVERDUE)
 
 
+def has_passed_backup(held: types.HeldVolume, volume: types.Volume, reported: Sequence[types.HeldVolume]) -> bool:
+    """Whether a copy is newer than the last backup, while the managers still think it older and would advise a restore."""
+    backup_at = seconds_of(volume.backup.contents_at)
+    known = (seconds_of(each.contents_at) for each in reported if each.volume_id == held.volume_id)
+    return next(known, 0.0) < backup_at <= seconds_of(held.contents_at)
+
+
 def _without_times(held: types.HeldVolume) -> types.HeldVolume:
     rest = types.HeldVolume()
     rest.CopyFrom(held)

@@ -18,7 +18,7 @@ from agent.host.layout import ContainerOwner, Directories
 from agent.volumes.copies import About, write_about
 from agent.volumes.replication.generations import activate, note_successor, protect_copy
 from agent.volumes.replication.primary import NEVER, ReplicationState
-from agent.volumes.replication.reporting import differs, is_last_copy
+from agent.volumes.replication.reporting import differs, has_passed_backup, is_last_copy
 from agent.volumes.replication.sizes import ReplacedSizes
 from agent.volumes.store import SwarmHooks, VolumeStore
 from tests.support.clock import ManualClock
@@ -201,6 +201,15 @@ def test_the_last_copy_of_a_lost_primary_node_is_reported_at_once() -> None:
     assert not is_last_copy(held, data, 111.0) and is_last_copy(held, data, 120.0)
     data.home.leaving_since.seconds = 101
     assert is_last_copy(held, data, 102.0)
+
+
+def test_only_the_first_copy_after_a_backup_is_reported_at_once() -> None:
+    before, first, second = (types.HeldVolume(contents_at=timestamp(at)) for at in (100.0, 160.0, 220.0))
+    data = types.Volume()
+    assert not has_passed_backup(first, data, [before])
+    data.backup.contents_at.seconds = 130
+    assert has_passed_backup(first, data, [before])
+    assert not has_passed_backup(second, data, [first])
 
 
 @pytest.mark.parametrize(
