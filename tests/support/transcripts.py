@@ -25,7 +25,7 @@ _BLOCK = re.compile(r"^( *)```console\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
 _PROGRESS = re.compile(
     r"^( *(overall progress|job progress|verify):.*|Forecast:[\s\S]*?--without each|Waiting for service .*"
     r"| +\S+B (of \S+B|so far)|#\d+ .*|Sent .* of the build context|.*Still waiting after .*"
-    r"|volume \S+: the tasks stop, .*|In a lab, that needs a port.*)\n",
+    r"|volume \S+: the tasks stop, .*|In a lab, that needs a port.*|\S+\.\d+: exit code .*)\n",
     re.MULTILINE,
 )
 _VARYING = re.compile(
