@@ -15,7 +15,7 @@ WARM_UP, MEASURED = 8, 3  # days of the long run
 
 # These have limits that a run would take too long to reach.
 BOUNDED = {
-    *("Store._requests", "Store._request_order", "Request.written"),  # MAX_REQUESTS
+    *("Store._requests", "Store._request_order", "AppliedRequest.written"),  # MAX_REQUESTS
     "AuditLog._shares",  # CHANGE_BYTES
     "HealthSeries._points",  # six hours
     "swarm.v1.SourceStatus.rolled_back",  # KEPT_ROLLED_BACK
