@@ -15,7 +15,7 @@ def status(lab: TestLab) -> str:
 def test_a_built_image_starts_on_a_new_host(tmp_path: Path) -> None:
     target, vault = tmp_path / "backups", tmp_path / "vault"
     target.mkdir()
-    vault.write_bytes(b"RESTIC_PASSWORD=caf\xe9\n")
+    vault.write_text("RESTIC_PASSWORD=café\r\n", "utf-16")  # as PowerShell saves it
     with temporary_lab(1, 0, with_registry=False) as lab:
         isolate(lab, "m1")
         lab.build_web()
