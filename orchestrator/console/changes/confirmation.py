@@ -63,6 +63,11 @@ def ask(session: Session, rights: Rights, form: Form) -> Question | Stale:
     """The question that confirms a form's change.
 
     Raises InvalidArgument if the form is malformed, PermissionDenied, and the managers' errors."""
+    return retry_conflicts(lambda: _ask_once(session, rights, form))
+
+
+def _ask_once(session: Session, rights: Rights, form: Form) -> Question | Stale:
+    """Raises Conflict if the subject changes before the plan's dry run, as a service does while its update advances."""
     try:
         subject = _read(session, rights, form)
     except NotFound:
@@ -80,7 +85,7 @@ def confirm(session: Session, rights: Rights, form: Form) -> Report | Stale | st
     """Carries out the plan, unless it is stale. A text is the page to show next. Raises what `ask` raises."""
 
     def attempt() -> Report | Stale | str:
-        asked = ask(once, rights, form)
+        asked = _ask_once(once, rights, form)
         if isinstance(asked, Stale):
             return asked
         shown = form.get(SHOWN, "").split()

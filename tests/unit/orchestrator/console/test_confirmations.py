@@ -19,6 +19,7 @@ from swarm.v1.stacks_pb2 import RELEASE_STATE_WAITING
 from orchestrator import console
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
+from orchestrator.console.changes import services
 from orchestrator.console.changes.confirmation import CHANGES, SHOWN
 from orchestrator.console.site import UserSite
 from orchestrator.core.store import Create, Update, copy_of
@@ -233,6 +234,20 @@ async def test_a_rotation_says_that_it_ends_a_canary(swarm: Swarm, sites: tuple[
     for said in (await ask(sites[0], "rotate", "key"), swarm.run("secret update --dry-run key")):
         assert "this update ends the canary" in said
     assert swarm.api.snapshot.services.by_name("web").HasField("canary")
+
+
+async def test_a_question_is_asked_although_the_service_changes_before_its_dry_run(
+    swarm: Swarm, sites: tuple[UserSite, UserSite], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run(swarm, WEB, UPDATE)
+    roll_back, versions = services.roll_back, []
+
+    def overtaken_once(*arguments, version: int, **options):
+        versions.append(version)
+        return roll_back(*arguments, version=version - 1 if len(versions) == 1 else version, **options)
+
+    monkeypatch.setattr(services, "roll_back", overtaken_once)
+    assert "Roll back web to revision 1?" in await ask(sites[0], "rollback", "web")
 
 
 async def test_secrets_name_the_services_with_older_content(swarm: Swarm, sites: tuple[UserSite, UserSite]) -> None:
