@@ -58,7 +58,7 @@ class Shop:
             compose["services"]["nginx"]["x-domains"].append("pr1.localhost,port=80")
             compose["services"]["web"]["environment"]["DOMAIN"] = "pr1.localhost"
         for key, service in compose["services"].items():
-            place = "node.labels.db==yes" if key == "db" else "node.hostname==m1"
+            place = "node.labels.db==yes" if key == "db" else "node.labels.site==yes"
             service["deploy"] = {"placement": {"constraints": [place]}}
         compose["volumes"]["data"] = {
             "name": "orders",
@@ -100,6 +100,7 @@ class Shop:
 
 def open_shop(lab: TestLab, directory: Path) -> Shop:
     lab.swarmctl("image", "import", "--quiet", str(base_image()), "examples", timeout=180)
+    lab.swarmctl("node", "update", "--label-add=site=yes", "m1")
     lab.swarmctl("node", "update", "--label-add=db=yes", "w1")
     (directory / "backups").mkdir()
     (directory / "restic").write_text("RESTIC_PASSWORD=sesame\n")
