@@ -42,7 +42,9 @@ _MOUNTED = ("", "images", "volumes", "containers", "manager")  # directories of 
 
 
 def disk_problems(state: Path, known: Collection[str] = ()) -> Iterator[HostProblem]:
-    """At most one problem: of the disk of `state`, or of another one below it. `known` are the kinds reported before."""
+    """Yields the worst problem, if any, of the disk of `state` and of the disks below it.
+
+    `known` are the kinds reported before."""
     found = [problem for place in disks(state) for problem in _of_disk(place, os.statvfs(place), known)]
     yield from sorted(found, key=lambda problem: problem.kind != DISK_FULL)[:1]
 

@@ -158,7 +158,9 @@ async def join(membership: Membership, request: node.LocalJoinRequest) -> node.L
 
 
 async def _tunnel_warning(member: JoinedNode) -> str:
-    """Empty if the tunnels work. The node stays a member anyway, and they begin to work when the cause is gone."""
+    """A warning if the tunnels of a new member do not work, or else "".
+
+    The node stays a member anyway, and they begin to work when the cause is gone."""
     if error := member.data_plane.mesh_status().error:
         return f"this host cannot encrypt, so it gets no tasks of encrypted networks: {error}"
     ports = await member.closed_tunnel_ports()
@@ -172,7 +174,9 @@ async def _tunnel_warning(member: JoinedNode) -> str:
 
 
 def _nat_warning(address: str, source: str) -> str:
-    """Empty unless this host's calls reach the managers from another address. Other nodes may reach the host anyway."""
+    """A warning if this host's calls reach the managers from another address, or else "".
+
+    Other nodes may reach the host anyway."""
     if source not in ("", address) and address_behind(address):
         return (
             f"this host advertises {address}, which is on none of its interfaces, but its calls reach the managers from "

@@ -172,7 +172,9 @@ async def _drain(member: JoinedNode, request_timeout: float) -> None:
 
 
 async def _report_empty_volumes(member: JoinedNode) -> None:
-    """A volume is reported as empty only while no task uses it. Without this last report, `node rm` would need --force."""
+    """Reports the empty volumes to the managers, and waits briefly until they let the node leave.
+
+    A volume is reported as empty only while no task uses it. Without this last report, `node rm` would need --force."""
     used = await asyncio.to_thread(member.volumes.used)
     if not any(each.empty for each in used):
         return

@@ -301,7 +301,9 @@ class JoinedNode:
         return loops
 
     async def _report_failed_loops(self) -> None:
-        """Apart from the host checks, which may be the loop that fails."""
+        """Describes the node again whenever a loop fails or recovers.
+
+        This runs apart from the host checks, which may be the loop that fails."""
         while True:
             self.session.describe()
             await self._parts.supervisor.changed.wait()
@@ -328,7 +330,9 @@ class JoinedNode:
             await run_shielded(asyncio.to_thread(self._file.write, self.record))
 
     async def change_record(self, record: NodeRecord) -> None:
-        """The change applies even if the disk is full. The next start finds it out again."""
+        """Applies a new record of the membership, and saves it.
+
+        The change applies even if the disk is full. The next start finds it out again."""
         before, self.record = self.record, record
         if record == before:
             return
@@ -487,7 +491,9 @@ class JoinedNode:
                 self.session.describe()
 
     def _neighbours(self, tunnel_port: int) -> list[list[Port]]:
-        """None without a session: the node is then cut off itself, and forgets what failed."""
+        """The ports of other nodes to probe.
+
+        There are none without a session: the node is then cut off itself, and forgets what failed."""
         peers = self.assigned.mirror.peers.values() if self.session.connected_to else ()
         return neighbour_ports(
             self.record.node_id, peers, self.record.managers, tunnel_port, behind_nat=self.record.behind_nat
@@ -566,7 +572,9 @@ class JoinedNode:
         self.firewall.changed()
 
     def _console_settings(self, domain: str) -> ConsoleSettings:
-        """This host's manager comes first, on loopback: only there does it believe the addresses of browsers."""
+        """The settings of the console that this node's proxy serves.
+
+        This host's manager comes first, on loopback: only there does it believe the addresses of browsers."""
         record = self.record
         own = [port for host, port in map(split_address, record.managers) if host == record.address]
         managers = [*(join_address("127.0.0.1", port) for port in own), *record.managers]

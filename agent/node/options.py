@@ -242,7 +242,7 @@ def _address(text: str) -> str:
 
 
 def _listener(text: str) -> str:
-    """ADDR:PORT, or "" for off."""
+    """Checks an option's ADDR:PORT, and turns `off` into ""."""
     if text == "off":
         return ""
     host, _, port = text.rpartition(":")

@@ -116,7 +116,7 @@ class PathWatch:
 
 
 def _essence(closed: dict[Port, types.ClosedPath]) -> dict[Port, bool]:
-    """Without the errors, which may differ in each round."""
+    """The closed paths without their errors, which may differ in each round."""
     return {port: path.only_large for port, path in closed.items()}
 
 

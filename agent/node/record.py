@@ -83,7 +83,7 @@ def _at(endpoint: str, host: str) -> str:
 
 
 class NodeFile:
-    """STATE/node.json. It exists only while the node is a member."""
+    """The node's record in STATE/node.json. It exists only while the node is a member."""
 
     def __init__(self, state: Path) -> None:
         self.path = state / FILE_NAME
@@ -116,8 +116,10 @@ class NodeFile:
 
 
 def is_unknown_manager(peer: Peer, managers: Collection[str]) -> bool:
-    """True if `peer` must be refused. `managers` are the manager ids from the last session. Before the first session
-    the list is empty, and no manager needs to call this node yet.
+    """Whether `peer` has a manager's certificate but is no known manager, and so must be refused.
+
+    `managers` are the manager ids from the last session. Before the first session the list is empty, and no manager needs
+    to call this node yet.
 
     The certificate alone is not enough: that of a removed or demoted manager can be valid for months."""
     return peer.role is Role.MANAGER and peer.name not in managers

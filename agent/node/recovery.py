@@ -134,14 +134,16 @@ async def rejoin(membership: Membership, request: node.LocalRejoinRequest) -> No
 
 
 async def _look_for_managers(member: JoinedNode, addresses: Sequence[str]) -> None:
-    """Only a certificate of the swarm counts at these addresses, so a wrong one does no harm."""
+    """Makes a node without a session look for its managers at these addresses.
+
+    Only a certificate of the swarm counts at these addresses, so a wrong one does no harm."""
     found = [cluster_address(await _ip_of(each)) for each in addresses]
     if not member.session.connected_to:  # or it knows them better
         await member.change_record(member.record.with_managers(found))
 
 
 async def _ip_of(address: str) -> str:
-    """Of HOST[:PORT]. The firewall's rules need IP addresses."""
+    """Resolves HOST[:PORT] to an IP address. The firewall's rules need IP addresses."""
     host, port = split_address(with_default_port(address, ENROLMENT_PORT))
     if port not in (ENROLMENT_PORT, CLUSTER_PORT):
         raise InvalidArgument(f"{address}: managers have fixed ports; leave the port out of the address")

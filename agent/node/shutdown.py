@@ -127,7 +127,9 @@ async def _have_tasks_replaced(member: JoinedNode, timeouts: Timeouts) -> None:
 
 
 async def stop_helpers(options: Options, member: JoinedNode | None, data_plane: LinuxDataPlane) -> None:
-    """Step 3, after the membership has closed. The lease guard exits by itself when its containers are gone."""
+    """Stops the helper processes: step 3, after the membership has closed.
+
+    The lease guard exits by itself when its containers are gone."""
     steps: list[Awaitable[None]] = [data_plane.stop_resolver(), DockerSocket(options).stop()]
     if member is not None:
         steps += [member.role.stop_manager(), member.proxy.apply(None), member.plugins.stop_all()]

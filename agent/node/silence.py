@@ -52,7 +52,9 @@ class SilenceWatch:
         return None
 
     def _of_certificate(self) -> tuple[str, str] | None:
-        """The managers may have the same wrong date, or this host may be the only one."""
+        """The problem and the advice if this host's clock is too early for its certificate.
+
+        The managers may have the same wrong date, or this host may be the only one."""
         with suppress(SwarmError):
             if self.tls.read().peer.is_premature(now := self.clock.wall()):
                 shown = f"{datetime.fromtimestamp(now, UTC):%Y-%m-%d %H:%M} UTC"

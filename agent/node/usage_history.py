@@ -142,7 +142,7 @@ def _add(hours: dict[int, dict[str, bytes]], began: int, minute: Mapping[str, by
 
 
 def _load(file: Path) -> dict[int, dict[str, bytes]]:
-    """Empty if the file is missing or damaged."""
+    """Reads the saved usage by hour. It is empty if the file is missing or damaged."""
     try:
         saved = SavedUsage.FromString(file.read_bytes())
         hours = {number: dict(hour.histories) for number, hour in saved.hours.items()}

@@ -146,7 +146,9 @@ class AnonymousVolumes:
         )
 
     def _is_written(self, own: _Own) -> bool:
-        """A new owner of the image's files is no write. A file that was copied with its date changes its directory."""
+        """Whether the task has written to the volume.
+
+        A new owner of the image's files is no write. A file that was copied with its date changes its directory."""
         filled_at = self._store.created_at(own.name) if own.has_image_files else 0.0
         return any(
             file.st_ctime > filled_at and max(file.st_mtime, directory.st_mtime) > filled_at

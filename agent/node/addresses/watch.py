@@ -104,7 +104,9 @@ class AddressWatch:
 
 
 def _is_gone(address: str, place: Sequence[HostAddress], present: Sequence[HostAddress]) -> bool:
-    """Some addresses work without an interface: by a local route, or behind 1:1 NAT."""
+    """Whether the host has lost this address.
+
+    Some addresses work without an interface: by a local route, or behind 1:1 NAT."""
     if ip_address(address).is_loopback or any(one.ip == address for one in present):
         return False
     return not address_behind(address) and (bool(place) or not is_own(address))

@@ -39,7 +39,9 @@ def _counters(device: int) -> list[str]:
 
 
 def completed_writes(device: int) -> int | None:
-    """With discards, because a trim delays writes. None if the kernel does not count them."""
+    """How many writes and discards the device has completed; a trim delays writes too.
+
+    None if the kernel does not count them."""
     columns = _counters(device)
     return (int(columns[_WRITES]) + int(columns[_DISCARDS]) or None) if len(columns) > _DISCARDS else None
 
@@ -107,8 +109,10 @@ class DiskProbe:
                 return
 
     def _write_on_order(self) -> None:
-        """The file in `state` stays open, because overwriting it needs no commit of the journal. On a further disk, an
-        open file would prevent an unmount."""
+        """Probes each disk with a write whenever an order arrives.
+
+        The file in `state` stays open, because overwriting it needs no commit of the journal. On a further disk, an open
+        file would prevent an unmount."""
         with ExitStack() as files:
             kept, probes = None, itertools.count()  # they begin again after an error
             while self._orders.get():

@@ -117,7 +117,7 @@ class MemoryKeeper:
         return self._report != before
 
     def _reserve(self, host_bytes: int) -> int:
-        """The memory of a lab's host is all for its containers."""
+        """The bytes to keep from containers for the host itself. The memory of a lab's host is all for its containers."""
         return host_bytes - rules.limit_of(host_bytes) if self._switch.exists() and not memory_in_lab() else 0
 
     def _own_limit(self) -> int:

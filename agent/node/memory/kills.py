@@ -33,7 +33,9 @@ class Kill(NamedTuple):
 
 
 def kills_in(records: str, cgroup_parent: str) -> Iterator[Kill]:
-    """Leaves out a process that was killed for another limit than that of the host or of `cgroup_parent`."""
+    """Yields the OOM kills in the kernel's records.
+
+    It leaves out those for another limit than that of the host or of `cgroup_parent`."""
     parent = PurePosixPath("/", cgroup_parent)
     for found in _KILL.finditer(records):
         group = PurePosixPath(found["group"])

@@ -21,5 +21,7 @@ def may_limit(limit_bytes: int, used_bytes: int) -> bool:
 
 
 def shortage(free_bytes: int, before: int) -> int:
-    """See `NodeDescription.memory_shortage`. A step is left only well above the point where it began."""
+    """How short of memory the host is, as in `NodeDescription.memory_shortage`.
+
+    A step is left only well above the point where it began."""
     return sum(free_bytes < step * (_HYSTERESIS if number < before else 1) for number, step in enumerate(_STEPS))

@@ -49,7 +49,9 @@ Succeed = Callable[[processes.Handle], Awaitable[None]]
 
 
 async def replace_outdated(run: Path, state: Path) -> None:
-    """A failure is only logged: an outdated process beats none."""
+    """Replaces the long-lived processes that run another version.
+
+    A failure is only logged: an outdated process beats none."""
     run, start = run.absolute(), python()
     running = await asyncio.to_thread(_running, run, TlsFiles(state / "certificates").locked_manager.exists())
 

@@ -73,7 +73,9 @@ def _reconcile(view: ServiceView, agenda: Agenda) -> Decision:
 
 
 def _pass_on_project_paths(service: Service, slots: list[Slot]) -> list[Update]:
-    """A node has only the revision that a task began with, and a deployment can name these paths without new tasks."""
+    """Gives the running tasks the service's current project paths.
+
+    A node has only the revision that a task began with, and a deployment can name these paths without new tasks."""
     paths = project_paths(service.spec)
     running = (task for slot in slots for task in slot.current if task.status.state == TASK_STATE_RUNNING)
     tasks = [copy_of(task) for task in running if task.project_paths != paths]

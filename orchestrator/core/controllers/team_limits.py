@@ -24,7 +24,9 @@ def renew_limits(snapshot: Snapshot) -> Iterator[Change]:
 
 
 def _replacing(old: TaskLimits, new: TaskLimits) -> TaskLimits:
-    """Lifted egress rules become empty ones, because a node keeps a task's last rules until the task has stopped."""
+    """The limits that replace a task's `old` ones.
+
+    Lifted egress rules become empty ones, because a node keeps a task's last rules until the task has stopped."""
     if new.HasField("egress") or not old.HasField("egress"):
         return new
     lifted = TaskLimits(egress=Egress())

@@ -51,7 +51,9 @@ def _with_awaited(snapshot: Snapshot, services: Iterable[Service], now: float) -
 
 
 def _waiting(snapshot: Snapshot, service: Service, now: float) -> list[Task]:
-    """Leaves out the tasks that an update is about to replace, and those that a change does not wait for."""
+    """The service's tasks that wait for a user.
+
+    It leaves out those that an update is about to replace, and those that a change does not wait for."""
     found = {task.id for task in snapshot.tasks.troubled(service.id) if needs_user(task) and is_live(task)}
     if not found or service.stopped or (revision := snapshot.revisions.get(service.revision_id)) is None:
         return []

@@ -241,7 +241,7 @@ def begin_certificate(
 
 
 def key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
-    """Unencrypted."""
+    """The private key as unencrypted PEM."""
     return key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )

@@ -64,7 +64,7 @@ CheckClock = Callable[[], Awaitable[None]]  # raises Unavailable if this manager
 
 
 async def _trust_clock() -> None:
-    """For a manager that is alone."""
+    """Accepts this manager's clock without a check, which suits a manager that is alone."""
 
 
 @dataclass(eq=False)
@@ -132,7 +132,9 @@ class EnrolmentService(EnrolmentServicer):
         return self._response(cluster, node_id, role, chain)
 
     async def _redate(self, request: enrolment_pb2.RejoinRequest) -> enrolment_pb2.JoinResponse:
-        """The expiry stays, because this manager's clock may be the wrong one."""
+        """Replaces a node's certificate that is not valid yet with one that is valid from now.
+
+        The expiry stays, because this manager's clock may be the wrong one."""
         await self.check_clock()
         snapshot, now = self.store.snapshot(), self.clock.wall()
         cluster, (old, role) = require_cluster(snapshot), redated_node(snapshot, request, now)

@@ -56,7 +56,9 @@ def _check_behind_nat(snapshot: Snapshot, hostname: str, address: str, role: typ
 
 
 def _check_translated(snapshot: Snapshot, hostname: str, address: str) -> None:
-    """A host cannot check an address that is on none of its interfaces."""
+    """Raises FailedPrecondition if another ready node advertises this address behind 1:1 NAT.
+
+    A host cannot check an address that is on none of its interfaces."""
     for node in snapshot.nodes:
         is_other = node.status.state == types.NODE_STATE_READY and node.description.hostname != hostname
         if is_other and node.description.address == address:

@@ -61,7 +61,7 @@ def _expendable_beyond(snapshot: Snapshot, kept: int, age: float, now: float) ->
 
 
 def _expendable_since(image: Image) -> float:
-    """The last change of an expendable image is usually that it became expendable."""
+    """When the image became expendable, which is usually its last change."""
     return seconds_of(image.meta.updated_at)
 
 

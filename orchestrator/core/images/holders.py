@@ -195,7 +195,7 @@ def _decide(nodes: _Nodes, stored: Image, now: float, *, is_expired: bool) -> De
 
 
 def _expendable_at(snapshot: Snapshot, image: Image, *, was_needed: bool) -> float | None:
-    """None if the image is needed, or if a user named it."""
+    """When an image that a deployment has built becomes expendable. None if the image is needed, or if a user named it."""
     is_deployed = bool(image.names) and all(name.HasField("last_build") for name in image.names)
     if not is_deployed or image.used or catalog.derived_from(snapshot, image):
         return None

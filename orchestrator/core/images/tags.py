@@ -83,7 +83,9 @@ def note_poll(
 
 
 def _copy_stage(image: FollowedImage, request: StackRequest, now: float) -> None:
-    """For a digest that its request has not released. It stays available if that was superseded, or is due for a retry."""
+    """Gives a followed image the state of the request that has not released its digest.
+
+    The image stays available if the request was superseded, or is due for a retry."""
     is_due = request.HasField("retry_at") and seconds_of(request.retry_at) <= now
     if request.stage == StackRequest.STAGE_WAITING:
         image.state, image.error = FollowedImage.RELEASING, request.detail[:MAX_ERROR]

@@ -150,7 +150,7 @@ class Tracker:
         pull.stalled_since = min(pull.stalled_since, now) if request.pull == Request.PULL_STALLED else math.inf
 
     def _least_busy(self, image: _Image, holders: Iterable[str], receiver: str, now: float) -> str:
-        """Empty if all are busy."""
+        """The least busy of the holders, or "" if none can take another upload."""
         best, best_rank = "", (math.inf, math.inf)
         for holder in holders:
             receivers = [each for (each, _), until in self._uploads.get(holder, {}).items() if now < until]
@@ -173,6 +173,8 @@ class Tracker:
 
 
 def _allowed_pulls(active: Iterable[_Pull], now: float) -> int:
-    """A pull can hang without its node noticing, so long ones get company."""
+    """How many pulls may run at once.
+
+    A pull can hang without its node noticing, so the limit grows with the oldest pull's age."""
     age = now - min((pull.since for pull in active), default=now)
     return MAX_PULLS + int(age / OVERDUE).bit_length()

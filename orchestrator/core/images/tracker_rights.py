@@ -26,7 +26,7 @@ from orchestrator.core.store import Snapshot
 
 
 def may_have(snapshot: Snapshot, node: Node, digest: str, *, permitted: bool) -> bool:
-    """A node may have the images of its tasks, and those that it was chosen to keep.
+    """Whether the node may fetch the image: it may have those of its tasks, and those that it was chosen to keep.
 
     A manager may have all of the swarm's own images. So may a `permitted` worker, which works for an administrator."""
     if catalog.by_digest(snapshot, digest) is not None and (permitted or node.role == NODE_ROLE_MANAGER):

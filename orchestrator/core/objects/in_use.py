@@ -35,7 +35,7 @@ def check_unused(snapshot: Snapshot, what: str, uses: Uses) -> None:
 
 
 def check_removable(snapshot: Snapshot, what: str, uses: Uses, stack: str = "") -> None:
-    """Like `check_unused`. Also raises InUse if an unfinished update or release may return to a spec that uses the object.
+    """Raises InUse if a service uses the object, or an unfinished update or release may return to a spec that uses it.
 
     `stack` owns the object. Its releases can create it again, so they need not keep it, and may prune it at any time."""
     check_unused(snapshot, what, uses)
@@ -65,7 +65,9 @@ def closed_rollbacks(snapshot: Snapshot, what: str, uses: Uses) -> Iterator[str]
 
 
 def _is_updating(snapshot: Snapshot, service: types.Service) -> bool:
-    """Also before the controllers have begun the update. The interim spec of a handover is meant to free its networks."""
+    """Whether the service has an unfinished update, even one that the controllers have not begun.
+
+    The interim spec of a handover is meant to free its networks."""
     state = service.update_status.state
     if is_job(service.spec) or UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
         return False
@@ -78,7 +80,9 @@ def _is_updating(snapshot: Snapshot, service: types.Service) -> bool:
 
 
 def _specs_of(snapshot: Snapshot, release: Release) -> Iterator[types.ServiceSpec]:
-    """Its own, and those of the last release that served before it. They name objects, and may lack their ids."""
+    """The service specs of the release, and of the last release that served before it.
+
+    They name objects, and may lack their ids."""
     earlier = [each for each in snapshot.releases.of_stack(release.stack) if each.number < release.number]
     for each in (release, *list(filter(has_ever_served, earlier))[-1:]):
         yield from each.contents.services

@@ -20,7 +20,7 @@ from orchestrator.validation.networks import overlapping, parse_subnet
 
 
 def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSource) -> list[Change]:
-    """Expects a valid `spec`. Later, the allocator chooses the missing settings.
+    """The change that creates a network from a valid `spec`. Later, the allocator chooses the missing settings.
 
     Raises AlreadyExists, FailedPrecondition (encryption), and InvalidArgument if the subnet would hide a host's network."""
     if snapshot.networks.by_name(spec.name) is not None:

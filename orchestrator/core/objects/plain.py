@@ -192,7 +192,9 @@ def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]
 
 
 def remove_on_request(snapshot: Snapshot, kind: Kind[Any], obj: Any, *, force: bool) -> list[Change]:
-    """Like `remove_object`. Without `force`, a provider's user is only locked out, or a login would create it again."""
+    """The changes that remove an object for a user.
+
+    Without `force`, a provider's user is only locked out, or a login would create it again."""
     if isinstance(obj, User) and obj.HasField("account") and not force:
         return lock_out(snapshot, obj)
     return remove_object(snapshot, kind, obj)

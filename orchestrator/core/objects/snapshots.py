@@ -30,7 +30,7 @@ class SnapshotPlan(NamedTuple):
 
 
 def ask_for_snapshots(release: Release, now: float) -> bool:
-    """Changes `release`. Returns whether it must wait for them."""
+    """Notes in a one-way `release` that it needs snapshots of its volumes. Returns whether it must wait for them."""
     if release.one_way and not release.restores and not release.HasField("snapshots"):
         release.snapshots.at.seconds = int(now) - 1  # a new database's own snapshot may get the name of this second
     return are_snapshots_due(release)
@@ -81,7 +81,7 @@ def _written(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[tuple[str,
 
 
 def _nodes_with(snapshot: Snapshot, volume: str) -> list[types.Node]:
-    """Those whose files count. A node may run a task before it has reported the volume."""
+    """The nodes whose files of the volume count. A node may run a task before it has reported the volume."""
     reporting = {node.id for node in snapshot.nodes.with_volume(volume)}
     ids = {node.id for node in holders_of(snapshot, volume)} & reporting
     for (node_id, name), tasks in tasks_using(snapshot).items():

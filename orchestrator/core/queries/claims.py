@@ -91,7 +91,9 @@ def claims_on(snapshot: Snapshot, node_id: str) -> Iterator[Claim]:
 
 
 def _gets_successor(snapshot: Snapshot, exited: Task) -> bool:
-    """An update or a rollback replaces a task whatever its restart policy says. A job's task is retried only during its run."""
+    """Whether a new task will replace the exited one.
+
+    An update or a rollback replaces a task whatever its restart policy says. A job's task is retried only during its run."""
     service = snapshot.services.get(exited.service_id)
     if service is None or service.stopped:
         return False

@@ -79,7 +79,7 @@ def _originals(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route: Route
 
 
 def _models(snapshot: Snapshot, clone: Stack, originals: Sequence[Route]) -> Models:
-    """Besides the `originals`, the guarded routes of any service on their domains."""
+    """The routes whose guards a clone takes: the `originals`, and the guarded routes of any service on their domains."""
     models = defaultdict[str, list[Route]](list)
     for original in originals:
         routes = [route for each in snapshot.services.with_domain(original.domain) for route in each.spec.routes]

@@ -63,7 +63,7 @@ def closed_egress() -> Egress:
 
 
 def clone_egress(clone: StackCopy, of_team: Egress) -> Egress:
-    """A clone gets the destinations that its user has allowed, as far as its team may reach them."""
+    """The egress rules of a clone: the destinations that its user has allowed, as far as its team may reach them."""
     egress = closed_egress()
     for text in clone.egress:
         subnet, port = parse_destination(text)

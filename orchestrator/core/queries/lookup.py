@@ -72,7 +72,7 @@ def find_task(snapshot: Snapshot, reference: str) -> types_pb2.Task:
 
 
 def find_service_or_task(snapshot: Snapshot, reference: str) -> types_pb2.Service | types_pb2.Task:
-    """A service takes precedence. Raises what `find` raises."""
+    """Finds a service, or else a task. Raises what `find` raises."""
     with suppress(NotFound):
         return find_service(snapshot, reference)
     with suppress(NotFound):

@@ -45,7 +45,7 @@ _PODS: WeakKeyDictionary[ServiceTable, Mapping[str, Pod]] = WeakKeyDictionary()
 
 
 def pods_of(snapshot: Snapshot) -> Mapping[str, Pod]:
-    """By the ids of all their services."""
+    """All pods, by the id of each of their services."""
     if (found := _PODS.get(snapshot.services)) is None:
         pods = filter(None, (pod_of(snapshot, each.id) for each in snapshot.services.sidecars()))
         found = _PODS[snapshot.services] = {service.id: pod for pod in pods for service in pod.services}

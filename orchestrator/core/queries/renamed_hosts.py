@@ -10,7 +10,7 @@ MAX_FORMER_NAMES = 8
 
 
 def note_former_name(node: Node, name: str, now: float) -> None:
-    """Changes `node`, if `name` is not its host's name any more."""
+    """Adds `name` to the former names of `node`, unless its host still has that name."""
     if name not in ("", node.description.hostname):
         others = [each for each in node.former_names if each.name != name][1 - MAX_FORMER_NAMES :]
         del node.former_names[:]

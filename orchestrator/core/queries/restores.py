@@ -16,7 +16,9 @@ def is_running(restore: StackRestore) -> bool:
 
 
 def is_half_restored(snapshot: Snapshot, stack: Stack) -> bool:
-    """After a failure, a user who starts all its services accepts the volumes as they are."""
+    """Whether a restore has begun to replace the stack's volumes, and has not finished.
+
+    After a failure, a user who starts all its services accepts the volumes as they are."""
     if stack.restore.stage not in (StackRestore.STAGE_REPLACING, StackRestore.STAGE_STARTING):
         return False
     return not stack.restore.error or bool(stopped_for(snapshot, stack))

@@ -64,7 +64,9 @@ def _of_removed_services(snapshot: Snapshot, task: Task) -> Iterator[Task]:
 
 
 def _runs_without_lease(snapshot: Snapshot, task: Task) -> bool:
-    """For a task from before the label. Nothing can stop it on a lost node, so it does not count there."""
+    """Whether a task from before the singleton label may still run.
+
+    Nothing can stop it on a lost node, so it does not count there."""
     node = snapshot.nodes.get(task.node_id)
     is_lost = bool(task.node_id) and (node is None or node.status.state == NODE_STATE_DOWN)
     return not (is_lost or is_confirmed_stopped(task))

@@ -40,7 +40,7 @@ def set_status(
     cause: types.UpdateCause.ValueType = types.UPDATE_CAUSE_UNSPECIFIED,
     reason: str = "",
 ) -> None:
-    """Changes `service`, which must be a copy."""
+    """Sets the update status of `service`, which must be a copy."""
     status = service.update_status
     if state in IN_PROGRESS:
         status.started_at.CopyFrom(timestamp(now))
@@ -53,13 +53,13 @@ def set_status(
 
 
 def end_rollback(service: types.Service, now: float) -> None:
-    """Like `set_status`. The status still says why the update failed."""
+    """Marks the rollback of `service`, which must be a copy, as completed. The status still says why the update failed."""
     state = types.UPDATE_STATE_ROLLBACK_COMPLETED
     set_status(service, state, now, cause=service.update_status.cause, reason=service.update_status.reason)
 
 
 def complete(service: types.Service, now: float) -> None:
-    """Like `set_status`, for the update or rollback that is in progress."""
+    """Marks the update or rollback of `service`, which must be a copy, as completed."""
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
         end_rollback(service, now)
     else:

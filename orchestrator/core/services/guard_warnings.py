@@ -62,14 +62,18 @@ def trusted_warnings(snapshot: Snapshot, trusted: Iterable[str]) -> Iterator[str
 
 
 def _served(snapshot: Snapshot, before: Service, after: Service) -> ServiceSpec:
-    """A clone keeps the guards of production, also if its file leaves them out."""
+    """The changed spec as the proxies will serve it.
+
+    A clone keeps the guards of production, also if its file leaves them out."""
     if clone_owning(snapshot, after.spec.name) is None:
         return after.spec
     return as_served(snapshot.with_changes([Update(after) if before.id else Create(after)]), after.spec)
 
 
 def _left_out(snapshot: Snapshot, before: ServiceSpec, after: ServiceSpec) -> Iterator[str]:
-    """Files and labels state whole routes. Flags remove only the guards that they name, which needs no warning."""
+    """Yields a warning for each kind of guard that routes lose.
+
+    Files and labels state whole routes. Flags remove only the guards that they name, which needs no warning."""
     if STACK_LABEL not in after.labels and not any(route.label for route in (*before.routes, *after.routes)):
         return
     routed = snapshot.services.with_domains(deciding_domains(before, after))

@@ -62,7 +62,7 @@ def restored_spec(
 
 
 def stack_rollback_order(snapshot: Snapshot, service: Service) -> UpdateOrder.ValueType:
-    """While its stack rolls back: the service's order for updates.
+    """The service's order for updates while its stack rolls back, and otherwise UNSPECIFIED.
 
     It may be healthy, and must not stop because another failed."""
     release = snapshot.releases.last_of(service)

@@ -105,7 +105,9 @@ def _writes_alone(snapshot: Snapshot, service: Service, replicas: int) -> bool:
 
 
 def _may_write_to_server(snapshot: Snapshot, service: Service) -> bool:
-    """Only a node knows whether a directory is on a file server. Until a task has run, any may be."""
+    """Whether the service may write data to a host directory on a file server.
+
+    Only a node knows whether a directory is on a file server. Until a task has run, any may be."""
     binds = (each for each in service.spec.task.container.mounts if each.type == MOUNT_TYPE_BIND)
     if not any(not each.read_only and holds_data(each) for each in binds):
         return False

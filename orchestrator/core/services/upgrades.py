@@ -81,14 +81,18 @@ def _upgrade(
 def _protects_application(
     snapshot: Snapshot, service: types.Service, new: types.Task, attempts: Sequence[types.Task]
 ) -> bool:
-    """Rollbacks and retries take no snapshots, which would displace the good one."""
+    """Whether the application's volumes get snapshots before the new task starts.
+
+    Rollbacks and retries take no snapshots, which would displace the good one."""
     is_retry = any(task.revision_id == new.revision_id and databases.may_have_written(task) for task in attempts)
     is_return = is_rollback(service) and new.revision_id == service.revision_id
     return not (is_retry or is_return or _declines_snapshots(service.spec) or clone_owning(snapshot, service.spec.name))
 
 
 def _released_at(snapshot: Snapshot, service: types.Service, new: types.Task) -> int:
-    """The same second for all tasks of one release or update, so that a volume which they share gets one snapshot."""
+    """When the release or update of the new task was created.
+
+    All its tasks get the same second, so that a volume which they share gets one snapshot."""
     release = snapshot.releases.last_of(service)
     if release is not None and any(each.revision_id == new.revision_id for each in release.services):
         return release.meta.created_at.seconds

@@ -168,7 +168,9 @@ def _name(kind: kinds.Kind[Any], old: Any, new: Any) -> str:
 
 
 def _changed_fields(old: Any, new: Any) -> Iterator[str]:
-    """Paths such as `spec.task.container.env`. They end at lists and maps, whose keys are users' text."""
+    """The paths of the fields that differ, such as `spec.task.container.env`.
+
+    They end at lists and maps, whose keys are users' text."""
     for field in new.DESCRIPTOR.fields:
         before, after = getattr(old, field.name), getattr(new, field.name)
         if before == after and not (field.has_presence and old.HasField(field.name) != new.HasField(field.name)):

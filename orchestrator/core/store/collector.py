@@ -61,7 +61,9 @@ def _hide_new(phase: str, _: object) -> None:
 
 
 class WriteCounter:
-    """Keeps young collections short. Python counts new objects minus freed ones, so it misses writes that replace objects."""
+    """Counts written objects and starts the garbage collector in time, to keep young collections short.
+
+    Python counts new objects minus freed ones, so it misses writes that replace objects."""
 
     def __init__(self) -> None:
         self._written = 0

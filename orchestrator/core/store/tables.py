@@ -331,7 +331,7 @@ class ServiceTable(Table[Service]):
         return self._find("name", name) or self._find("removing", name)[:1]
 
     def all_named(self, name: str) -> tuple[Service, ...]:
-        """With those that are being removed."""
+        """The services of this name, including those that are being removed."""
         return self._find("name", name) + self._find("removing", name)
 
     def named_in_any_case(self, name: str) -> tuple[Service, ...]:
@@ -400,7 +400,7 @@ class ServiceTable(Table[Service]):
         return self._find("domain", domain)
 
     def with_domains(self, domains: Iterable[str]) -> list[Service]:
-        """Each service once."""
+        """The services with a route on any of these domains, each once."""
         return list({each.id: each for domain in sorted(set(domains)) for each in self.with_domain(domain)}.values())
 
     def may_mount(self, source: str) -> tuple[Service, ...]:

@@ -39,7 +39,7 @@ _JUDGED: Collection[Kind[Any]] = (
 
 
 def team_specs(snapshot: Snapshot, names: Collection[str]) -> list[TeamSpec]:
-    """At least one."""
+    """The specs of the named teams. Raises PermissionDenied if there is none."""
     if found := snapshot.teams.specs(names):
         return found
     raise PermissionDenied("you may deploy in no team; an administrator can change that with `swarmctl user update`")
@@ -77,7 +77,9 @@ def check_changes(before: Snapshot, changes: Collection[Change], teams: Collecti
 
 
 def _only_keeps_closed(old: Any, new: Any) -> bool:
-    """A change of the team's routes may close a path in a service or a clone of others, or take a closed path from there."""
+    """Whether the change touches only closed routes.
+
+    A change of the team's routes may close a path in a service or a clone of others, or take a closed path from there."""
 
     def rest(obj: Any) -> Any:
         made = copy_of(obj)
@@ -94,7 +96,9 @@ def _only_keeps_closed(old: Any, new: Any) -> bool:
 
 
 def _new_specs(snapshot: Snapshot, kind: Kind[Any], old: Any, new: Any) -> Iterable[Any]:
-    """Members may stop and remove what they could not create. A revision counts when a service begins to use it."""
+    """The specs that a change introduces, and that the team's rules must allow.
+
+    Members may stop and remove what they could not create. A revision counts when a service begins to use it."""
     if new is None or kind not in _JUDGED:
         return ()
     if kind is not kinds.SERVICE:
@@ -104,7 +108,9 @@ def _new_specs(snapshot: Snapshot, kind: Kind[Any], old: Any, new: Any) -> Itera
 
 
 def check_spec(snapshot: Snapshot, teams: Collection[str], kind: Kind[Any], spec: Any) -> None:
-    """The spec may name objects by id or by name. They need not exist yet."""
+    """Raises PermissionDenied unless one of the teams owns the spec and may deploy it.
+
+    The spec may name objects by id or by name. They need not exist yet."""
     team = owning_team(snapshot, teams, kind.name, spec.name)
     refuse(team, spec_obstacles(snapshot, team, kind, spec))
 
@@ -129,7 +135,9 @@ def stack_obstacles(
 
 
 def check_opening(snapshot: Snapshot, teams: Collection[str], task: types.Task, opening: Opening) -> None:
-    """A command in a task has the task's privileges, so members may enter only those that they could have started."""
+    """Raises PermissionDenied unless a member of these teams may open this session in the task.
+
+    A command in a task has the task's privileges, so members may enter only those that they could have started."""
     team = owning_team(snapshot, teams, "service", task.service_name)
     check_settings(team, opening)
     spec = (snapshot.revisions.get(task.revision_id) or types.ServiceRevision()).spec
@@ -137,7 +145,9 @@ def check_opening(snapshot: Snapshot, teams: Collection[str], task: types.Task, 
 
 
 def check_policy(snapshot: Snapshot, team: TeamSpec, stack: str, policy: ReleasePolicy) -> None:
-    """A check needs the rights of `exec`, because the stack keeps it, and it may run in an administrator's rehearsal."""
+    """Raises PermissionDenied if a release check would run in a service that the team may not enter.
+
+    A check needs the rights of `exec`, because the stack keeps it, and it may run in an administrator's rehearsal."""
     for check in policy.checks:
         if service := snapshot.services.by_name(f"{stack}_{check.service}"):
             subject = f'x-release.checks: the running service "{service.spec.name}"'

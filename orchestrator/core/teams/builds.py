@@ -44,7 +44,9 @@ def admitted_request(snapshot: Snapshot, teams: Collection[str], node: Node, met
 
 
 def _rights_of_teams(snapshot: Snapshot, teams: Collection[str]) -> ImageRights:
-    """With these, a node decides about its stored images and layers. Raises PermissionDenied."""
+    """The image rights of these teams, with which a node decides about its stored images and layers.
+
+    Raises PermissionDenied."""
     return image_rights(snapshot, team_specs(snapshot, teams), digests=())
 
 
@@ -93,7 +95,9 @@ def _refuse_digest(reference: str) -> None:
 
 
 def _building_teams(snapshot: Snapshot, teams: Sequence[TeamSpec], options: BuildOptions) -> Sequence[TeamSpec]:
-    """The parts of an image for several platforms have no names, so all teams of the caller must allow them."""
+    """The teams that must allow a build: the owner of its tags, or else all teams of the caller.
+
+    The parts of an image for several platforms have no tags."""
     for tag in options.tags:
         teams = [image_owner(snapshot, teams, tag)]
     return teams
@@ -112,7 +116,9 @@ def limited_memory(snapshot: Snapshot, team: TeamSpec, wanted: int, option: str)
 
 
 def _limit_build(snapshot: Snapshot, teams: Sequence[TeamSpec], request: BuildInput) -> None:
-    """Of several teams, the first one's limits apply. The caller could choose any of them with a tag."""
+    """Checks a member's build, and writes the team's limits into the request.
+
+    Of several teams, the first one's limits apply. The caller could choose any of them with a tag."""
     options, sender = request.options, ids_of(snapshot, teams)
     teams = _building_teams(snapshot, teams, options)
     if options.network not in ("", *PREDEFINED_NETWORKS):

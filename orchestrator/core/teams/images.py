@@ -43,7 +43,7 @@ def image_owner(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -
 
 
 def foreign_image_name(snapshot: Snapshot, team: TeamSpec, reference: str) -> Iterator[Obstacle]:
-    """Nothing if the team may give an image this name. Raises InvalidArgument."""
+    """Yields an obstacle unless the team may give an image this name. Raises InvalidArgument."""
     if owns_image(snapshot, team, reference):
         return
     is_free = not any(owns_image(snapshot, other.spec, reference) for other in snapshot.teams)
@@ -136,7 +136,7 @@ def with_closed_digests(snapshot: Snapshot, rights: ImageRights, digests: Collec
 
 
 def ids_of(snapshot: Snapshot, teams: Sequence[TeamSpec]) -> str:
-    """Unlike names, ids never pass to a later team."""
+    """The ids of the teams, joined into one text. Unlike names, ids never pass to a later team."""
     return "+".join(sorted(each.id for team in teams for each in snapshot.teams.named(team.name)))
 
 
@@ -145,7 +145,9 @@ def default_registry(snapshot: Snapshot) -> str:
 
 
 def _own_names(team: TeamSpec, registry: str) -> Iterator[str]:
-    """As in `ImageRights.names`. A bare prefix is none, or a team `python` would supply the base image of all others."""
+    """The beginnings of the team's image names, as in `ImageRights.names`.
+
+    A bare prefix is none, or a team `python` would supply the base image of all others."""
     for prefix in prefixes_of(team):
         yield from (repository_of(f"{prefix}{each}x", registry).removesuffix("x") for each in SEPARATORS)
     yield from (f"{repository}/" for repository in team.repositories)
@@ -161,6 +163,8 @@ def _images_of_administrators(snapshot: Snapshot) -> Iterator[str]:
 
 
 def _names_by_digest(snapshot: Snapshot) -> Iterator[tuple[str, str]]:
-    """Only the swarm's own images count, because anybody can write any other digest into a spec."""
+    """Yields each digest of an image with each of its names.
+
+    Only the swarm's own images count, because anybody can write any other digest into a spec."""
     for image in catalog.table(snapshot):
         yield from product(catalog.digests_of(image), catalog.all_names(snapshot, image))

@@ -47,7 +47,7 @@ def refuse(team: TeamSpec, obstacles: Iterable[Obstacle]) -> None:
 
 
 def refusal(team: TeamSpec, obstacles: Sequence[Obstacle]) -> PermissionDenied:
-    """It names each problem once."""
+    """The error that lists the obstacles, and names each problem once."""
     distinct: dict[str, Obstacle] = {}
     for each in obstacles:
         distinct.setdefault(each.problem, each)

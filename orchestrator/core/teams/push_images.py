@@ -34,7 +34,7 @@ from orchestrator.core.teams.images import (
 
 
 def rights_to_run(snapshot: Snapshot, source: SourceSpec, digests: Collection[str]) -> ImageRights:
-    """They decide only about these `digests`."""
+    """The rights of a source to run images. They decide only about these `digests`."""
     closed = closed_names(snapshot) | dict.fromkeys(built_names(snapshot), False)
     return _rights(snapshot, source, closed, _run_now(snapshot, source.name), digests)
 

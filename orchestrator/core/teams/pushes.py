@@ -36,7 +36,9 @@ _OF_TASKS = {name: f"{{{{{name}}}}}" for name in PLACEHOLDERS}  # these placehol
 
 
 def foreign_uses(snapshot: Snapshot, stack: str, specs: Specs) -> list[str]:
-    """Names each, as in `the secret "bank_password"`. `specs` are all that the push has."""
+    """Names what a push uses and its stack may not use, as in `the secret "bank_password"`.
+
+    `specs` are all that the push has."""
     owner = _Owner(snapshot, stack, specs)
     return list(dict.fromkeys(_shown(use) for use in _uses(snapshot, specs) if not owner.may(use)))
 
@@ -105,7 +107,9 @@ class _Owner:
         return False
 
     def _may_route(self, route: Route) -> bool:
-        """Any path of a domain gets its cookies. A stack that shares a domain may not take further requests from others."""
+        """Whether the stack may have this route.
+
+        Any path of a domain gets its cookies. A stack that shares a domain may not take further requests from others."""
         snapshot, domain = self._snapshot, route.domain
         paths = self._paths_on(domain) or self._paths_on(WILDCARD + domain.partition(".")[2])
         matching = [path for path in paths if f"{route.path}/".startswith(f"{path}/")]

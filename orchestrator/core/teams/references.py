@@ -29,7 +29,9 @@ from orchestrator.core.teams.settings import forbidden_settings
 
 @dataclass
 class References:
-    """A spec may name only things of its own team, even if the caller is in others too."""
+    """Finds the things that a spec names and its team does not own.
+
+    A spec may name only things of its own team, even if the caller is in others too."""
 
     snapshot: Snapshot
     team: TeamSpec
@@ -89,7 +91,9 @@ class References:
             yield self._foreign_name("container", attachment.container)
 
     def _of_partner(self, name: str, checked: set[str]) -> Iterator[Obstacle]:
-        """A sidecar gets the networks of any task of its partner, also those that an administrator chose."""
+        """The obstacles in the networks of a sidecar's partner.
+
+        A sidecar gets the networks of any task of its partner, also those that an administrator chose."""
         if name in checked:
             return
         checked.add(name)
@@ -156,7 +160,9 @@ class References:
             )
 
     def _of_object(self, kind: Kind[Any], reference: kinds.Reference) -> Iterator[Obstacle]:
-        """Handlers also take a name or the beginning of an id for the id. A refusal repeats only what the caller wrote."""
+        """Yields an obstacle if the reference leads to an object that the team does not own.
+
+        Handlers also take a name or the beginning of an id for the id. A refusal repeats only what the caller wrote."""
         table, written = self.snapshot.table(kind), reference.id or reference.name
         found = [table[written]] if written in table else list(table.named(written))
         if reference.id and not found:

@@ -89,7 +89,9 @@ _FREE_ULIMITS = {"as", "core", "cpu", "data", "fsize", "nofile", "nproc", "rss",
 
 
 def _capabilities(container: types.ContainerSpec) -> Iterable[str]:
-    """Hardened services drop all capabilities, and add some of the default ones again."""
+    """The added capabilities that need an allowance.
+
+    Hardened services drop all capabilities, and add some of the default ones again."""
     added = set(map(capability_name, container.capabilities_add)) - (set(DEFAULT_CAPABILITIES) - {RAW_SOCKETS})
     return (name.removeprefix("CAP_") for name in added)
 
@@ -104,7 +106,7 @@ def _host_paths(mount: types.Mount) -> Iterable[str]:
 
 
 def _if(is_used: object) -> Iterable[str]:
-    """For an allowance without values."""
+    """The values of an allowance that has none: one empty value if the setting is used."""
     return [""] if is_used else []
 
 

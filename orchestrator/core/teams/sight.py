@@ -85,7 +85,9 @@ def seen_service_ids(snapshot: Snapshot, caller: Peer, ids: Sequence[str]) -> Se
 
 
 def hide_private(objects: Iterable[Cluster | Node], caller: Peer) -> None:
-    """Changes the parts of a response. Most fields name the volumes, containers or certificates of others."""
+    """Clears all but the public fields of the objects if the caller is a team member.
+
+    Most fields name the volumes, containers or certificates of others."""
     if not is_team_member(caller):
         return
     for obj in objects:

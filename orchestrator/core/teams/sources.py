@@ -109,7 +109,9 @@ def limited_build(snapshot: Snapshot, peer: Peer, data: bytes) -> bytes:
 
 
 def check_published(snapshot: Snapshot, peer: Peer, names: Iterable[str]) -> None:
-    """An image for several platforms gets its names only after its builds. Raises PermissionDenied, Unauthenticated."""
+    """Checks the names under which a source without a team publishes an image.
+
+    An image for several platforms gets its names only after its builds. Raises PermissionDenied, Unauthenticated."""
     if peer.followed_stack and not (source := deploying(snapshot, peer)).team_id:
         check_built_names(snapshot, source.spec, names)
 

@@ -60,7 +60,7 @@ def holder_of(tasks: Sequence[Task]) -> Task | None:
 
 
 def _has_used_volumes(task: Task) -> bool:
-    """A task may write, and be stopped before it is healthy."""
+    """Whether the task may have written to its volumes. A task may write, and be stopped before it is healthy."""
     return has_run(task) or bool({each.name for each in written_by(task)} - {each.name for each in task.inherited})
 
 

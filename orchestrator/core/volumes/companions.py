@@ -105,7 +105,7 @@ class _Facts:
 
     @cached_property
     def is_copied(self) -> bool:
-        """False for members, which stay apart."""
+        """Whether the service's volumes have copies. False for the members of a group, which stay apart."""
         return self.has_copies and not group_of(self.snapshot, self.service.spec)
 
     @cached_property

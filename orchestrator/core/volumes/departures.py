@@ -54,7 +54,9 @@ class Departure:
 
 
 def departures(snapshot: Snapshot, node: Node) -> list[Departure]:
-    """Sorted by name. It includes the directories of the host that bind slots."""
+    """What a drain does with each volume of the node, sorted by name.
+
+    It includes the directories of the host that bind slots."""
     users, found = Users(snapshot), []
     for group, causes in drained_groups(snapshot, users, node):
         obstacle = MOVES if any(causes) else _why_no_target(Targets(snapshot, users, group))
@@ -96,7 +98,7 @@ def move_of(snapshot: Snapshot, name: str, node: Node) -> Volume | None:
 
 
 def _names(snapshot: Snapshot, users: Users, node: Node) -> list[str]:
-    """The node's report may be late, or cut to size. So these include the volumes of its tasks."""
+    """The names of the node's volumes. Its report may be late or cut to size, so these include the volumes of its tasks."""
     names = {used.name for used in node.description.used_volumes}
     names.update(volume.spec.name for volume in snapshot.volumes.with_primary(node.id))
     for owner in {(task.service_id, task.slot) for task in snapshot.tasks.on_node(node.id)}:

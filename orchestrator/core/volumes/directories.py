@@ -27,7 +27,7 @@ class Directory(NamedTuple):
     data: SlotData
 
     def __str__(self) -> str:
-        """As `volume promote` takes it."""
+        """`SERVICE:PATH`, as `volume promote` takes it."""
         return f"{self.service.spec.name}:{self.data.name}"
 
 

@@ -72,7 +72,9 @@ def _tell_nodes(snapshot: Snapshot, removed: Mapping[str, list[str]], mounted: C
 def _remembered(
     node: Node, volumes: Mapping[str, AnonymousOwner], added: Collection[str], taken_over: set[str]
 ) -> list[str]:
-    """`taken_over`: the ids of the services of which another one mounts a volume. They stay only for their other volumes."""
+    """The ids of the removed services that the node's record keeps.
+
+    `taken_over`: the ids of the services of which another one mounts a volume. They stay only for their other volumes."""
     reported = {owner.service_id for owner in volumes.values()}
     ids = [id_ for id_ in dict.fromkeys((*node.removed_services, *added)) if id_ in reported or id_ not in taken_over]
     forgotten = set([id_ for id_ in ids if id_ not in reported and id_ not in added][:-MAX_UNREPORTED])

@@ -79,7 +79,9 @@ def replacements_between(
 def _replaced_with_anonymous(
     snapshot: Snapshot, current: Sequence[ServiceSpec], wanted: Sequence[ServiceSpec]
 ) -> Iterator[ReplacedMount]:
-    """No spec names an anonymous volume with data. Its service loses it to a named volume at its path, or to a new name."""
+    """The mounts that the `wanted` specs replace, including anonymous volumes with data.
+
+    No spec names an anonymous volume with data. Its service loses it to a named volume at its path, or to a new name."""
     yield from replaced_mounts(current, wanted)
     for service in (each for spec in current for each in snapshot.services.named(spec.name)):
         written = {each.volume.target: each.name for each in anonymous.of_service(snapshot, service)}
@@ -151,7 +153,9 @@ def had_files(snapshot: Snapshot, replacement: Replacement, empty: Collection[st
 
 
 def _starts_empty(snapshot: Snapshot, replacement: Replacement, empty: Collection[str]) -> bool:
-    """Options name storage that exists, such as an NFS export. A plugin makes new storage for a new name."""
+    """Whether the new volume of a replacement will be empty.
+
+    Options name storage that exists, such as an NFS export. A plugin makes new storage for a new name."""
     storage = _storage(snapshot, replacement.mounts.new)
     if not is_directory(storage):
         is_new = volume_of(replacement.new) != volume_of(replacement.old)

@@ -52,7 +52,7 @@ class LossClock(NamedTuple):
 
 
 def leave_unfit(snapshot: Snapshot, volume: Volume, node: Node, clock: LossClock) -> float | None:
-    """Like `replace_lost`, for a node that is out of service but may still send the rest."""
+    """Replaces a primary node that is out of service, but may still send its last writes. See `replace_lost`."""
     copy, primary = successor_copy(snapshot, volume), volume.home
     if copy is None:  # so the lease continues, and the tasks serve as well as they can
         return None

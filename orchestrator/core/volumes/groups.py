@@ -161,7 +161,9 @@ def is_superseded(snapshot: Snapshot, name: str, node: Node) -> bool:
 
 
 def _was_given_up(snapshot: Snapshot, name: str, node: Node) -> bool:
-    """No node reports a volume that was promoted as empty before a task has used it. So only the managers know that."""
+    """Whether the volume has continued on another node, from contents that supersede this node's.
+
+    Only the managers know that: no node reports a volume that was promoted as empty before a task has used it."""
     volume = snapshot.volumes.by_name(name)
     if volume is None or volume.home.node_id in ("", node.id):
         return False

@@ -40,7 +40,7 @@ class NodeData:
 
     @property
     def must_leave(self) -> bool:
-        """False for what a drain is meant to leave, such as a snapshot."""
+        """Whether a drain must take this data off the node. False for what is meant to stay, such as a snapshot."""
         return self.cause not in MEANT_TO_STAY
 
     @property
@@ -49,12 +49,12 @@ class NodeData:
 
     @property
     def is_superseded(self) -> bool:
-        """The volume has continued from other contents, which may lack writes of these."""
+        """Whether the volume has continued from other contents, which may lack writes of these."""
         return self.cause == control.STAY_CAUSE_SUPERSEDED
 
     @property
     def is_anonymous(self) -> bool:
-        """The slot of an anonymous volume does not wait for a removed node."""
+        """Whether this is an anonymous volume, whose slot does not wait for a removed node."""
         return owner_of_anonymous(self.name) is not None
 
     @property
@@ -67,7 +67,9 @@ class NodeData:
 
 
 def data_of_node(snapshot: Snapshot, node: Node) -> list[NodeData]:
-    """Sorted by name. It leaves out caches, empty volumes, and contents that another node has in full."""
+    """The data that only this node has, sorted by name.
+
+    It leaves out caches, empty volumes, and contents that another node has in full."""
     found = {each.name: each for each in (*_own(snapshot, node), *_remnants(snapshot, node))}
     return [found[name] for name in sorted(found)]
 

@@ -64,7 +64,9 @@ def check_dispensable(snapshot: Snapshot, node: types.Node, name: str) -> None:
 
 
 def _keeps_slot(snapshot: Snapshot, service: types.Service, volume: types.Volume, node: types.Node) -> bool:
-    """False if the node only has the data of a replica that the service no longer has."""
+    """Whether a slot of the service needs the node's volume.
+
+    False if the node only has the data of a replica that the service no longer has."""
     spec, last = service.spec, [tasks[-1] for _, tasks in snapshot.tasks.slots(service.id)]
     kept = list(filter(is_wanted, last)) or last
     using = [task for task in kept if volume.spec.name in volume_names(spec.task, spec.name, task.slot)]

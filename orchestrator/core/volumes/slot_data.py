@@ -107,7 +107,9 @@ def _rejoined(snapshot: Snapshot, entry: SlotData) -> SlotData:
 
 
 def _is_host_of(node: Node, entry: SlotData) -> bool:
-    """A new host may have the old one's name. So it must report the volume; the agent itself checks a directory."""
+    """Whether the node is the host that has the slot's data.
+
+    A new host may have the old one's name. So it must report the volume; the agent itself checks a directory."""
     if node.description.hostname != entry.hostname:
         return False
     used = node.description.used_volumes

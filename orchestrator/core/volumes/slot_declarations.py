@@ -18,7 +18,9 @@ from orchestrator.core.store.states import is_wanted
 
 
 def declare_slot_volumes(snapshot: Snapshot, service: Service) -> Iterator[Change]:
-    """The new declarations have the settings of the first slot. They include the slots that autoscaling may add."""
+    """Declares the missing volumes of a service that has one for each slot.
+
+    The new declarations have the settings of the first slot. They include the slots that autoscaling may add."""
     spec, volumes = service.spec, snapshot.table(kinds.VOLUME)
     for template in sorted({source_of(spec, mount) for mount in volume_mounts(spec.task) if "{{" in mount.source}):
         first = volumes.by_name(in_slot(template, spec.name, 1))

@@ -59,7 +59,7 @@ class _Data:
 
     @cached_property
     def nodes(self) -> Mapping[str, str]:
-        """By the name of the volume."""
+        """The id of the node of each of the task's volumes, or RELEASED, by the volume's name."""
         return {each.name: each.node_id or RELEASED for each in volumes_of(self.snapshot, self.task, self.spec)}
 
     @cached_property

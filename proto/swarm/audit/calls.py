@@ -89,7 +89,7 @@ _current: ContextVar[AuditedCall] = ContextVar("audited_call")
 
 
 def current_call() -> AuditedCall:
-    """Outside a call, this one has no actor."""
+    """The call that is being served. Outside a call, it returns one without an actor."""
     return _current.get(None) or AuditedCall()
 
 
@@ -123,6 +123,8 @@ def record_renewal(node: Peer, name: str) -> None:
 
 
 def note_name(reference: str, name: str) -> None:
-    """The record of the current call gets `name` instead of `reference`. An id says nothing once its container is gone."""
+    """Makes the record of the current call show `name` instead of `reference`.
+
+    An id says nothing once its container is gone."""
     if (call := current_call()).actor is not None:
         call.names[reference] = name

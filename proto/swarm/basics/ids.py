@@ -19,7 +19,7 @@ IdSource = Callable[[], str]
 
 
 def format_id(number: int) -> str:
-    """128 bits as 25 characters; 36**25 > 2**128."""
+    """Writes 128 bits as 25 characters; 36**25 > 2**128."""
     pairs = []
     for _ in range(ID_LENGTH // 2):
         number, pair = divmod(number, len(_PAIRS))
@@ -33,7 +33,9 @@ def is_id(text: str) -> bool:
 
 
 def container_id(identity: str) -> str:
-    """64 hexadecimal digits, as Docker's clients expect them of every container. `identity` may be the id of a task."""
+    """A container's id as 64 hexadecimal digits, which Docker's clients expect of every container.
+
+    `identity` may be the id of a task."""
     return f"{int(identity, 36):032x}" * 2 if is_id(identity) else identity
 
 

@@ -27,7 +27,7 @@ def unpacked(carrier: Any) -> Message | None:
 
 
 def parsed_request(method: str, request: Message | bytes | None) -> Message | None:
-    """Managers forward and relay requests as bytes. None if these are damaged."""
+    """The request of a method as a message, or None if it is damaged. Managers forward and relay requests as bytes."""
     if not isinstance(request, bytes):
         return request
     import swarm.v1.container_calls_pb2  # noqa: F401 – managers relay these calls without their stubs

@@ -95,7 +95,7 @@ class PatternList:
         return self._positive[max(matches)] if matches else False
 
     def may_differ_below(self, directory: str) -> bool:
-        """False if `covers` says the same for everything in the directory as for the directory itself."""
+        """Whether `covers` may say something else for an entry in the directory than for the directory itself."""
         last, covered = max(self._matching(directory) or [-1]), self.covers(directory)
         return any(number > last and self._positive[number] != covered for number in self._reaching(directory) or ())
 
@@ -207,7 +207,7 @@ def lstat(path: str) -> os.stat_result | None:
 
 
 def is_directory(path: str) -> bool:
-    """False for a link to a directory."""
+    """Whether the path is a directory, and not a link to one."""
     status = lstat(path)
     return status is not None and stat.S_ISDIR(status.st_mode)
 

@@ -63,7 +63,9 @@ async def stopped(task: asyncio.Task[Any]) -> None:
 
 
 def wake_on_signals() -> None:
-    """For commands that wait long. `asyncio.run` misses a Ctrl-C that another thread gets, or that comes just before the loop
-    sleeps, until something wakes the loop. All signals wake a loop that has any handler; SIGURG is ignored anyway."""
+    """Makes every signal wake the event loop, for commands that wait long.
+
+    `asyncio.run` misses a Ctrl-C that another thread gets, or that comes just before the loop sleeps, until something wakes
+    the loop. All signals wake a loop that has any handler; SIGURG is ignored anyway."""
     with suppress(RuntimeError):  # only the main thread handles signals
         asyncio.get_running_loop().add_signal_handler(signal.SIGURG, lambda: None)

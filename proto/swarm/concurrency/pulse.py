@@ -10,7 +10,9 @@ from collections.abc import Callable
 
 
 class Pulse:
-    """Code that changes the state calls `beat`. Waiting code then checks its condition again."""
+    """Tells waiting code that some state has changed.
+
+    Code that changes the state calls `beat`. Waiting code then checks its condition again."""
 
     def __init__(self) -> None:
         self._beat = asyncio.Event()

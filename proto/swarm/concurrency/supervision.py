@@ -76,7 +76,7 @@ class Supervisor:
             self._forget(name)
 
     def problems(self) -> list[HostProblem]:
-        """At most one problem, which names the loop that failed first."""
+        """Reports the failed loops as at most one problem, which names the loop that failed first."""
         failed = [(name, failures) for name, failures in self._failures.items() if failures.reason]
         if not failed:
             return []

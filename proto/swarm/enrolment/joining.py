@@ -168,7 +168,9 @@ def _likely_reason(target: str) -> str:
 
 
 def _unless_sent(error: SwarmError) -> SwarmError:
-    """After a timeout the manager may still have served the call. The request id makes a retry safe."""
+    """Turns a timeout into OutcomeUnknown.
+
+    After a timeout the manager may still have served the call. The request id makes a retry safe."""
     return OutcomeUnknown(str(error)) if error.status == "DEADLINE_EXCEEDED" else error
 
 

@@ -52,7 +52,7 @@ async def redate(address: str, files: CertificateStore) -> None:
 
 
 def _request(old: TlsMaterial, secret: str) -> tuple[RejoinRequest, bytes]:
-    """Also returns the new key."""
+    """A rejoin request that is signed with the old key, and the new key."""
     old_key, keys = serialization.load_pem_private_key(old.key, None), new_key_and_request(old.peer.name)
     assert isinstance(old_key, ec.EllipticCurvePrivateKey)  # as `new_key_and_request` made it
     request = RejoinRequest(

@@ -31,7 +31,9 @@ def write_archive(path: str, name: str, stream: IO[bytes]) -> None:
     """Writes an archive of a file, or of a directory with its content, under the name `name`. Raises OSError."""
 
     def absolute(member: tarfile.TarInfo) -> tarfile.TarInfo:
-        """tarfile removes the leading slash, but Docker's clients expect it in an archive of `/`."""
+        """Gives the member its leading slash back.
+
+        tarfile removes it, but Docker's clients expect it in an archive of `/`."""
         _rename(member, "/{}".format)
         return member
 

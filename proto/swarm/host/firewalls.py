@@ -162,7 +162,7 @@ class BaseChain:
         return "return", 0
 
     def decides(self, rule: Rule, depth: int = _MAX_DEPTH) -> bool:
-        """False for a jump to chains that are empty or only log."""
+        """Whether the rule can decide about a packet. A jump to chains that are empty or only log cannot."""
         if rule.verdict != "jump" or not depth:
             return True
         return any(
@@ -214,7 +214,7 @@ def _rules(body: str) -> Iterator[Rule]:
 
 
 def _matches(conditions: str, packet: Packet) -> bool | None:
-    """None if that depends on something unknown."""
+    """Whether the packet meets a rule's conditions, or None if that depends on something unknown."""
     if conditions == IS_MARKED:
         return packet.marked
     if " . " in conditions:  # a concatenation

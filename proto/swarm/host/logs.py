@@ -141,7 +141,9 @@ def set_up(level: str = "INFO", file: Path | None = None, *, name: str = "") -> 
 
 
 def _is_no_late_response(record: logging.LogRecord) -> bool:
-    """gRPC logs a traceback if a response is sent just as its call ends, for example at the deadline. That is no fault."""
+    """A log filter that drops gRPC's errors about late responses.
+
+    gRPC logs a traceback if a response is sent just as its call ends, for example at the deadline. That is no fault."""
     return not record.exc_info or type(record.exc_info[1]).__name__ != "ExecuteBatchError"
 
 

@@ -15,7 +15,7 @@ FIRST = 1000
 
 
 def own_score() -> int:
-    """ORDINARY on a system without scores."""
+    """This process's OOM score adjustment, or ORDINARY on a system without scores."""
     try:
         return int(Path("/proc/self/oom_score_adj").read_text())
     except OSError:
@@ -23,7 +23,9 @@ def own_score() -> int:
 
 
 def set_score(pid: int, score: int) -> None:
-    """Does nothing if the process has exited, or if the host forbids it: lowering a score needs CAP_SYS_RESOURCE."""
+    """Sets the OOM score adjustment of a process.
+
+    Does nothing if the process has exited, or if the host forbids it: lowering a score needs CAP_SYS_RESOURCE."""
     with suppress(OSError):
         Path(f"/proc/{pid}/oom_score_adj").write_text(str(score))
 

@@ -260,7 +260,7 @@ def _errors(done: Completed) -> str:
 
 
 def _as_text(line: str) -> str:
-    """With --json, new versions also write their errors as JSON."""
+    """The message in a line of restic's errors. With --json, new versions also write their errors as JSON."""
     try:
         report = json.loads(line)
         return str(report["message"] if "message" in report else report["error"]["message"])

@@ -182,7 +182,7 @@ class Unpacker:
         return UnsafeArchive(f"{name!r} leads through a link out of {self._target}; nothing is written there")
 
     def _owner_of(self, member: Any) -> Owner:
-        """-1 leaves the owner as it is."""
+        """The uid and gid to give to a member; -1 leaves the owner as it is."""
         uid, gid = self._owner or (member.uid, member.gid)
         return (-1 if uid is None else uid), (-1 if gid is None else gid)
 
@@ -259,7 +259,7 @@ def _opened_file(parent: int, name: str) -> int:
 
 
 def _copy(content: IO[bytes], file: IO[bytes]) -> None:
-    """Leaves holes where the content is zeros, so that sparse files stay small."""
+    """Copies the content, and leaves holes where it is zeros, so that sparse files stay small."""
     while piece := content.read(READ_BYTES):
         if piece == _HOLE:
             file.seek(READ_BYTES, os.SEEK_CUR)

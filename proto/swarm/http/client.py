@@ -242,7 +242,7 @@ class _Network(httpcore.AnyIOBackend):
 
 
 def _alternating(addresses: Sequence[str]) -> list[str]:
-    """IPv6 and IPv4 in turn, beginning with the first address."""
+    """Orders the addresses so that IPv6 and IPv4 alternate, beginning with the first address."""
     preferred = [each for each in addresses if (":" in each) == (":" in addresses[0])]
     return list(filter(None, chain(*zip_longest(preferred, (each for each in addresses if each not in preferred)))))
 

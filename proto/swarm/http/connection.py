@@ -121,7 +121,7 @@ class Connection:
         return int(uid)
 
     async def _body(self) -> AsyncIterator[bytes]:
-        """Raises ConnectionError if the client stops in the middle."""
+        """Yields the request's body in parts. Raises ConnectionError if the client stops in the middle."""
         if self._wire.they_are_waiting_for_100_continue:
             interim = h11.InformationalResponse(status_code=100, headers=[], reason=b"Continue")
             self._writer.write(self._wire.send(interim) or b"")

@@ -41,7 +41,7 @@ class HttpServer:
         self._tasks: dict[asyncio.Task[None] | None, Connection] = {}
 
     async def start(self, host: str, port: int) -> None:
-        """Port 0 picks a free one. Raises OSError if the address is taken."""
+        """Begins to listen. Port 0 picks a free one. Raises OSError if the address is taken."""
         self._server = await asyncio.start_server(self.serve, host, port, limit=PIECE)
 
     async def start_unix(self, path: Path) -> None:

@@ -72,14 +72,14 @@ def _hide_in_options(options: Any) -> Any:
 
 
 def _hide_in_volume(spec: Any) -> None:
-    """Any option of a plugin may be a password."""
+    """Hides the passwords in a volume's options. Any option of a plugin may be a password."""
     _hide_in_options(spec.options)
     if spec.driver not in ("", "local"):
         spec.options.update(dict.fromkeys(spec.options, HIDDEN_PASSWORD))
 
 
 def _hide_in_object(fields: dict[str, Any]) -> Any:
-    """The same for Docker's `DriverConfig`, whose keys may have any case."""
+    """Hides the passwords in a JSON object such as Docker's `DriverConfig`, whose keys may have any case."""
     if any(key.lower() == "name" and value not in (None, "", "local") for key, value in fields.items()):
         for key, value in fields.items():
             if key.lower() == "options" and isinstance(value, dict):

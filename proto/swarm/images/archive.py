@@ -18,12 +18,12 @@ def file(path: str, content: bytes) -> bytes:
 
 
 def header(path: str, size: int) -> bytes:
-    """Comes before the content of a file."""
+    """The tar header that comes before the content of a file."""
     entry = tarfile.TarInfo(path)
     entry.size = size
     return entry.tobuf()
 
 
 def padding(size: int) -> bytes:
-    """Comes after the content of a file."""
+    """The zeros that fill the last tar block of a file."""
     return bytes(-size % tarfile.BLOCKSIZE)

@@ -62,7 +62,7 @@ def check_digest(rights: ImageRights, digest: str) -> None:
 
 
 def how_to_allow(rights: ImageRights, repository: str) -> str:
-    """The end of a refusal."""
+    """The end of a refusal: the command with which an administrator can allow the repository."""
     entry = f"{Allowance.IMAGE}={repository}"
     if rights.source:
         return f"{ADMINISTRATOR_CAN}swarmctl source update {rights.source} --allow {entry}"

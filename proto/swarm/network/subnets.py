@@ -19,7 +19,9 @@ SITE_PREFIX_LENGTH = 16
 
 
 def is_public(ip: IPv4Address | IPv6Address) -> bool:
-    """Unlike for `is_global`, the IPv4 ranges for documentation and tests are public: they stand in for the internet."""
+    """Whether the address is on the internet.
+
+    Unlike for `is_global`, the IPv4 ranges for documentation and tests are public: they stand in for the internet."""
     if ip.version == 6:
         return ip.is_global
     is_special = ip.is_unspecified or ip.is_loopback or ip.is_link_local or ip.is_multicast or ip.is_reserved

@@ -84,13 +84,15 @@ def _check_values(request: Message) -> Iterator[None]:  # noqa: C901
 
 
 def _check(name: str, size: int, most: int, unit: str) -> None:
-    """The error does not name the bound, because the field's own limit may be lower."""
+    """Raises InvalidArgument if `size` exceeds `most`.
+
+    The error does not name the bound, because the field's own limit may be lower."""
     if size > most:
         raise InvalidArgument(f"{name}: it has {size} {unit}, which is far too many; give fewer")
 
 
 def _values(field: Any, value: Any) -> Iterable[object]:
-    """Those that may have a list or a text, with the keys of a map."""
+    """The values of a field that may hold a list or a text, with the keys of a map."""
     if not _is_unbounded(field):
         return ()  # the files of a build context are many
     if field.message_type is not None and field.message_type.GetOptions().map_entry:

@@ -85,7 +85,7 @@ def _options(patient: bool) -> dict[str, int | str]:
 
 
 def _target(address: str) -> str:
-    """gRPC would start its DNS resolver even for an IP address."""
+    """gRPC's target for an address. Without a scheme, gRPC would start its DNS resolver even for an IP address."""
     if re.fullmatch(r"\[[0-9a-f:]+\]:[0-9]+", address):
         return f"ipv6:{address}"
     return f"ipv4:{address}" if re.fullmatch(r"[0-9.]+:[0-9]+", address) else address

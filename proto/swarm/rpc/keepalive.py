@@ -47,7 +47,7 @@ def wait_for_caller(address: str, port: int) -> None:
 
 
 def _tcp_sockets() -> Iterator[socket.socket]:
-    """Those of this process. Each is valid until the next one is taken."""
+    """Yields the TCP sockets of this process. Each is valid until the next one is taken."""
     with contextlib.suppress(OSError):  # no descriptor is left
         for entry in list(Path("/proc/self/fd").iterdir()):
             with contextlib.suppress(OSError):  # another thread may close the file meanwhile

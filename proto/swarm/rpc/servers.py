@@ -424,7 +424,9 @@ class _Interceptor(grpc.aio.ServerInterceptor):
         return serve
 
     def _writing(self, method: str, handler: Any) -> Any:
-        """For a handler that calls `context.write` itself. It needs no second task and no timer, so thousands can run.
+        """Wraps a stream handler that calls `context.write` itself.
+
+        It needs no second task and no timer, so thousands can run.
 
         It gets a third argument, which it must call for each message: that raises if the caller has lost its access."""
 

@@ -18,7 +18,7 @@ MAX_KEPT = 5  # volumes with differing files that a node keeps for one volume
 
 
 def is_overdue(comparison: CopyComparison, now: float) -> bool:
-    """False until the first comparison begins. `now` is the wall-clock time."""
+    """Whether the last comparison is too long ago. False until the first one begins. `now` is the wall-clock time."""
     since = seconds_of(comparison.finished_at) or seconds_of(comparison.began_at)
     return 0 < since < now - OVERDUE
 

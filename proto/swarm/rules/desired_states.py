@@ -10,7 +10,9 @@ _STATES = types.TaskState.DESCRIPTOR.values_by_name
 
 
 def desired_state(task: types.Task) -> str:
-    """Here the last task of a slot stays desired after its end. In Docker only the completed task of a job does."""
+    """Docker's word for the task's desired state.
+
+    Here the last task of a slot stays desired after its end. In Docker only the completed task of a job does."""
     if task.status.state <= types.TASK_STATE_RUNNING or task.desired_state > types.TASK_STATE_RUNNING:
         return enum_word(types.TaskState.DESCRIPTOR, task.desired_state) or "new"
     return "complete" if task.run and task.status.state == types.TASK_STATE_COMPLETE else "shutdown"

@@ -69,7 +69,7 @@ class LineWriter:
     _positions: dict[LineSource, int] = field(default_factory=dict, init=False)  # of the sources that the caller has
 
     def records(self, lines: Sequence[Line]) -> Iterator[control.LogRecord]:
-        """A notice is a message of its own."""
+        """Packs the lines into messages of the form that the request asks for. A notice is a message of its own."""
         for is_notice, group in groupby(lines, lambda line: bool(line[1].notice)):
             if is_notice or not (self.request.in_columns or self.request.in_runs):
                 yield from map(_single, group)

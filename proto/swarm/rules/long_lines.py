@@ -51,7 +51,7 @@ def stream_of(line: Line) -> tuple[str, int]:
 
 
 def joined(pieces: Sequence[Line]) -> Line:
-    """It has the time of its last piece."""
+    """Joins the pieces into one line, which has the time of its last piece."""
     return pieces[0] if len(pieces) == 1 else pieces[-1]._replace(text=b"".join(piece.text for piece in pieces))
 
 
@@ -71,7 +71,7 @@ def whole_lines(lines: Iterable[Line]) -> Iterator[Line]:
 
 
 def _split_last_character(line: Line) -> tuple[Line, Line]:
-    """The second part has the first bytes of an incomplete character, or nothing."""
+    """Splits off the first bytes of an incomplete last character. The second part is empty if there is none."""
     decoder = codecs.getincrementaldecoder("utf-8")("ignore")
     decoder.decode(line.text[-3:])
     rest, _ = decoder.getstate()

@@ -70,7 +70,7 @@ def is_cut(description: NodeDescription) -> bool:
 
 
 def lasting_bytes(description: NodeDescription) -> int:
-    """Its size without the entries that may follow later."""
+    """The size of a description without its images, which may follow later."""
     return description.ByteSize() - sum(each.ByteSize() for each in description.images)
 
 

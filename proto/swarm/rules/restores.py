@@ -17,7 +17,7 @@ def isolating_from(node_number: int) -> str:
 
 
 def first_isolated_node(cluster: Cluster | None) -> int | None:
-    """Its number. None if the swarm is not isolated."""
+    """The number of the first node of an isolated swarm. None if the swarm is not isolated."""
     if cluster is None or RESTORED_LABEL not in cluster.spec.labels:
         return None
     found = re.fullmatch(r"isolated-from-node-([0-9]+)", cluster.spec.labels[RESTORED_LABEL])

@@ -18,7 +18,9 @@ _FAULTS = {
 
 
 def cause_of(status: types.TaskStatus) -> types.TaskCause.ValueType:
-    """UNSPECIFIED if none applies, or if a node has reported a cause that is for managers to write; never NONE."""
+    """The cause of a task's status.
+
+    UNSPECIFIED if none applies, or if a node has reported a cause that is for managers to write; never NONE."""
     state = status.state
     if status.cause == types.TASK_CAUSE_NONE or state == types.TASK_STATE_ORPHANED:
         return types.TASK_CAUSE_UNSPECIFIED  # an orphan has the cause that its node reported last

@@ -23,7 +23,9 @@ def as_container(
     image_id: str = "",
     image_config: bytes = b"",
 ) -> containers.LocalContainer:
-    """`spec` is that of the task's revision, and `networks` are by id. `image_config` is JSON."""
+    """Describes a task as a container.
+
+    `spec` is that of the task's revision, and `networks` are by id. `image_config` is JSON."""
     status, box = task.status, spec.task.container
     container = containers.LocalContainer(
         id=task.id,

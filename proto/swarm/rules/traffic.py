@@ -69,7 +69,9 @@ def percentile(responses: Responses, share: float) -> float | None:
 
 
 def roughly(quantile: float) -> float:
-    """With one digit. A bucket may end at more than twice its start, and nothing says where in it the values lie."""
+    """Rounds a quantile to one significant digit.
+
+    A bucket may end at more than twice its start, and nothing says where in it the values lie."""
     return float(f"{quantile:.1g}")
 
 

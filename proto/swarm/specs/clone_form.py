@@ -19,7 +19,7 @@ def check_clone_form(spec: ServiceSpec) -> None:
 
 
 def take_clone_form(spec: ServiceSpec) -> None:
-    """Changes the spec. It never gains replicas, and declares no form afterwards."""
+    """Applies the spec's settings for clones to the spec itself. It never gains replicas, and declares no form afterwards."""
     form = spec.clone
     if form.HasField("replicas") and mode_name(spec) == "replicated":
         spec.mode.replicated.replicas = min(form.replicas, spec.mode.replicated.replicas)

@@ -9,5 +9,5 @@ SEPARATOR = "; "
 
 
 def gaps_of(spec: ServiceSpec) -> list[str]:
-    """Each is named by its key in the files."""
+    """The protections that the service runs without, each named by its key in the files."""
     return list(filter(None, spec.labels.get(GAPS_LABEL, "").split(SEPARATOR)))

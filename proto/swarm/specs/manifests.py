@@ -9,7 +9,7 @@ from swarm.v1.types_pb2 import ServiceSpec, TaskSpec
 
 
 def is_of_manifest(spec: ServiceSpec) -> bool:
-    """False for those that were deployed below feature level 7."""
+    """Whether the service comes from a Kubernetes manifest. False for those that were deployed below feature level 7."""
     return spec.task.container.HasField("service_variables")
 
 
@@ -19,7 +19,9 @@ def phases_of(spec: ServiceSpec) -> list[str]:
 
 
 def is_hook(spec: ServiceSpec) -> bool:
-    """Other workloads can have phases too, but Helm waits only for jobs."""
+    """Whether the service is a job that runs as a Helm hook.
+
+    Other workloads can have phases too, but Helm waits only for jobs."""
     return HOOK_LABEL in spec.labels and is_job(spec) and not spec.schedule.cron
 
 

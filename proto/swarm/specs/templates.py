@@ -126,13 +126,15 @@ def _field(value: Any, name: str) -> object:
 
 
 def _join(separator: str, *texts: str) -> Iterator[str]:
-    """In Docker's services the separator comes first, unlike in `--format`."""
+    """The template function `join`. In Docker's services the separator comes first, unlike in `--format`."""
     for number, text in enumerate(texts):
         yield (separator if number else "") + text
 
 
 def _evaluated(text: str, values: Values, budget: Budget, subject: str, functions: Functions | None = None) -> str:
-    """Raises InvalidArgument, which names the `subject`. Only the writer of a template sees its text in the error."""
+    """Renders a template, or raises InvalidArgument, which names the `subject`.
+
+    Only the writer of a template sees its text in the error."""
     if "{{" not in text:
         return text
     try:

@@ -57,7 +57,7 @@ def _is_placed(task: Task) -> bool:
 
 
 def _adopt(task: Task, partner: Task) -> Decision:
-    """A loose sidecar may have joined any slot, so it takes the number of that one."""
+    """Gives a loose sidecar its partner. It may have joined any slot, so it takes the number of the partner's slot."""
     adopted = copy_of(task)
     adopted.partner_id, adopted.slot, adopted.canary = partner.id, partner.slot, partner.canary
     return Decision((Update(adopted),))

@@ -51,7 +51,7 @@ def _has_changed_since(state: ServiceState, sidecar: Service) -> bool:
 
 
 def failed_in_pod(state: ServiceState, service: Service, slot: Slot) -> Task | None:
-    """Like `failed_task`, but a sidecar of a new task counts too. `service` has the status of the update."""
+    """A failed new task of the slot, or a failed sidecar of one. `service` has the status of the update."""
     if not state.sidecars:
         return failed_task(service, slot.tasks, state.now)
     tasks = [task for task in slot.tasks if not state.old_sidecars(task)]
@@ -70,7 +70,7 @@ def failed_in_pod(state: ServiceState, service: Service, slot: Slot) -> Task | N
 
 
 def after_pod_failure(state: ServiceView, main: Service, reason: str, *, has_old_spec: bool) -> list[Service]:
-    """Like `after_failure`, for all services that the update changes. If one cannot roll back, none does."""
+    """Applies `after_failure` to all services of a pod that the update changes. If one cannot roll back, none does."""
     snapshot, now, ids = state.snapshot, state.now, state.new_id
     sidecars = [each for each in state.sidecars if each.update_status.state in IN_PROGRESS and not each.waiting]
     if not sidecars:

@@ -95,7 +95,9 @@ def _is_allowed(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
 
 
 def _take_labels(volume: Volume, node: Node) -> None:
-    """Only its node knows the labels of an idle volume. They must not get lost on the way."""
+    """Copies the labels that the node reports into a declaration without labels.
+
+    Only its node knows the labels of an idle volume, and they must not get lost in a move."""
     if not volume.spec.labels and (labels := report_of(node, volume).labels):
         labelled = VolumeSpec(labels=labels)
         labelled.MergeFrom(volume.spec)

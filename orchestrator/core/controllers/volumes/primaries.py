@@ -135,7 +135,9 @@ def _has_no_plans(volume: Volume) -> bool:
 
 
 def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float) -> float | None:
-    """Changes `volume.home` if that is due. Returns when to decide again, as wall-clock time.
+    """Decides which node is the volume's primary, and changes `volume.home` accordingly.
+
+    Returns when to decide again, as wall-clock time.
 
     `waited`: the seconds for which the volume has certainly been leaving its primary."""
     primary = volume.home
@@ -168,7 +170,9 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
 
 
 def _pause_move(snapshot: Snapshot, volume: Volume, node: Node | None, clock: LossClock) -> float | None:
-    """Like `replace_lost`. But a move outlasts a short silence of the old primary, unless a copy takes over meanwhile."""
+    """Replaces a lost primary node, as `replace_lost` does.
+
+    But a move outlasts a short silence of the old primary, unless a copy takes over meanwhile."""
     primary, source, target = volume.home, volume.home.node_id, volume.home.next_node_id
     ends = gap_ends(node, clock.now) if target and not primary.promoted_node_id else None
     wake_at = replace_lost(snapshot, volume, node, clock)

@@ -85,7 +85,9 @@ class AcknowledgementTable:
             self._hold(node_id)
 
     def tick(self, alive: Iterable[str] = ()) -> None:
-        """Call it once in each TICK. `alive` are silent nodes that are known to be only slow."""
+        """Counts another tick of waiting for each node with pending acknowledgements.
+
+        Call it once in each TICK. `alive` are silent nodes that are known to be only slow."""
         for node_id in list(self._pending):
             self._release(node_id)
             self._nodes[node_id].silent += 1

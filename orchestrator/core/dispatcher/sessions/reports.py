@@ -53,7 +53,9 @@ def check_description(description: types.NodeDescription) -> None:
 
 
 def _drop_invalid_volumes(description: types.NodeDescription) -> None:
-    """A drain or a pattern sends a reported name to other nodes, which make a path of it."""
+    """Removes the reported volumes whose names are invalid.
+
+    A drain or a pattern sends a reported name to other nodes, which make a path of it."""
     for reports in (description.used_volumes, description.volumes, description.contents):
         for position in reversed(range(len(reports))):
             if not may_be_volume_name(reports[position].name):

@@ -41,13 +41,13 @@ class Uplink(Protocol):
         """The node asks for the leases of its volumes and singletons."""
 
     def programmed(self, node_id: str, index: int) -> None:
-        """The node has applied every change up to `index`."""
+        """Reports that the node has applied every change up to `index`."""
 
     def mirrors_changed(self, diff: MirrorDiff | None) -> None:
         """The mirrors changed. `diff` is None if they were rebuilt."""
 
     def statuses_queued(self) -> None:
-        """The status queue is not empty."""
+        """Signals that the status queue is not empty."""
 
 
 async def for_leadership(

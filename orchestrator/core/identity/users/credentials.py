@@ -84,7 +84,9 @@ def add(snapshot: Snapshot, new: Credential, now: float) -> list[Change]:
 
 
 def end(credential: Credential) -> Change:
-    """The transaction fails if another one has changed or ended the credential meanwhile. A removal would not."""
+    """The change that ends a credential by clearing its expiry.
+
+    The transaction fails if another one has changed or ended the credential meanwhile. A removal would not."""
     ended = copy_of(credential)
     ended.ClearField("expires_at")
     return Update(ended)
@@ -96,7 +98,9 @@ def end_all(snapshot: Snapshot) -> list[Change]:
 
 
 def hold(snapshot: Snapshot, session_id: str, now: float) -> Change:
-    """Conflicts with a simultaneous `end` of the session, so that no link escapes a revocation. Raises Unauthenticated."""
+    """A change that rewrites the session as it is.
+
+    It conflicts with a simultaneous `end` of the session, so that no link escapes a revocation. Raises Unauthenticated."""
     session = snapshot.table(kinds.CREDENTIAL).get(session_id)
     if session is None or not owner(snapshot, session, now):
         raise Unauthenticated(f"your session has ended; {LOG_IN_AGAIN}")
@@ -104,7 +108,9 @@ def hold(snapshot: Snapshot, session_id: str, now: float) -> Change:
 
 
 def after_use(credential: Credential, now: float) -> Credential:
-    """The same object if the use changes nothing."""
+    """The credential with a later expiry, or a token with its time of use.
+
+    It is the same object if the use changes nothing."""
     if credential.type != Credential.TOKEN:
         return extended(credential, now)
     if now < seconds_of(credential.used_at) + USE_PRECISION:
@@ -125,7 +131,7 @@ def extended(credential: Credential, now: float) -> Credential:
 
 
 def access_of_users(snapshot: Snapshot, now: float) -> dict[str, Access]:
-    """By user id. Leaves out users without credentials."""
+    """The valid kinds of credentials and the last login of each user, by user id. Leaves out users without credentials."""
     found = {}
     for user_id, own in _by_user(snapshot):
         newest, last_login = _newest(own), max(map(_login_time, own))
@@ -150,6 +156,6 @@ def _newest(own: Sequence[Credential]) -> Credential:
 
 
 def _login_time(credential: Credential) -> float:
-    """0 if nobody has logged in with it."""
+    """When the credential was last used to log in, or 0 if it never was."""
     is_session = credential.type in (Credential.SESSION, Credential.JOB)
     return seconds_of(credential.meta.created_at if is_session else credential.used_at)

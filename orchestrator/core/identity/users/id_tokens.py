@@ -51,7 +51,9 @@ def verified_claims(token: str, key_set: dict[str, Any], *, issuer: str, audienc
 
 
 def _check_algorithm(token: str, issuer: str) -> None:
-    """Only explains a refusal; `_signed_claims` enforces the list."""
+    """Raises Unauthenticated if the token's algorithm is not accepted.
+
+    This only explains a refusal; `_signed_claims` enforces the list."""
     name = ""
     with suppress(*_MALFORMED):
         name = str(jws.extract_compact(token.encode()).headers()["alg"])

@@ -68,7 +68,9 @@ def needed_claims(provider: IdentityProvider) -> set[str]:
 
 
 def _has_unverified_group(provider: IdentityProvider, claims: Claims) -> bool:
-    """Users may type any address at the provider. Some providers never send the claim, and some send it as text."""
+    """Whether the user's group is an email address that the provider has not verified.
+
+    Users may type any address at the provider. Some providers never send the claim, and some send it as text."""
     return groups_claim(provider) == "email" and claims.get("email_verified", True) not in (True, "true")
 
 
@@ -80,7 +82,7 @@ def _groups(provider: IdentityProvider, claims: Claims) -> list[Any]:
 
 
 def _account(provider: IdentityProvider, claims: Claims) -> ProviderAccount:
-    """Keeps only the groups that are mapped: a user may be in thousands."""
+    """The account that the claims describe. It keeps only the groups that are mapped: a user may be in thousands."""
     groups = _groups(provider, claims)
     mapped = sorted(group for group in provider.spec.groups if group in groups)
     return ProviderAccount(provider_id=provider.id, subject=claims["sub"], groups=mapped)
@@ -142,7 +144,9 @@ def _quoted(value: object) -> str:
 
 
 def _free_name(snapshot: Snapshot, provider: IdentityProvider, claims: Claims) -> str:
-    """Users may choose their names at the provider. So a name never leads to a user that exists."""
+    """A name for a provider's new user.
+
+    Users may choose their names at the provider, so a name that is taken gets a suffix."""
     wanted = (claims.get(key) for key in (provider.spec.name_claim, "preferred_username", "email", "sub"))
     claimed = next(each for each in wanted if each and isinstance(each, str))
     name = re.sub(f"[^{NAME_CHARACTERS}]+", "-", claimed).strip("_.@+-")[:56] or "user"
@@ -198,7 +202,7 @@ def why_untrusted(snapshot: Snapshot, claims: Claims) -> str:
 
 
 def _matches(value: Any, pattern: str) -> bool:
-    """Only `*` is special."""
+    """Whether a claim's value matches the pattern, in which only `*` is special."""
     return fnmatchcase(value if isinstance(value, str) else json.dumps(value), re.sub(r"[?\[]", r"[\g<0>]", pattern))
 
 

@@ -69,7 +69,9 @@ def _tls(ca_pem: str) -> SSLContext:
 
 @dataclass
 class Issuer:
-    """Its methods raise FailedPrecondition if the issuer does not work, and Unauthenticated for a bad token."""
+    """A client of one OpenID Connect issuer.
+
+    Its methods raise FailedPrecondition if the issuer does not work, and Unauthenticated for a bad token."""
 
     url: str
     tls: SSLContext
@@ -94,7 +96,7 @@ class Issuer:
         return verified_claims(token, keys, issuer=self.url, audience=audience, now=now)
 
     async def request(self, url: str, form: Json | None = None, authorization: str = "") -> Json:
-        """The response to a form may be an error of OAuth."""
+        """Gets a JSON document from the issuer, or posts a form to it. The response to a form may be an error of OAuth."""
         headers = {"Accept": "application/json"}
         if authorization:
             headers["Authorization"] = authorization

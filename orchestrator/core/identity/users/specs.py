@@ -91,7 +91,7 @@ def check_teams_exist(snapshot: Snapshot, spec: UserSpec | IdentityProviderSpec)
 
 
 def check_no_members(snapshot: Snapshot, team: Team) -> None:
-    """A later team of the same name would inherit them."""
+    """Raises InUse if users or groups belong to the team, because a later team of the same name would inherit them."""
     name = team.spec.name
     if users := sorted(each.spec.name for each in snapshot.table(kinds.USER) if name in _teams(each.spec)):
         raise InUse(
@@ -103,7 +103,9 @@ def check_no_members(snapshot: Snapshot, team: Team) -> None:
 
 
 def _to_unmap(spec: IdentityProviderSpec, team: str) -> str:
-    """`--group-rm` removes all rights of a group, so the command grants the other ones again."""
+    """The command that takes the team from a provider's groups.
+
+    `--group-rm` removes all rights of a group, so the command grants the other ones again."""
     groups = sorted(group for group, rights in spec.groups.items() if any(each.team == team for each in rights.teams))
     kept = [
         f"{group}={each.team}{'' if each.deploy else ':view'}"

@@ -18,7 +18,9 @@ _PLAIN = re.compile(r"""[^$'"\\`}/]+|.""", re.DOTALL)
 
 @dataclass(frozen=True)
 class Expander:
-    """Its methods raise InvalidArgument. It sees later changes of `variables`."""
+    """Expands the variables in the text of a Dockerfile.
+
+    Its methods raise InvalidArgument. It sees later changes of `variables`."""
 
     variables: Mapping[str, str]
     escape: str

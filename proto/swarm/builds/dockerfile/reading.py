@@ -20,7 +20,9 @@ _QUOTING = re.compile(r"""\\(.)|'([^']*)'|"([^"]*)\"""")
 
 
 def decode(data: bytes, file: str) -> str:
-    """Invalid bytes become surrogates. As in Docker, comments may contain them; `check_text` refuses them elsewhere."""
+    """Decodes a Dockerfile.
+
+    Invalid bytes become surrogates. As in Docker, comments may contain them; `check_text` refuses them elsewhere."""
     if len(data) > MAX_DOCKERFILE_BYTES:
         raise InvalidArgument(
             f"{file} is larger than the limit of {MAX_DOCKERFILE_BYTES >> 20} MiB; COPY long texts from files"

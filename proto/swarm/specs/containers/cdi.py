@@ -86,7 +86,9 @@ class Gpus(Field):
 
 
 class Devices(Many):
-    """Paths of the host. CDI names go to the shared devices instead, because the scheduler has to find a node for them."""
+    """The setting for devices, which are paths of the host.
+
+    CDI names go to the shared devices instead, because the scheduler has to find a node for them."""
 
     def apply(self, spec: ServiceSpec, given: Given, context: SettingContext) -> None:
         paths, shared = {}, spec.task.reservations.shared

@@ -54,7 +54,9 @@ def check_reference(field: str, reference: types.FileReference) -> None:
 
 
 def show_reference(reference: types.FileReference) -> str:
-    """Includes the start of the version's id, so that new content counts as a difference between two specs."""
+    """Describes a reference to a secret or config.
+
+    It includes the start of the version's id, so that new content counts as a difference between two specs."""
     version = f" ({reference.id[:SHORT_ID]})" if reference.id else ""
     target = f" on {reference.target}" if reference.target else ""
     owner = f" owner {reference.uid}:{reference.gid}" if reference.uid or reference.gid else ""

@@ -109,7 +109,7 @@ class Check(Setting):
 
 
 class ReadinessCheck(Check):
-    """Images have none to inherit."""
+    """The setting for the readiness check. It needs a URL or a command, because images have none to inherit."""
 
     def check(self, spec: types.ServiceSpec) -> None:
         super().check(spec)

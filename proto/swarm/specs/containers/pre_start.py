@@ -33,7 +33,9 @@ class PreStart(Setting):
 
 
 def _check_volumes(step: types.ContainerSpec, of_container: list[types.Mount]) -> None:
-    """Placement, copies and the rule of a single writer look only at the container's volumes."""
+    """Refuses a pre-start step that uses a volume in a way that the container does not.
+
+    Placement, copies and the rule of a single writer look only at the container's volumes."""
     for mount in step.mounts:
         if mount.type != types.MOUNT_TYPE_VOLUME or not mount.source:
             continue

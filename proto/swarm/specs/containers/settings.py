@@ -205,8 +205,10 @@ class HostNamespace(Text):
 
 
 class Image(One):
-    """The image is a flag only for existing services; `service create` takes it as an argument. A new image clears
-    the old digest and platforms, and the API finds the new ones."""
+    """The setting for the image.
+
+    It is a flag only for existing services; `service create` takes it as an argument. A new image clears the old digest and
+    platforms, and the API finds the new ones."""
 
     def flags(self, *, new: bool) -> Sequence[Flag]:
         return () if new else (Flag(self.flag, self.type.metavar, self.help, completes="image"),)
@@ -234,7 +236,7 @@ class Image(One):
 
 
 class Arguments(One):
-    """The arguments are a flag only for existing services; `service create` takes them after the image."""
+    """The setting for the arguments. It is a flag only for existing services; `service create` takes them after the image."""
 
     def flags(self, *, new: bool) -> Sequence[Flag]:
         return () if new else super().flags(new=new)

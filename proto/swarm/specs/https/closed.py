@@ -80,6 +80,8 @@ class Parents:
         self._holders = {prefix_of(route): spec.name for spec in specs for route in open_routes(spec)}
 
     def holder(self, closed: Route) -> str:
-        """Empty if the route is not needed, because it has no parent, or another route has its domain and path."""
+        """The name of the service that has the closed route's parent.
+
+        Empty if the route is not needed, because it has no parent, or another route has its domain and path."""
         parent = self._table.serving(prefix_of(closed))
         return "" if parent is None or prefix_of(parent) == prefix_of(closed) else self._holders[prefix_of(parent)]

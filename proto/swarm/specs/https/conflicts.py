@@ -24,7 +24,7 @@ class RouteConflict(NamedTuple):
 
     @property
     def is_taken(self) -> bool:
-        """False if only the certificates differ."""
+        """Whether both routes have the same path. If not, only their certificates differ."""
         return self.wanted.path == self.held.path
 
     def __str__(self) -> str:

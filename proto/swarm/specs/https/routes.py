@@ -95,7 +95,7 @@ def _parse_team(text: str) -> str:
 
 
 def _parse_origin(text: str) -> str:
-    """As browsers write it in the header `Origin`."""
+    """Parses a site into the form that browsers send in the header `Origin`."""
     found = re.fullmatch(r"(?i)(?:https://)?([^:/*]+)(?::([0-9]{1,5}))?/?", text.strip())
     if not found or not 0 < (port := int(found[2] or 443)) <= 65535:
         raise InvalidArgument(f"allow-origin takes one site with HTTPS, as in https://app.example.com, not {text!r}")
@@ -157,7 +157,7 @@ class _Size(Count):
         return quantities.byte_count(text, where)
 
     def show(self, value: int) -> str:
-        """Exact, because Docker's clients send it back."""
+        """Writes the size with the largest unit that keeps it exact, because Docker's clients send it back."""
         units = (("g", 1 << 30), ("m", 1 << 20), ("k", 1 << 10), ("", 1))
         return next(f"{value // size}{unit}" for unit, size in units if value % size == 0)
 
@@ -247,7 +247,7 @@ def _quoting(text: str, where: str) -> Iterator[None]:
 
 
 def _parsed(text: str, *, removes: bool = False) -> Stated:  # noqa: C901
-    """With `removes`, a guard may have an empty value."""
+    """Parses the text of a route. With `removes`, a guard may have an empty value."""
     if len(text) > MAX_TEXT or re.search("[0-9]{300}", text):  # Python refuses to convert very long numbers
         raise InvalidArgument(f"it is too long; at most {MAX_TEXT} characters and 300 digits in a row are allowed")
     if re.search(r",\s*[\w*-]+\.[^=,]+(,|$)", text):
@@ -476,7 +476,9 @@ class Maintenance(Switch):
 
 
 def match_labels(routes: Iterable[Route]) -> None:
-    """After a rollback, a label must show the guards that its route kept.
+    """Makes each label belong to one route, and state that route.
+
+    After a rollback, a label must show the guards that its route kept.
 
     A route that stayed may have the label of one that returned."""
     used = set()

@@ -33,7 +33,9 @@ _SHA_CRYPT = re.compile(r"\$[56]\$(?:rounds=([1-9][0-9]{3,8})\$)?[./A-Za-z0-9]{1
 
 
 def _text(data: bytes) -> str:
-    """For formats in ASCII. Their comments may have any bytes, and their own checks refuse a replaced byte elsewhere."""
+    """Decodes a secret whose format is ASCII.
+
+    Their comments may have any bytes, and their own checks refuse a replaced byte elsewhere."""
     return unix_lines(decoded(data, "the content", "replace"))
 
 

@@ -16,7 +16,7 @@ START_TIMEOUT = 120  # seconds that commands wait for the nodes, which may have 
 
 
 def plugin_name(reference: str) -> str:
-    """NAME:TAG, as Docker shows it. Raises InvalidArgument."""
+    """A plugin's name as Docker shows it: NAME:TAG. Raises InvalidArgument."""
     return tagged_name(reference).removeprefix("docker.io/").removeprefix("library/")
 
 
@@ -31,7 +31,9 @@ def settable(config: PluginConfig) -> dict[str, Any]:
 
 
 def change_settings(spec: PluginSpec, given: Mapping[str, str]) -> None:
-    """A key may leave out its field. Raises InvalidArgument, which shows no value."""
+    """Writes the given settings into the plugin's spec.
+
+    A key may leave out its field. Raises InvalidArgument, which shows no value."""
     known = settable(spec.config)
     for name, value in given.items():
         key = next((key for key, part in known.items() if name in (key, part.name)), "")

@@ -70,7 +70,7 @@ def signer_of_identity(rule: TrustRuleSpec, identity: str) -> str:
 
 
 def signers_of(rule: TrustRuleSpec) -> set[str]:
-    """A verification counts as long as the rule has its signer."""
+    """The signers that the rule accepts. A verification counts as long as the rule has its signer."""
     return {*map(signer_of_key, rule.keys), *(signer_of_identity(rule, each) for each in rule.identities)}
 
 

@@ -40,7 +40,9 @@ class BridgeOptions:
 
 
 def bridge_options(options: Mapping[str, str]) -> BridgeOptions:
-    """An invalid value counts as the default, because earlier releases stored any value."""
+    """Reads the options of a bridge network.
+
+    An invalid value counts as the default, because earlier releases stored any value."""
     isolated = {version for version, key in GATEWAY_MODES.items() if options.get(key) == "isolated"}
     if options.get(INHIBIT_IPV4, "").lower() in _TRUE:
         isolated.add(4)
@@ -53,7 +55,7 @@ def bridge_options(options: Mapping[str, str]) -> BridgeOptions:
 
 
 def _address(text: str) -> str:
-    """Empty if `text` is no address."""
+    """The IP address in its normal form, or "" if `text` is no address."""
     try:
         return "" if "%" in text else str(ipaddress.ip_address(text))
     except ValueError:
@@ -111,7 +113,7 @@ def endpoint_warnings(options: Mapping[str, str]) -> list[str]:
 
 
 def endpoint_sysctls(options: Mapping[str, str]) -> list[str]:
-    """Each as NAME=VALUE, with `INTERFACE` in its name. Raises InvalidArgument."""
+    """The sysctls in an endpoint's options, each as NAME=VALUE with `INTERFACE` in its name. Raises InvalidArgument."""
     sysctls = []
     for text in filter(None, options.get(ENDPOINT_SYSCTLS, "").split(",")):
         found = _SYSCTL.fullmatch(text)

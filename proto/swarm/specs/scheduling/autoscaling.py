@@ -17,7 +17,9 @@ MAX_REQUESTS = 1_000_000  # a second, for one task
 
 
 def keep_count(old: Service, new: Service) -> None:
-    """Changes `new`, which has a new spec. While it autoscales, only the load or a lower maximum takes replicas away."""
+    """Carries the autoscaled number of replicas over to `new`, which has a new spec.
+
+    While it autoscales, only the load or a lower maximum takes replicas away."""
     if not new.spec.autoscale.max_replicas:
         new.ClearField("scaling")
     elif is_autoscaled(old.spec) and not is_autoscaled(new.spec):
@@ -27,7 +29,7 @@ def keep_count(old: Service, new: Service) -> None:
 
 
 class _Option(One):
-    """0 removes it. A maximum of 0 also removes the targets."""
+    """A setting of autoscaling, which 0 removes. A maximum of 0 also removes the targets."""
 
     def apply(self, spec: ServiceSpec, given: Given, context: SettingContext) -> None:
         super().apply(spec, given, context)

@@ -34,7 +34,7 @@ def tag_of(label: BackupSet) -> str:
 
 
 def as_tags(label: BackupSet) -> list[str]:
-    """They are plain text, so that `restic snapshots` shows them."""
+    """The restic tags that describe a set of backups. They are plain text, so that `restic snapshots` shows them."""
     tags = [tag_of(label), *(f"with={name}" for name in label.volumes)]
     if label.release:
         tags += [f"release={label.release}", f"release-id={label.release_id}"]

@@ -103,12 +103,12 @@ def check_encoding(name: str, secret: bytes) -> None:
 
 
 def _without_private_key(text: str) -> str:
-    """The other lines keep their numbers."""
+    """Blanks out a private key, so that the other lines keep their numbers."""
     return _PRIVATE_KEY.sub(lambda key: "\n" * key[0].count("\n"), text)
 
 
 def _exact_password(secret: bytes) -> str:
-    """Empty if the secret is broken UTF-16, which has no exact reading."""
+    """The secret's restic password, byte for byte. Empty if the secret is broken UTF-16, which has no exact reading."""
     try:
         text = decoded(secret, "the secret", "surrogateescape")
         found = {key: value.text for _, key, value in secret_entries(_without_private_key(text))}

@@ -92,7 +92,7 @@ def _seen_at(path: str, targets: Mapping[str, Mount]) -> Mount:
 
 
 def _has_own_image(spec: ServiceSpec) -> bool:
-    """A built image is named after its service, so it is renamed with it."""
+    """Whether the image is named after the service, as a built one is. It is then renamed with the service."""
     return repository_of(spec).replace("_", "-") == spec.name.lower().replace("_", "-")
 
 

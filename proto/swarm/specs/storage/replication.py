@@ -51,7 +51,7 @@ def _undeclared_data(spec: ServiceSpec) -> set[str]:
 
 
 def _words(spec: ServiceSpec) -> set[str]:
-    """Those of its command and of the values of its variables."""
+    """The words in the service's command and in the values of its variables."""
     container = spec.task.container
     texts = (*container.command, *container.args, *(each.partition("=")[2] for each in container.env))
     return {word for text in texts for word in re.findall(r"[\w-]+", text)}

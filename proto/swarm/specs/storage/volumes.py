@@ -46,7 +46,9 @@ def without_new_declarations(after: types.TaskSpec, before: types.TaskSpec) -> t
 
 
 def postpone_declarations(spec: types.ServiceSpec, stored: types.ServiceSpec) -> None:
-    """New declarations alone, as a move makes them, do not change a service. It gets them with the next change of its tasks."""
+    """Keeps the stored task spec if the new one differs only by new volume declarations.
+
+    New declarations alone, as a move makes them, do not change a service. It gets them with the next change of its tasks."""
     if spec.task != stored.task and without_new_declarations(spec.task, stored.task) == stored.task:
         spec.task.CopyFrom(stored.task)
 

@@ -94,7 +94,9 @@ def common_data(one: ServiceSpec, other: ServiceSpec) -> set[str]:
 
 
 def data_keys(spec: ServiceSpec) -> set[tuple[str, str]]:
-    """Two services have `common_data` if they share a key. That is a volume, or a path with the program."""
+    """Keys for the data that a service writes: a volume, or a path with the program.
+
+    Two services have `common_data` if they share a key."""
     return {(name, "") for name in written_volumes(spec)} | {
         (path, repository_of(spec)) for path in written_paths(spec)
     }

@@ -54,14 +54,16 @@ def duration(text: str, where: str) -> Duration:
 
 
 def _word(text: str, where: str) -> str:
-    """No quantity is long. Parsing a long text would take much time, and its error would repeat it."""
+    """Strips the text of a quantity, and refuses a long one.
+
+    Parsing it would take much time, and its error would repeat it."""
     if len(text) > MAX_QUOTED:
         raise InvalidArgument(f"{where} {quoted(text)} has {len(text):,} characters: write at most {MAX_QUOTED}")
     return text.strip()
 
 
 def _exact(number: str) -> Decimal:
-    """NaN if it is no number."""
+    """Parses a decimal number exactly; NaN if it is no number."""
     from decimal import Decimal, InvalidOperation  # daemons rarely parse quantities
 
     try:

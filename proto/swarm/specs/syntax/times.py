@@ -48,7 +48,9 @@ def _since_epoch(text: str) -> int | None:
 
 
 def _of_date(text: str, zone: tzinfo | None) -> int | None:
-    """`datetime` keeps only microseconds, so it does not get the fraction."""
+    """Parses a date into nanoseconds since the epoch, or returns None.
+
+    `datetime` keeps only microseconds, so it does not get the fraction."""
     fraction = _FRACTION.search(text)
     try:
         found = datetime.fromisoformat(_FRACTION.sub("", text, 1).replace(" UTC", "Z"))  # as `status` writes it

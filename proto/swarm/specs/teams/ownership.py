@@ -76,7 +76,7 @@ ADMINISTRATOR_CAN = "an administrator can allow it: "
 
 
 def who_can(team: str, flags: str) -> str:
-    """The end of a refusal. `flags` are those of `team update`."""
+    """The end of a refusal: the command with which an administrator can allow it. `flags` are those of `team update`."""
     return f"{ADMINISTRATOR_CAN}swarmctl team update {flags} {team}"
 
 
@@ -85,7 +85,7 @@ def prefixes_of(team: TeamSpec) -> tuple[str, ...]:
 
 
 def name_matcher(prefixes: Iterable[str]) -> Callable[[str], object]:
-    """Its result is true for the prefixes, and for the names that begin with one and a separator."""
+    """A function that accepts the prefixes, and the names that begin with a prefix and a separator."""
     return re.compile(rf"(?:{'|'.join(map(re.escape, prefixes)) or '(?!)'})(?:[{SEPARATORS}]|\Z)").match
 
 

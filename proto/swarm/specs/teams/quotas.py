@@ -39,7 +39,9 @@ def unlimited(field: str) -> str:
 
 
 def usage_of(service: Service, nodes: int, canary: TaskSpec, main: Service | None = None) -> Counter[str]:
-    """By the fields of `Quota`. Stopped services and finished jobs count, because the managers may start them again.
+    """What a service uses of its team's quota, by the fields of `Quota`.
+
+    Stopped services and finished jobs count, because the managers may start them again.
 
     Autoscaling counts with its maximum. `main`: the main service of its pod, if it has one."""
     spec, usage = service.spec, Counter[str]()

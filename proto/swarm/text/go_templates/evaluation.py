@@ -156,7 +156,7 @@ class _Rendering:
         return value
 
     def _logic(self, name: str, arguments: Iterator[Any], count: int) -> Any:
-        """`and` and `or` evaluate their arguments only until the result is known."""
+        """Evaluates `and`, `or` or `not`. It evaluates the arguments only until the result is known."""
         if not count or (name == "not" and count > 1):
             raise ValueError(f"{name} does not take {count} arguments")
         for value in arguments:

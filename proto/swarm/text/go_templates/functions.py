@@ -20,7 +20,7 @@ _IN_QUERY = {code: f"%{code:02X}" for code in range(256) if code not in _URL_SAF
 
 
 def _elements(value: Any) -> Any:
-    """Lengths and positions in a text count its bytes."""
+    """The value as a sequence. A text becomes bytes, because lengths and positions count those."""
     return as_bytes(value) if isinstance(value, str) else value
 
 

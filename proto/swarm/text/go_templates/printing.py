@@ -38,7 +38,7 @@ def as_text(value: Any) -> str:
 
 
 def as_bytes(text: str) -> bytes:
-    """Go's texts are bytes. Ours keep those that are not UTF-8 as surrogates."""
+    """Encodes a text as Go holds it. Go's texts are bytes. Ours keep those that are not UTF-8 as surrogates."""
     return text.encode(errors="surrogateescape")
 
 
@@ -128,7 +128,7 @@ def _formatted(value: Any, directive: _Directive) -> str:
 
 
 def _pieces(value: Any, directive: _Directive) -> Iterator[str]:
-    """The directive applies to each element of a map or a list."""
+    """Formats a value, piece by piece. The directive applies to each element of a map or a list."""
     if isinstance(value, bytes):
         value = from_bytes(value) if directive.verb in "sqxX" else list(value)
     if isinstance(value, Mapping):

@@ -45,7 +45,7 @@ class Function(NamedTuple):
 
 
 class Path(NamedTuple):
-    """`.A.B`, `$x.A` or `(PIPELINE).A`. `origin` is `.`, a variable or the pipeline."""
+    """A chain of fields: `.A.B`, `$x.A` or `(PIPELINE).A`. `origin` is `.`, a variable or the pipeline."""
 
     origin: str | Pipeline
     fields: list[str]
@@ -148,7 +148,7 @@ def _number(word: str) -> float:
 
 
 class _Parser:
-    """Its methods raise ValueError, and `whole` adds the current action."""
+    """Parses a template into nodes. Its methods raise ValueError, and `whole` adds the current action."""
 
     def __init__(self, template: str, functions: Collection[str], budget: Budget) -> None:
         self._template, self._functions, self._budget = template, functions, budget
