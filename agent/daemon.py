@@ -314,7 +314,7 @@ class Daemon:
         }
 
     def _known_tasks(self) -> list[TaskWorker] | None:
-        """None on a host in no swarm, and until a manager has sent assignments."""
+        """The workers of this node's tasks. None on a host in no swarm, and until a manager has sent assignments."""
         member = self.membership.member
         if member is None or not member.assigned.ready.is_set():
             return None
@@ -371,7 +371,7 @@ class Daemon:
         return standalone if member is None else standalone + member.tasks.by_image()
 
     def _running_tasks(self) -> dict[str, str]:
-        """Their service ids, by task id."""
+        """The service id of each running task, by task id."""
         member = self.membership.member
         return {worker.task_id: worker.task.service_id for worker in member.tasks.running()} if member else {}
 
@@ -389,7 +389,9 @@ class Daemon:
         return self.membership.member
 
     async def _adopt_containers(self) -> None:
-        """After a failure the daemon serves without them, because the operator needs it to repair the host."""
+        """Adopts the standalone containers, and retries until that works.
+
+        After a failure the daemon serves without them, because the operator needs it to repair the host."""
 
         def failed(error: Exception) -> None:
             log.error("cannot adopt the standalone containers yet: %s", error)

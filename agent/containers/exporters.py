@@ -46,7 +46,9 @@ async def scrape(pid: int, port: int, path: str) -> ScrapeTaskResponse:
 
 
 async def _address_of(pid: int, port: int) -> str:
-    """Exporters may listen on all addresses, on loopback, or on one address of the task. Raises FailedPrecondition."""
+    """The address at which the process serves this port.
+
+    Exporters may listen on all addresses, on loopback, or on one address of the task. Raises FailedPrecondition."""
     listeners = await asyncio.to_thread(read_listeners, pid) or []
     address = next((each.address for each in listeners if each.port == port), None)
     if address is None:

@@ -19,7 +19,9 @@ class LabSocket:
         return self.own if _normalized(source) == self.of_machine else source
 
     def mounts_for(self, mount: BindMount) -> Iterator[BindMount]:
-        """A directory with the machine's socket gets the host's on top of it."""
+        """Yields the mounts that replace this one in a lab.
+
+        A directory with the machine's socket gets the host's on top of it."""
         source = _normalized(mount.source)
         if source not in self.of_machine.parents or not self.of_machine.is_socket():
             yield replace(mount, source=self.source_for(mount.source))

@@ -163,7 +163,7 @@ def _is_changed(place: WatchedMount, since: float, file: os.stat_result) -> bool
 
 
 async def _has_newer_file(place: WatchedMount, since: float) -> bool:
-    """Raises SwarmError."""
+    """Whether a file of the mount has changed since this time. Raises SwarmError."""
     moment = f"@{since - 1e-6:.6f}"
     is_new = ("-size", "+0", "-newermt", moment) if place.is_filled else ("-newerct", moment)
     command = ["nice", "find", *map(str, place.storage.local), "-xdev", "-type", "f", *is_new, "-print", "-quit"]

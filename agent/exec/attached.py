@@ -39,7 +39,7 @@ class Attached:
         self.error_text = ""
 
     def exit_code(self) -> int | None:
-        """The node's `Wait` knows the container's exit code."""
+        """1 if attaching has failed, and otherwise 0. The node's `Wait` knows the container's exit code."""
         return 1 if self.error_text else 0
 
     def read(self, _: int) -> list[Frame]:

@@ -104,7 +104,7 @@ def files(*roots: str) -> None:
 
 
 def _print_sums(roots: Sequence[str], size_of: Callable[[os.stat_result], int], counted: set[tuple[int, int]]) -> None:
-    """After an error, the sum so far is printed."""
+    """Prints the size of each tree, or after an error the sum so far."""
     for root in roots:
         total = 0
         try:

@@ -155,7 +155,9 @@ def _no_images(reason: str) -> InvalidArgument:
 
 
 def _members_of(opened: tarfile.TarFile, max_members: int) -> dict[str, tarfile.TarInfo]:
-    """The archive is untrusted, so the number of its files is limited."""
+    """The files of the archive, by their normalized names.
+
+    The archive is untrusted, so the number of its files is limited."""
     members = {}
     for number, member in enumerate(opened):
         if number >= max_members:

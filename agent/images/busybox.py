@@ -18,7 +18,9 @@ TIMEOUT = 60.0  # seconds
 
 
 async def pack_busybox(archive: Path) -> None:
-    """Debian's static and dynamic packages exclude each other, so it takes either. Raises SwarmError."""
+    """Writes an archive with this host's busybox and its libraries.
+
+    Debian's static and dynamic packages exclude each other, so it takes either. Raises SwarmError."""
     program = shutil.which("busybox")
     if program is None:
         raise FailedPrecondition("this host has no busybox; install the package busybox-static")

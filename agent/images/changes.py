@@ -10,7 +10,7 @@ CAPABILITY = "security.capability"  # the only extended attribute that images ke
 
 
 class ChangeKind(enum.IntEnum):
-    """Docker's numbers."""
+    """How a path differs from the image, with Docker's numbers."""
 
     MODIFIED = 0
     ADDED = 1

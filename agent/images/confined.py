@@ -30,7 +30,9 @@ _LAYER = "layer.tar"
 
 
 class Limits(NamedTuple):
-    """An archive of empty files takes 0.4 s of CPU time per MiB on an ordinary host; slow hosts take up to 15 times longer."""
+    """The CPU time and memory that the confined process may use.
+
+    An archive of empty files takes 0.4 s of CPU time per MiB on an ordinary host; slow hosts take up to 15 times longer."""
 
     cpu_seconds: int = 15
     cpu_seconds_per_mib: int = 8

@@ -40,7 +40,9 @@ def compare(written: str, image: str, *, whole: bool, exact: bool = False) -> li
 def _compare(
     written: str, image: str | None, inside: str, hidden: bool, whole: bool, *, exact: bool
 ) -> Iterator[ChangedPath]:
-    """`image` is the same directory of the image, if it has one. `hidden`: its files do not show through."""
+    """Yields the paths below the directory `written` that differ from the image.
+
+    `image` is the same directory of the image, if it has one. `hidden`: its files do not show through."""
     names = set()
     with os.scandir(written) as entries:
         for entry in entries:

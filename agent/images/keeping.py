@@ -96,7 +96,9 @@ class ImageKeeper:
         )
 
     async def run(self, until_assigned: Callable[[], Awaitable[object]]) -> None:
-        """Until a manager has sent assignments, the store protects what it protected before."""
+        """Keeps the assigned images on this node until it is cancelled.
+
+        Until a manager has sent assignments, the store protects what it protected before."""
         await until_assigned()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._fetch_missing())

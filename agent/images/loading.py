@@ -67,7 +67,9 @@ async def _load_oci(storage: Storage, archive: Path) -> list[str]:
 
 
 async def _load_listed(storage: Storage, archive: Path, images: Sequence[Listed], directory: Path) -> list[str]:
-    """If it fails, the images that are stored by then still get their names."""
+    """Stores the listed images of an archive, and returns their names.
+
+    If it fails, the images that are stored by then still get their names."""
     if restricts_images(transport="docker-archive"):  # such archives have no signatures
         raise FailedPrecondition("this host's policy.json accepts no images from archives; pull them from a registry")
     names = [[_tag(storage, name) for name in image.names] for image in images]

@@ -106,7 +106,7 @@ def explain(subject: str, stderr: str) -> SwarmError:
 
 
 def _about_image(subject: str, text: str, short: str) -> SwarmError:
-    """For failures that are not the host's."""
+    """Turns the message of a failure that is not the host's into a typed error."""
     lower = text.lower()
     if any(marker in lower for marker in _NOT_FOUND):
         return ImageNotFound(f"{subject} was not found; push it to that registry first, or check its name")

@@ -54,7 +54,7 @@ def _meant(layers: Layers, text: str, parse: lookup.Parse) -> list[tuple[ImageRe
 
 
 def _parts(layers: Layers, images: Mapping[str, Names]) -> Iterator[bytes]:
-    """Blocks."""
+    """Yields the bytes of an archive with these images. Blocks."""
     stored = layers.sizes_by_digest()
     documents: dict[str, bytes] = {}
     needed: dict[str, int] = {}

@@ -177,7 +177,9 @@ class BuildahImages:
                 )
 
     async def _get_outside(self, wanted: Reference, auth: str, on_stall: OnStall, *, team: str) -> None:
-        """Peers help only with a digest, because only managers decide what a tag means."""
+        """Gets an image of a registry, from there or from peers.
+
+        Peers help only with a digest, because only managers decide what a tag means."""
         pull = partial(self._pull, wanted, auth, team=team)
         if not wanted.digest or wanted.registry == self._buildah.default_registry or restricts_images():
             await pull(on_stall)
@@ -193,7 +195,9 @@ class BuildahImages:
                 on_stall(step.problem)
 
     async def _allows_peers(self, wanted: Reference, auth: str) -> bool:
-        """False if this host blocks the registry, or if that refuses the credentials with which this node would pull."""
+        """Whether this node may take the image from peers.
+
+        It may not if this host blocks the registry, or if that refuses the credentials with which this node would pull."""
         try:
             (*_, source), find_login, _ = self._registry_access(wanted, auth)
             login = await find_login(source.reference.registry)
@@ -379,7 +383,9 @@ class BuildahImages:
         )
 
     async def _pull_steps(self, wanted: Reference, auth: str, *, team: str) -> AsyncIterator[PullStep]:
-        """Pulls. May try again with the host's login, and for the 32-bit architecture that this host also runs."""
+        """Pulls an image, and yields its progress.
+
+        May try again with the host's login, and for the 32-bit architecture that this host also runs."""
         architecture, tried_host = "", False
         while True:
             attempt = self._pull_for_team(wanted, auth, team) if team else self._pull_once(wanted, auth, architecture)

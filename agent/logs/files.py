@@ -50,14 +50,16 @@ def draft(log: Path) -> Path:
 
 
 def numbered_files(log: Path) -> list[NumberedFile]:
-    """Oldest first. The last ones may be `log` itself and its empty successor."""
+    """The numbered files of a log, oldest first. The last ones may be `log` itself and its empty successor."""
     names = (path.name.removesuffix(".gz").rpartition(".") for path in _paths(log))
     numbers = {int(number) for name, _, number in names if name == log.name and number.isdecimal()}
     return [file for number in sorted(numbers) if (file := _numbered_file(log, number))]
 
 
 def files_with_output(log: Path) -> list[NumberedFile]:
-    """Each file once, oldest first. The current one has the number 0 if it has none yet."""
+    """The files of a log that are not empty, each once and oldest first.
+
+    The current one has the number 0 if it has none yet."""
     current = status_of(log)  # before the others, so that none of them can be missed
     files = {file.inode: file for file in numbered_files(log) if file.size}
     if current is not None and current.st_size:

@@ -25,7 +25,9 @@ def event_time(at_ns: int) -> msgpack.ExtType:
 
 
 def record(line: LogLine, origin: LogOrigin) -> dict[str, str]:
-    """The same keys as Docker's driver, so that existing dashboards work. Labels and variables cannot replace them."""
+    """The Fluentd record of a line.
+
+    It has the same keys as in Docker's driver, so that existing dashboards work. Labels and variables cannot replace them."""
     return {
         **origin.attributes,
         "container_id": origin.container_id,

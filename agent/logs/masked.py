@@ -20,7 +20,7 @@ MAX_LENGTH = 4096  # bytes of a line
 
 
 def masked_end(log: Path) -> Path:
-    """It exists only for a released container that had secrets."""
+    """The file with the masked end of a log. It exists only for a released container that had secrets."""
     return log.with_name("masked")
 
 

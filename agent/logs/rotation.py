@@ -204,7 +204,7 @@ class Rotation:
             new.unlink(missing_ok=True)
 
     def _keep_linked(self) -> None:
-        """The monitor may start several files while one is rewritten."""
+        """Links the monitor's next file if it is missing. The monitor may start several files while one is rewritten."""
         if not self._next.exists():
             self.link()
 

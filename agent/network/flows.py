@@ -57,7 +57,9 @@ class _Work:
 
 
 class FlowCleaner:
-    """Tell it of a withdrawal after the rules have changed. Each clean-up ends with `follow_up`, which may raise SwarmError."""
+    """Removes the tracked flows that lead to withdrawn addresses and ports.
+
+    Tell it of a withdrawal after the rules have changed. Each clean-up ends with `follow_up`, which may raise SwarmError."""
 
     def __init__(
         self,

@@ -61,7 +61,7 @@ class PluginKeeper:
         await asyncio.gather(*(ManagedPlugin(id_, self._backends).stop() for id_ in self._present()))
 
     async def remove_all(self) -> None:
-        """The node leaves its swarm. Call this after `run` has ended."""
+        """Removes all managed plugins, because the node leaves its swarm. Call this after `run` has ended."""
         drivers = self._backends.volumes.plugins.drivers
         for state in drivers.states():
             if state.version:
@@ -97,7 +97,9 @@ class PluginKeeper:
             self._backends.volumes.plugins.drivers.forget(driver_name(name))
 
     def _present(self) -> list[str]:
-        """This directory of a plugin is created first, and removed last."""
+        """The container ids of the plugins that have a directory for propagated mounts.
+
+        That directory is created first, and removed last."""
         return [path.name for path in self._backends.directories.propagated_mounts.glob(f"{PLUGIN_PREFIX}*")]
 
     def _save(self, wanted: dict[str, Plugin]) -> None:
@@ -109,6 +111,6 @@ class PluginKeeper:
 
 
 def _container_id(name: str) -> str:
-    """It is short, because it is part of a socket's path."""
+    """The id of a plugin's container. It is short, because it is part of a socket's path."""
     word = re.findall("[a-z0-9]+", name.rpartition(":")[0])[-1]
     return f"{PLUGIN_PREFIX}{word[:10]}-{hashlib.sha256(name.encode()).hexdigest()[:8]}"

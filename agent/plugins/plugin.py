@@ -40,7 +40,7 @@ DIGEST_LABEL = "swarm.plugin.digest"  # of the image below a plugin's root files
 
 
 class ManagedPlugin:
-    """Its container continues if `keep_running` is cancelled, and the next call adopts it."""
+    """Runs one plugin in a container. Its container continues if `keep_running` is cancelled, and the next call adopts it."""
 
     def __init__(self, container_id: str, backends: Backends) -> None:
         self.id, self._backends, self._runtime = container_id, backends, backends.runtime
@@ -75,7 +75,9 @@ class ManagedPlugin:
         await remove_tree(self._directory)
 
     async def remove(self) -> None:
-        """Files in its propagated mount stay, because they may be the data of volumes."""
+        """Stops the plugin, and removes its container and its log.
+
+        Files in its propagated mount stay, because they may be the data of volumes."""
         await self.stop()
         await self._backends.images.discard(self.id)
         await remove_tree(self._paths.log.parent)
@@ -83,7 +85,7 @@ class ManagedPlugin:
         await run(["find", self._paths.propagated, "-xdev", "-type", "d", "-empty", "-delete"], check=False)
 
     async def _start(self, plugin: Plugin) -> None:
-        """Does nothing if this version runs."""
+        """Starts the plugin's container, unless this version runs."""
         spec, propagated = plugin.spec, self._paths.propagated
         found, version = await self._runtime.state(self.id), f"{plugin.id} {plugin.meta.version}"
         if found and found.phase is ContainerPhase.RUNNING and text_or_empty(self._directory / "version") == version:
@@ -102,7 +104,9 @@ class ManagedPlugin:
         await self._runtime.start(self.id)
 
     async def _provide_rootfs(self, spec: PluginSpec) -> Image:
-        """It keeps what the plugin writes until an upgrade. The old version runs during the pull."""
+        """Provides the plugin's root filesystem, which keeps what the plugin writes until an upgrade.
+
+        The old version runs during the pull."""
         images, digest = self._backends.images, spec.image_digest
         with suppress(NotFound):
             found = await images.image_of(self.id)

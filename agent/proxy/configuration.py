@@ -155,7 +155,7 @@ class _Paths:
 
 
 def certificate_file(domain: str) -> str:
-    """It has no suffix, because a domain may be almost as long as the name of a file."""
+    """The path of a domain's certificate. It has no suffix, because a domain may be almost as long as the name of a file."""
     return f"certificates/{domain.replace('*', '_')}"
 
 
@@ -297,7 +297,9 @@ def _client(scheme: str, *, trusting: bool) -> Iterator[str]:
 
 
 def _outer_host() -> Iterator[str]:
-    """Most load balancers pass on the client's X-Forwarded-Host. So it counts only if it leads to the same service."""
+    """The rules that keep an outer load balancer's X-Forwarded-Host if it leads to the same service.
+
+    Most load balancers pass on the client's header, so no other value counts."""
     service = "field(1,.)"  # of a backend's name
     outer = f"var(txn.outer_host),{_DOMAIN_OF_HOST},concat(,txn.path,/),map_beg(routes.map),{service}"
     yield f"http-request set-var(txn.outer_service) {outer} if {{ var(txn.outer_host) -m reg {_HOST} }}"
@@ -375,7 +377,9 @@ def _backend(site: Site, paths: _Paths, thumbprint: str) -> Iterator[str]:  # no
 
 
 def _redirects_of_clone(site: Site) -> Iterator[str]:
-    """A cloned database may name production's URL. A tester who followed it would edit the live site."""
+    """The rules that refuse a clone's redirects to production.
+
+    A cloned database may name production's URL. A tester who followed it would edit the live site."""
     for domain in site.original_domains:
         host = re.escape(domain).replace(r"\*", "[^./]+")
         text = f"This preview redirects to {domain}, which is production. Configure its own URL."
@@ -386,7 +390,9 @@ def _redirects_of_clone(site: Site) -> Iterator[str]:
 
 
 def _downtime(site: Site) -> Iterator[str]:
-    """These rules follow the guards. Each retry at the placeholder takes a second."""
+    """The rules for a site that is in maintenance or has no task.
+
+    They follow the guards. Each retry at the placeholder takes a second."""
     if site.page:
         yield f"errorfile 503 {_page_file(site)}"
     unavailable = "http-request return status 503 default-errorfiles"
@@ -399,7 +405,9 @@ def _downtime(site: Site) -> Iterator[str]:
 
 
 def _private_responses(site: Site) -> Iterator[str]:
-    """A shared cache would serve a response to clients that met no guard. CDNs prefer their own headers to Cache-Control."""
+    """The rules that mark the responses of a guarded site as private.
+
+    A shared cache would serve a response to clients that met no guard. CDNs prefer their own headers to Cache-Control."""
     if site.users or site.route.login or site.route.allow:
         rule = "http-after-response"
         yield f"{rule} del-header '(.-cache-control|^surrogate-control|^edge-control|^x-accel-expires)$' -m reg"

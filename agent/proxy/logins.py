@@ -80,7 +80,10 @@ def share_responses(route: Route) -> Iterator[str]:
 
 
 def _preflight() -> str:
-    """It never has the cookie, and anybody can send one. So it must not reach a task, which may treat it like a GET."""
+    """The rule that answers a CORS preflight request in the proxy.
+
+    Such a request never has the cookie, and anybody can send one. So it must not reach a task, which may treat it like a
+    GET."""
     method, headers = (f"req.fhdr(access-control-request-{what})" for what in ("method", "headers"))
     allowed = f"hdr access-control-allow-methods %[{method}] hdr access-control-allow-headers %[{headers}]"
     is_preflight = f"METH_OPTIONS {_IS_NAMED} {{ {method} -m found }}"

@@ -58,7 +58,7 @@ _ADVICE: Mapping[type[Exception], str] = {
 
 
 def this_host() -> ProxyHost:
-    """HAProxy runs as the user that its package creates."""
+    """The account and the listening addresses for HAProxy on this host. HAProxy runs as the user that its package creates."""
     try:
         account = pwd.getpwnam("haproxy")
         uid, gid = account.pw_uid, account.pw_gid
@@ -68,7 +68,7 @@ def this_host() -> ProxyHost:
 
 
 def _bind(address: str, port: int) -> int:
-    """0 if a process could listen there, or else the errno."""
+    """Tries to bind a socket. Returns 0 if a process could listen there, or else the errno."""
     try:
         with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as trying:
             trying.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -157,7 +157,9 @@ class Proxy:
         return await self._process.ask(command)
 
     async def apply(self, snapshot: ProxySnapshot | None) -> None:
-        """On return, no further request goes to a task that does not serve in `snapshot`. None stops the proxy.
+        """Makes the proxy serve the routes of `snapshot`.
+
+        On return, no further request goes to a task that does not serve in `snapshot`. None stops the proxy.
 
         Raises SwarmError if a running proxy could not be changed. If none can start, `problems` says why."""
         async with self._lock:
@@ -347,7 +349,7 @@ class Proxy:
         log.info("HAProxy %s (pid %d)", "was reloaded" if active else "started", started.pid)
 
     async def _check_ports(self) -> None:
-        """Raises PortTaken."""
+        """Raises PortTaken if a port of the proxy is published or in use."""
         host, published = self._host(), await self._published()
         for port in host.ports:
             if port in published:
@@ -372,7 +374,9 @@ class Proxy:
             self._directory.mark_applied(self.pid, self._applied.files())
 
     async def _update_logins(self) -> None:
-        """Logins must end even in a process whose state is unknown, and that cannot be reloaded."""
+        """Updates only the map of logins in the running HAProxy.
+
+        Logins must end even in a process whose state is unknown, and that cannot be reloaded."""
         if self._applied is None and self._wanted is not None:
             with contextlib.suppress(Unavailable):
                 current = logins.parse_map(await self.ask(f"show map {logins.MAP}"))

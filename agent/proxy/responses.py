@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 def error_file(status: str, body: str, content_type: str = "text/plain") -> str:
-    """HAProxy sends the body of this file as it is."""
+    """An HTTP response as an error file of HAProxy, which sends the body as it is."""
     headers = f"content-type: {content_type}\r\ncache-control: no-cache\r\ncontent-length: {len(body.encode())}"
     return f"HTTP/1.1 {status}\r\n{headers}\r\n\r\n{body}"
 

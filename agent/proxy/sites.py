@@ -136,7 +136,9 @@ def sites_of(snapshot: ProxySnapshot, usable_pem: Callable[[bytes], str]) -> Sit
 
 
 def _site(service: RoutedService, route: Route, tasks: Sequence[Endpoint], users: Mapping[str, str]) -> Site:
-    """With `hold`, even the last task gets no requests while it stops, because its stop signal could lose one."""
+    """The site for one route of a service.
+
+    With `hold`, even the last task gets no requests while it stops, because its stop signal could lose one."""
     holds = route.HasField("hold")
     return Site(
         service.id,
@@ -171,7 +173,7 @@ def _add_logins(sites: Sites, snapshot: ProxySnapshot) -> None:
 
 @lru_cache(maxsize=8192)
 def _check(route: bytes) -> None:
-    """Cached, because each change of a task brings all routes again."""
+    """Checks a serialized route. The result is cached, because each change of a task brings all routes again."""
     check_route("route", Route.FromString(route))
 
 

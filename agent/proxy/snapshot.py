@@ -16,7 +16,7 @@ from swarm.v1.site_certificates_pb2 import SiteCertificate
 
 @dataclass(frozen=True)
 class ProxySnapshot:
-    """The protobuf messages are shared: never modify them."""
+    """All that a node's proxy needs to know at one moment. The protobuf messages are shared: never modify them."""
 
     settings: ProxySettings = field(repr=False)
     services: tuple[RoutedService, ...] = ()

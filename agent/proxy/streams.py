@@ -38,7 +38,7 @@ async def close_ended(process: Process, logins: Iterable[str]) -> None:
 
 
 def _shut_down(process: Process, connections: Collection[str]) -> None:
-    """Each connection is `LOCAL_PORT/TASK_ADDRESS:PORT`."""
+    """Shuts these connections of the process down. Each connection is `LOCAL_PORT/TASK_ADDRESS:PORT`."""
     handle = process.handle()
     if handle is None:
         return

@@ -54,8 +54,10 @@ async def remove(options: Options, *, volumes: bool) -> list[str]:
 
 
 def _unmount_below(directory: Path) -> None:
-    """A volume may be a mount of the user's own directory or of a file server, whose files must not be removed. The
-    directory itself may be the operator's disk, and stays mounted."""
+    """Unmounts everything below the directory.
+
+    A volume may be a mount of the user's own directory or of a file server, whose files must not be removed. The directory
+    itself may be the operator's disk, and stays mounted."""
     for _ in range(10):  # a mount may hide another one
         points = mount_points(directory.resolve())
         if not points:
@@ -66,7 +68,7 @@ def _unmount_below(directory: Path) -> None:
 
 
 def _is_dead(path: Path) -> bool:
-    """Docker's own daemon may serve the socket."""
+    """Whether the path is a socket at which nothing listens. Docker's own daemon may serve the socket."""
     with socket.socket(socket.AF_UNIX) as probe:
         probe.setblocking(False)
         return path.is_socket() and probe.connect_ex(str(path)) == errno.ECONNREFUSED

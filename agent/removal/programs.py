@@ -86,7 +86,9 @@ async def kill_the_rest(options: Options) -> None:
 
 
 def _own_groups(parent: str) -> set[str]:
-    """The operator may have chosen a parent that also has the groups of other programs."""
+    """The names of our cgroups below the parent.
+
+    The operator may have chosen a parent that also has the groups of other programs."""
     places = cgroups.group_paths(cgroups.hierarchies(), parent, "")
     names = {path.name for place in places for path in place.glob("*") if path.is_dir()}
     fixed = (cgroups.MONITORS, helpers.GROUP, ContainerOwner.STANDALONE.cgroup_parent("").strip("/"))

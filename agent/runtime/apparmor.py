@@ -101,8 +101,10 @@ def stacks_profiles(process: Mapping[str, Any], profiles: Path = _PROFILES) -> b
 
 
 async def _add_crun_rule(profiles: Path) -> None:
-    """The host's profile for crun is meant to allow everything. But Ubuntu's kernel denies it sockets once ours is stacked
-    on it. A profile that really confines crun stays as it is."""
+    """Adds a rule that allows sockets to the host's AppArmor profile for crun.
+
+    The host's profile for crun is meant to allow everything. But Ubuntu's kernel denies it sockets once ours is stacked on
+    it. A profile that really confines crun stays as it is."""
     crun, local = profiles / "crun", profiles / "local/crun"
     rules = local.read_bytes() if local.exists() else b""
     if _CRUN_RULE not in rules and crun.exists() and _ALLOWS_ALL.search(crun.read_bytes()):
@@ -112,7 +114,9 @@ async def _add_crun_rule(profiles: Path) -> None:
 
 
 def remove_crun_rule(profiles: Path = _PROFILES) -> None:
-    """The kernel keeps the rule until the host loads its profiles again."""
+    """Removes our rule from the host's AppArmor profile for crun.
+
+    The kernel keeps the rule until the host loads its profiles again."""
     local = profiles / "local/crun"
     with contextlib.suppress(OSError):  # it was never written
         if _CRUN_RULE in (rules := local.read_bytes()):

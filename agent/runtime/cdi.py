@@ -60,7 +60,9 @@ class CdiFiles:
         self._known: tuple[object, _Kinds] = (None, {})
 
     def offers(self) -> list[GenericResource]:
-        """A GPU has several names, such as its index and its UUID. Only the first is counted."""
+        """The host's CDI devices as generic resources.
+
+        A GPU has several names, such as its index and its UUID. Only the first is counted."""
         offers = []
         for kind, devices in sorted(self._kinds().items()):
             first: dict[str, str] = {}
@@ -134,7 +136,7 @@ def _host_path(node: Json) -> str:
 
 
 def _read(path: Path) -> tuple[str, dict[str, _Device]]:
-    """Raises InvalidArgument."""
+    """Reads the kind and the devices of a CDI file. Raises InvalidArgument."""
     import yaml  # most hosts have no such files
 
     try:

@@ -51,7 +51,7 @@ class Hierarchies:
 
     @property
     def roots(self) -> tuple[Path, ...]:
-        """Each hierarchy once, even if it has several controllers."""
+        """The root of each hierarchy, once even if it has several controllers."""
         found = list(dict.fromkeys(path for _, path in self.controllers))
         return tuple(found + ([self.unified] if self.unified is not None else []))
 
@@ -63,7 +63,9 @@ class Hierarchies:
 
 
 def hierarchies_in(mounts: Iterable[Mount]) -> Hierarchies:
-    """The first mount of each hierarchy counts; containers' bind mounts come later."""
+    """Finds the cgroup hierarchies among the mounts.
+
+    The first mount of each hierarchy counts; containers' bind mounts come later."""
     controllers: dict[str, Path] = {}
     unified: Path | None = None
     for mount in mounts:

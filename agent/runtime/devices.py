@@ -59,7 +59,7 @@ def _nodes(device: types.Device) -> Iterator[DeviceNode]:
 
 
 def _is_own_stream(path: Path) -> bool:
-    """/dev/stdin and the like are links that mean something else in each process."""
+    """Whether the path is a link such as /dev/stdin, which means something else in each process."""
     try:
         return str(path.readlink()).startswith(("/proc/", "fd/"))
     except OSError:  # it is no link

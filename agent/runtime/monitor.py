@@ -106,7 +106,9 @@ class MonitorFiles:
 
     @cached_property
     def without_namespace(self) -> Path:
-        """Exists if the container has no process namespace of its own, which would kill all its processes when it exits."""
+        """A file that exists if the container has no process namespace of its own.
+
+        Such a namespace would kill all its processes when it exits."""
         return self.bundle / "shares-processes"
 
     def exit_code(self, container_id: str) -> Path:

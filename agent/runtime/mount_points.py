@@ -26,7 +26,7 @@ def provide(mounts: Sequence[BindMount | TmpfsMount]) -> None:
 
 
 def _create(source: Path, path: PurePosixPath, *, is_file: bool) -> None:
-    """Other containers may write to `source`, so its links must not lead out of it."""
+    """Creates a mount point inside `source`. Other containers may write to `source`, so its links must not lead out of it."""
     with contextlib.ExitStack() as opened:
         root = os.open(source, os.O_PATH | os.O_DIRECTORY)
         opened.callback(os.close, root)

@@ -20,7 +20,7 @@ _MAX_CREDIT = 800  # for a reservation, so that a task stays ahead of the databa
 
 
 class Rank(enum.Enum):
-    """The values are the OOM score, and the weight for CPU time and disk time."""
+    """The priority of a kind of container. The values are the OOM score, and the weight for CPU time and disk time."""
 
     CLONE = oom.FIRST, 2
     BUILD = oom.FIRST, 10  # it must finish while tasks keep all CPUs busy

@@ -39,7 +39,9 @@ class ParentMemory:
         return max(0, (self._number(file) or 0) - cached)
 
     def protect(self, size: int) -> None:
-        """On version 2, a container's `memory.low` holds against the host's programs only as far as its parent's does."""
+        """Sets `memory.low` of the containers' parent cgroup.
+
+        On version 2, a container's `memory.low` holds against the host's programs only as far as its parent's does."""
         size = size >> 20 << 20  # the kernel rounds to pages
         if self._host.version_2_only and (self._number("memory.low") or 0) != size:
             self._write("memory.low", size)

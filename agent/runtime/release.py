@@ -35,7 +35,7 @@ def made_by_crun(directory: Path) -> bool:
 
 
 def _release_crun(fifo: Path) -> bool:
-    """The process waits for a write to the pipe."""
+    """Lets a process that crun has created start, by writing to its pipe. Returns False if none waits there."""
     try:
         descriptor = os.open(fifo, os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     except OSError:
@@ -50,7 +50,9 @@ def _release_crun(fifo: Path) -> bool:
 
 
 async def _release_runc(fifo: Path, process: processes.Handle | None) -> bool:
-    """The process waits until the pipe is opened for reading, and then writes a byte."""
+    """Lets a process that runc has created start, and returns whether it did.
+
+    The process waits until the pipe is opened for reading, and then writes a byte."""
     descriptor = os.open(fifo, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     try:
         waits: list[asyncio.Future[Any]] = [asyncio.ensure_future(processes.readable(descriptor))]

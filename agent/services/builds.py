@@ -33,7 +33,9 @@ _LONG_DIGEST = re.compile(r"sha256:([0-9a-f]{12})[0-9a-f]{52}")
 
 @dataclass(frozen=True)
 class Builds:
-    """See `ImagesService` for `emit` and `network`. `push` takes a reference and its credentials."""
+    """Serves the build calls of clients.
+
+    See `ImagesService` for `emit` and `network`. `push` takes a reference and its credentials."""
 
     images: BuildingStore
     uploads: Path

@@ -38,8 +38,10 @@ if TYPE_CHECKING:
 
 
 class ImagesService(ImagesServicer):
-    """`users` counts the containers by the digest or the id of their image. `emit` gets the events of images: an action, an
-    id or reference, and a name. `network` provides the network that a build asks for. `node_id` is empty outside a swarm."""
+    """Serves the calls about this node's images.
+
+    `users` counts the containers by the digest or the id of their image. `emit` gets the events of images: an action, an id
+    or reference, and a name. `network` provides the network that a build asks for. `node_id` is empty outside a swarm."""
 
     def __init__(
         self,

@@ -38,7 +38,9 @@ class InsideService(NodeInsideServicer):
         self._freezer = freezer
 
     def _standalone(self, container_id: str) -> StandaloneController | None:
-        """Only a standalone container takes input from any client, and has files while it does not run."""
+        """The controller of the container if it is a standalone one.
+
+        Only a standalone container takes input from any client, and has files while it does not run."""
         container = self._engine.get(container_id)
         controller = self._engine.controller(container) if container is not None else None
         return controller if isinstance(controller, StandaloneController) else None

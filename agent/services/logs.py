@@ -97,7 +97,7 @@ class Searched:
             yield list(chain.from_iterable(newest))
 
     async def _matches(self, limits: Mapping[str, Any]) -> AsyncGenerator[list[list[Line]], None]:
-        """Each match is the pieces of one line."""
+        """Yields the matching lines in batches, each line as its pieces."""
         pieces = LinePieces()
         async with aclosing(self.log.lines(**limits)) as batches:
             async for batch in batches:

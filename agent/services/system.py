@@ -205,7 +205,7 @@ class SystemService(NodeSystemServicer):
 
 
 def _is_prunable(container: Container) -> bool:
-    """A standalone container keeps its log until it is removed."""
+    """Whether a prune may remove the container's log. A standalone container keeps its log until it is removed."""
     return container.owner is ContainerOwner.TASK and not container.needs_log
 
 

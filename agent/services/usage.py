@@ -30,7 +30,7 @@ class NodeUsageService(NodeUsageServicer):
         return self._recorder.history(request.service_id, request.seconds)
 
     async def GetFromPrometheus(self, request: PrometheusRequest, context: Any) -> PrometheusResponse:
-        """The caller's deadline ends the wait."""
+        """Fetches a page from the Prometheus that runs in a task. The caller's deadline ends the wait."""
         state = await self._runtime.state(request.task_id)
         if state is None or state.phase is not ContainerPhase.RUNNING or not state.pid:
             raise FailedPrecondition(f"task {request.task_id} does not run on this node")

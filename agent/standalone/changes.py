@@ -129,7 +129,7 @@ def _own_config(record: containers.LocalContainer) -> dict[str, object]:
 
 
 def _config(text: str) -> dict[str, object]:
-    """Raises InvalidArgument."""
+    """Parses and checks the JSON of an image's configuration. Raises InvalidArgument."""
     try:
         config = json.loads(text or "{}") or {}
     except (ValueError, RecursionError) as error:
@@ -145,7 +145,7 @@ def _config(text: str) -> dict[str, object]:
 
 
 def _check_types(config: dict[str, Any], wanted: dict[str, tuple[str, type, type | None]]) -> None:
-    """Raises InvalidArgument. No container could start from an image with a value of another type."""
+    """Raises InvalidArgument if a value has the wrong type, because no container could start from that image."""
     for key, (description, outer, inner) in wanted.items():
         value = config.get(key)
         parts = value.values() if isinstance(value, dict) else value

@@ -231,7 +231,7 @@ class StandaloneContainers:
     async def _new_record(
         self, name: str, request: containers.CreateContainerRequest
     ) -> tuple[LocalContainer, tuple[str, ...]]:
-        """Also returns warnings, for example what this host cannot give the container.
+        """Makes the record of a new container, and warnings, for example about what this host cannot give it.
 
         Raises NotFound if the image is not here, PermissionDenied if it violates a trust rule, and InvalidArgument."""
         check_restart_rule(request.spec)

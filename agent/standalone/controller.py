@@ -130,13 +130,13 @@ class StandaloneController:
         return StandaloneLaunch(record or self.record, self.backends, self.networks)
 
     async def files(self) -> FileView:
-        """Works whether the container runs or not."""
+        """A view of the container's files, whether it runs or not."""
         return await self.launch().provide_files()
 
     # ------------------------------------------------------------------------------------------------------- runs
 
     async def start(self, *, automatic: bool = False) -> None:
-        """Does nothing if the container runs. Raises SwarmError."""
+        """Starts the container, unless it runs. Raises SwarmError."""
         async with self._lock:
             self._check_present()
             if self.container.is_running:
@@ -304,7 +304,9 @@ class StandaloneController:
             self._health = asyncio.create_task(self.backends.loops.supervise(f"health check of {self.container}", loop))
 
     async def _record_health(self, check: settings.HealthCheck) -> None:
-        """An unhealthy standalone container keeps running. Users and proxies see its state."""
+        """Runs the health check again and again, and saves each result.
+
+        An unhealthy standalone container keeps running. Users and proxies see its state."""
         monitor = self.container.health_monitor(
             check, known_healthy=self.record.health.state == types.HEALTH_STATE_HEALTHY
         )
@@ -321,7 +323,7 @@ class StandaloneController:
     # ------------------------------------------------------------------------------------------------ users' requests
 
     async def stop(self, timeout: float | None = None, signal_number: int | None = None) -> None:
-        """Does nothing if the container does not run."""
+        """Stops the container if it runs, and cancels a pending restart."""
         async with self._lock:
             self._check_present()
             if self.record.state == RESTARTING:
@@ -411,7 +413,9 @@ class StandaloneController:
                 await self._remove(volumes=volumes)
 
     async def _remove(self, *, volumes: bool) -> None:
-        """The caller holds the lock. If this agent process is killed, the next one continues."""
+        """Removes the container, and with `volumes` its anonymous volumes.
+
+        The caller holds the lock. If this agent process is killed, the next one continues."""
         jobs = (None if self._attempt is asyncio.current_task() else self.supervising, self._health)
         await cancel_and_wait(*(job for job in jobs if job is not None))
         self.save(state=REMOVING)

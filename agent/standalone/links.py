@@ -12,7 +12,9 @@ from agent.network.bridge.store import DEFAULT
 
 
 def variables(name: str, spec: LocalContainerSpec, find: Callable[[str], LocalContainer]) -> Iterator[str]:
-    """ALIAS_NAME and ALIAS_ENV_…. Addresses change, so only /etc/hosts has them."""
+    """The environment variables for a container's links: ALIAS_NAME and ALIAS_ENV_….
+
+    Addresses change, so only /etc/hosts has them."""
     for endpoint in spec.endpoints:
         if endpoint.network != DEFAULT:
             continue

@@ -21,7 +21,9 @@ log = logging.getLogger(__name__)
 
 
 class AcceptedOptions:
-    """The file `.NAME.accepted` in the directory of the volumes has a digest for each accepted request. All methods block."""
+    """Remembers which requests may use a volume although their options differ from its own.
+
+    The file `.NAME.accepted` in the directory of the volumes has a digest for each accepted request. All methods block."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -53,6 +55,8 @@ class AcceptedOptions:
 
 
 def _digest(wanted: VolumeSpec, existing: VolumeSpec) -> str:
-    """It covers the volume's own options too, because level 10 leaves the file if it creates the volume again."""
+    """The digest of an accepted request.
+
+    It covers the volume's own options too, because level 10 leaves the file if it creates the volume again."""
     both = [(plugin_of(spec), sorted(spec.options.items())) for spec in (wanted, existing)]
     return hashlib.sha256(json.dumps(both).encode()).hexdigest()

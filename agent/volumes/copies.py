@@ -82,7 +82,7 @@ class CopyStore:
         return sorted(place.name for place in self._directory.glob("*"))
 
     def directory(self, volume: str) -> Path:
-        """It holds all copies of the volume, also a partial one."""
+        """The directory with all copies of the volume, also a partial one."""
         return self._directory / volume
 
     async def size(self, volume: str) -> int | None:
@@ -114,7 +114,7 @@ class CopyStore:
         return list(filter(exists, (self.content(volume), self._directory / volume / "incoming" / _CONTENT)))
 
     def comparison(self, volume: str) -> ComparisonRecord:
-        """It has only a session if no comparison has begun."""
+        """The stored record of the volume's comparison. It has only a session if no comparison has begun."""
         record = ComparisonRecord()
         with suppress(OSError, DecodeError):
             record = ComparisonRecord.FromString((self._directory / volume / _COMPARISON).read_bytes())
@@ -211,13 +211,15 @@ class CopyStore:
         return True
 
     def spares(self, volume: str) -> Spares:
-        """The caller holds the volume."""
+        """The spare files of the volume. The caller holds the volume."""
         from agent.volumes.blocks.spares import Spares
 
         return self._spares.setdefault(volume, Spares(self._directory / volume / _SPARES))
 
     async def drop_spares(self, volume: str) -> None:
-        """Later rounds then build only on the complete copy. The caller holds the volume. Raises Unavailable."""
+        """Removes the volume's spare files, so that later rounds build only on the complete copy.
+
+        The caller holds the volume. Raises Unavailable."""
         if volume in self._waiting:
             raise Unavailable(f"a new copy of the volume {volume} waits for the rest of its set")
         await remove_tree(self._directory / volume / _SPARES)
@@ -238,8 +240,9 @@ class CopyStore:
         await _remove_copy(self._directory / volume / "incoming")
 
     async def compare(self, volume: str, chunks: AsyncIterator[bytes]) -> None:
-        """Call this with the sender's list of versions, before rsync looks at files. The caller holds the volume. Raises
-        SwarmError."""
+        """Prepares the incoming copy from the sender's list of versions.
+
+        Call it before rsync looks at files. The caller holds the volume. Raises SwarmError."""
         place = self._directory / volume
         new, incoming, complete = place / "versions.new", place / "incoming", self.content(volume)
         try:
@@ -453,5 +456,5 @@ def read_about(path: Path) -> About | None:
 
 
 def write_about(path: Path, about: About) -> None:
-    """The new metadata is on the disk when this returns. Raises OSError."""
+    """Writes the metadata of a copy, which is on the disk when this returns. Raises OSError."""
     durable.write_atomically(path, about.SerializeToString())

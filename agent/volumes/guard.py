@@ -110,7 +110,9 @@ async def guard(run: Path, is_asked_to_stop: Callable[[], bool] = lambda: False)
 
 
 def main() -> None:
-    """Arguments: RUN --ready-fd DESCRIPTOR, which gets a line when the guard watches."""
+    """Runs the lease guard, unless one runs already.
+
+    Arguments: RUN --ready-fd DESCRIPTOR, which gets a line when the guard watches."""
     run, ready = Path(sys.argv[1]), int(sys.argv[3])
     with (run / LOCK).open("a") as lock:
         try:

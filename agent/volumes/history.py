@@ -114,7 +114,7 @@ class VersionHistory:
                 about.compared = True
 
     def fork(self, name: str) -> None:
-        """The next position of the volume will be on a new branch."""
+        """Puts the next position of the volume on a new branch."""
         self._tips.pop(name, None)
 
     def forget(self, name: str) -> None:

@@ -68,7 +68,9 @@ class VolumeInventory(VolumeUses):
         return 0.0
 
     def is_directory(self, name: str) -> bool:
-        """False if a file server, a plugin or a path of the host has the volume's files."""
+        """Whether the volume is a plain directory.
+
+        It is not if a file server, a plugin or a path of the host has its files."""
         return is_directory(self._spec(name))
 
     def has_served_tasks(self, name: str) -> bool:
@@ -149,7 +151,7 @@ class VolumeInventory(VolumeUses):
         return sorted(name for name in names if not name.startswith(".") and name != _NOT_A_VOLUME)
 
     def _spec(self, name: str) -> types.VolumeSpec:
-        """An earlier release may have written no file, or one that a power cut left empty."""
+        """Reads the volume's spec. An earlier release may have written no file, or one that a power cut left empty."""
         spec = types.VolumeSpec()
         with suppress(FileNotFoundError, DecodeError):
             spec = types.VolumeSpec.FromString(self._spec_file(name).read_bytes())
@@ -191,7 +193,7 @@ class VolumeInventory(VolumeUses):
                     os.utime(self._used_file(name), (at, at))
 
     def _used_at(self, name: str) -> float:
-        """Earlier releases recorded less, or nothing. Raises FileNotFoundError."""
+        """When the volume was last used. Earlier releases recorded less, or nothing. Raises FileNotFoundError."""
         noted = (path for path in (self._used_file(name), self._spec_file(name)) if exists(path))
         return next(noted, self.path(name)).stat().st_mtime
 

@@ -98,7 +98,9 @@ class Leases:
         return {id_ for id_, needs in self._tasks().items() if needs}
 
     async def answered(self, response: dispatcher.Leases) -> bool:
-        """A lease counts from the moment when this node asked for it, however late the response arrives.
+        """Takes the leases that the managers have granted.
+
+        A lease counts from the moment when this node asked for it, however late the response arrives.
 
         Returns whether the managers have refused a lease that still lasts."""
         sent = self._asked.get(response.request)
@@ -121,7 +123,9 @@ class Leases:
         return volume_id in self._until
 
     async def admit(self, name: str) -> None:
-        """Call this after a container was recorded as a user of the volume, and before it starts. Raises Unavailable if this
+        """Makes sure that this node has the volume's lease, if it needs one.
+
+        Call this after a container was recorded as a user of the volume, and before it starts. Raises Unavailable if this
         node has no lease."""
         volume = next((each for each in self._volumes() if each.spec.name == name), None)
         if volume is None or not needs_lease(volume):

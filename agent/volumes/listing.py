@@ -112,7 +112,7 @@ def version(status: os.stat_result) -> bytes:
 
 
 def record(path: bytes, status: os.stat_result, settled: Settled) -> bytes:
-    """With its zero byte."""
+    """A file's entry in a list: its version, time and path, and a zero byte."""
     if stat.S_ISREG(status.st_mode):
         time = b"%d.%09d0" % divmod(status.st_mtime_ns, 10**9)
     else:
@@ -160,7 +160,9 @@ def _share(descriptor: int, index: int, shares: int) -> _Known:
 
 
 def _changed(root: str, known: _Known) -> Iterator[bytes]:
-    """Containers are frozen while this runs, so it does only one system call for each file."""
+    """Yields the known paths that have changed or are gone.
+
+    Containers are frozen while this runs, so it does only one system call for each file."""
     with Tree(root) as tree:
         for parent, entries in known.items():
             handle = tree.directory(parent)

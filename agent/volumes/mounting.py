@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 
 
 def check_same(wanted: VolumeSpec, existing: VolumeSpec, *, is_lenient: bool) -> None:
-    """Another volume of this name must not stand in for the wanted one. Raises FailedPrecondition.
+    """Raises FailedPrecondition if the existing volume of this name differs from the wanted one.
 
     `is_lenient`: other options get only a warning, and the volume is used as it is, as in Docker."""
     if not (found := differences(wanted, existing)):
@@ -48,7 +48,7 @@ def check_same(wanted: VolumeSpec, existing: VolumeSpec, *, is_lenient: bool) ->
 
 
 async def mount_volume(spec: VolumeSpec, target: Path, image: Path | None) -> None:
-    """Does nothing if it is mounted. Fills an empty one from `image`. Raises FailedPrecondition."""
+    """Mounts the volume unless it is mounted, and fills an empty one from `image`. Raises FailedPrecondition."""
     options = dict(spec.options)
     if is_mounted(target):
         return
@@ -124,7 +124,9 @@ async def _address_of(host: str) -> str:
 
 
 def is_mounted(path: Path, *, whole: bool = False) -> bool:
-    """Does not look into the mount, which may hang. With `whole`, it must show the root of a filesystem."""
+    """Whether the path is a mount point.
+
+    It does not look into the mount, which may hang. With `whole`, it must show the root of a filesystem."""
     directory = path.parent.resolve()
     return directory / path.name in mount_points(directory, whole=whole)
 

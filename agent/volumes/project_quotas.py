@@ -42,7 +42,9 @@ def limit_size(directory: Path, limit: int) -> int | None:
 
 
 def _join_all(root: int, project: int) -> None:
-    """The root comes last, so the next call repeats an interrupted one."""
+    """Puts all files and directories of a tree into the project.
+
+    The root comes last, so the next call repeats an interrupted one."""
     for _, directories, files, parent in os.fwalk(".", dir_fd=root):
         for name in (*directories, *files):
             with suppress(OSError):  # a container may remove it meanwhile

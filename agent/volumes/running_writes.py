@@ -62,6 +62,8 @@ def _flags(link: Path) -> int:
 
 
 def _await_lock(file: Path) -> None:
-    """Changes nothing: Linux takes the inode's lock before it finds that no attribute can have this name."""
+    """Waits for the writes that hold the file's lock.
+
+    Changes nothing: Linux takes the inode's lock before it finds that no attribute can have this name."""
     with suppress(OSError):
         os.removexattr(file, "none")

@@ -396,7 +396,7 @@ class VolumeStore(VolumeInventory):
 
     @asynccontextmanager
     async def locked(self, names: Iterable[str]) -> AsyncIterator[None]:
-        """No container gets these volumes meanwhile."""
+        """Holds the locks of these volumes, so that no container gets them meanwhile."""
         async with AsyncExitStack() as stack:
             for name in sorted(names):
                 await stack.enter_async_context(self._lock(name))
@@ -424,7 +424,7 @@ class VolumeStore(VolumeInventory):
         self._expect(name)
 
     def rename(self, name: str, new: str) -> None:
-        """The caller holds the volume with `unused`. Raises OSError."""
+        """Gives a volume another name. The caller holds the volume with `unused`. Raises OSError."""
         spec = self._spec(name)
         spec.name = new
         self._write_spec(spec)
@@ -462,7 +462,9 @@ class VolumeStore(VolumeInventory):
         return (is_named(name) and binds(self._spec(name))) or self.history.read(name) is not None
 
     def _check_same(self, wanted: types.VolumeSpec) -> None:
-        """Raises FailedPrecondition. A host in no swarm ignores other options, as Docker does."""
+        """Raises FailedPrecondition if the existing volume differs from the wanted one.
+
+        A host in no swarm ignores other options, as Docker does."""
         existing = self._spec(wanted.name)
         check_same(wanted, existing, is_lenient=not self.swarm.node_id or self._accepted.has(wanted, existing))
 

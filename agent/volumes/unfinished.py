@@ -61,7 +61,9 @@ async def _append_rest(old: Path, part: Path) -> None:
 
 
 def distrust(incoming: Path, complete: Path) -> None:
-    """Leaves only the files that are those of the complete copy, and unverified ones. Blocks. Raises OSError."""
+    """Marks the files of an unfinished copy as unverified, and removes links that are not those of the complete copy.
+
+    Blocks. Raises OSError."""
     for path, status in _files(incoming):
         if stat.S_ISREG(status.st_mode) and status.st_nlink == 1:
             os.utime(path, (UNVERIFIED, UNVERIFIED))
@@ -79,7 +81,9 @@ def remove_unverified(incoming: Path) -> None:
 
 
 def _parts(incoming: Path) -> Iterator[tuple[Path, Path]]:
-    """Each with its final name. If a file of the volume only looks like a part, both are sent again."""
+    """Yields each partial file of rsync with its final name.
+
+    If a file of the volume only looks like a part, both are sent again."""
     for path, status in _files(incoming):
         is_private = stat.S_ISREG(status.st_mode) and status.st_nlink == 1 and not status.st_mode & 0o077
         if is_private and status.st_size >= MIN_BYTES and (name := _TEMPORARY.fullmatch(path.name)):
@@ -87,7 +91,7 @@ def _parts(incoming: Path) -> Iterator[tuple[Path, Path]]:
 
 
 def _files(root: Path) -> Iterator[tuple[Path, os.stat_result]]:
-    """Everything but directories. It follows no symbolic link."""
+    """Yields everything below `root` but directories. It follows no symbolic link."""
     with Tree(str(root)) as tree:
         for path, status in tree.walk():
             if not stat.S_ISDIR(status.st_mode):

@@ -40,7 +40,9 @@ MAX_COPIED = 1 << 30  # bytes of an application's volumes, without reflinks
 
 
 async def fingerprint(path: Path) -> str:
-    """Changes with any file below `path`. A lock file that came and went does not count. Raises OSError, SwarmError."""
+    """A digest that changes with any file below `path`.
+
+    A lock file that came and went does not count. Raises OSError, SwarmError."""
     if not await asyncio.to_thread(path.is_dir):
         return listing.version(await asyncio.to_thread(path.stat)).decode()
     with tempfile.TemporaryFile() as listed:

@@ -13,7 +13,7 @@ _WRITES = "volumes-written"  # the same while a standalone container runs: those
 
 
 class VolumeUses:
-    """All methods read or write files."""
+    """Records which containers use which volumes. All methods read or write files."""
 
     def __init__(self, directories: Directories) -> None:
         self._directories = directories

@@ -137,7 +137,9 @@ class BaseImages:
         return record
 
     async def _variant(self, name: str, platform: str, auth: str) -> str:
-        """Pulling by the tag, or by the digest of the index, would take that name from the node's own variant."""
+        """The digest of the image's variant for this platform.
+
+        Pulling by the tag, or by the digest of the index, would take that name from the node's own variant."""
         variants = await self._store.variants(name, auth)
         digest = next((digest for digest, described in variants if platforms.matches(platform, described)), None)
         if digest is None:

@@ -45,8 +45,10 @@ TIDY_DELAY = 5.0  # seconds after a build; syncing at once would slow down the c
 
 
 class Builder:
-    """Call `prepare` before the first use. Steps run in cgroups below `cgroup_parent`, and with `apparmor_profile`, which
-    must be loaded, if it is not empty. `cache_bytes`: see `BuildCache`."""
+    """Builds images on this node.
+
+    Call `prepare` before the first use. Steps run in cgroups below `cgroup_parent`, and with `apparmor_profile`, which must
+    be loaded, if it is not empty. `cache_bytes`: see `BuildCache`."""
 
     def __init__(
         self,

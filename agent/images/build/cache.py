@@ -55,7 +55,7 @@ class CacheEntry:
 
     @property
     def id(self) -> str:
-        """Differs for each run of a step, because a command may give another result each time."""
+        """Identifies the entry. It differs for each run of a step, because a command may give another result each time."""
         return self.directory.name
 
     @property
@@ -129,7 +129,7 @@ class BuildCache:
         return (each for each in reversed(self._entries.values()) if each.series == series and each.files.is_dir())
 
     def end_series(self, series: str) -> None:
-        """No later build uses its patches, or adds one to its entries. Raises OSError."""
+        """Takes all entries out of the series, so that no later build uses its patches or adds one. Raises OSError."""
         for entry in list(self.in_series(series)):
             entry.series = ""
             self._write(entry)

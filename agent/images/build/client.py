@@ -13,7 +13,7 @@ OnTransfer = Callable[[int, int], Awaitable[None]]  # takes the bytes that have 
 
 
 class BuildClient(Protocol):
-    """All methods raise SwarmError, and may be called concurrently."""
+    """What a build can ask of the client that started it. All methods raise SwarmError, and may be called concurrently."""
 
     def context(
         self, name: str, patterns: Sequence[str], on_transfer: OnTransfer | None = None

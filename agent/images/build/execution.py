@@ -69,7 +69,9 @@ class SourceDigests:
 
 
 class Execution:
-    """The steps in `fresh` run although they are cached. The entries in `taken` must be released.
+    """Executes the steps of one build.
+
+    The steps in `fresh` run although they are cached. The entries in `taken` must be released.
 
     Only builds with the same `scope` share cached steps, whose keys do not cover the secrets that they read.
     `repositories` are those of the image's names. With `may_patch`, steps may have two layers (`patching`)."""
@@ -164,7 +166,9 @@ class Execution:
         return replace(self._workspace.after(parent, *entries), inputs=inputs)
 
     def _cached(self, key: str, series: Series | None) -> list[CacheEntry]:
-        """The series goes first, so that another kind of build does not change the id of the deployed image."""
+        """Takes the cached entries of a step.
+
+        The series goes first, so that another kind of build does not change the id of the deployed image."""
         if series is not None and (entries := series.cached()):
             return entries
         entry = self._cache.take(key)
@@ -246,7 +250,9 @@ class Execution:
                 await self._runner.run(operation, root, mounts, report)
 
     async def _empty_cache_mounts(self, run: graph.Run, digests: Mapping[graph.Mount, str]) -> None:
-        """As in Docker, a build without the cache also starts with empty cache mounts."""
+        """Discards the step's cache mounts, once in a build.
+
+        As in Docker, a build without the cache starts with empty ones."""
         for mount in run.mounts:
             key = keys.mount_key(mount, digests.get(mount, "")) if isinstance(mount, graph.CacheMount) else ""
             if key and key not in self._emptied:
@@ -273,7 +279,9 @@ def _count_layers(result: graph.Tree, bases: Mapping[graph.Tree, BuildSnapshot])
 
 
 def _as_root(tree: graph.Tree) -> graph.Tree:
-    """A stage may start from a context. Its first layer is then a copy of that context."""
+    """The tree as the root filesystem of a stage.
+
+    If a stage starts from a context, its first layer is a copy of that context."""
     if not isinstance(tree, Fetched):
         return tree
     copy = graph.Copy((graph.Selection(tree, "/"),), "/")

@@ -21,7 +21,7 @@ DEFAULT_HOSTNAME = "buildkitsandbox"
 
 @dataclass(frozen=True)
 class Scratch:
-    """No files."""
+    """A tree without files."""
 
 
 @dataclass(frozen=True)
@@ -159,7 +159,7 @@ class Copy:
 
 @dataclass(frozen=True)
 class MakeDirectory:
-    """WORKDIR."""
+    """The operation of WORKDIR, which creates a directory."""
 
     path: str
     user: str  # owns the directories that are created

@@ -59,7 +59,7 @@ async def pack_layer(files: Path, below: Sequence[Path], scratch: Path, *, whole
 
 
 class _Digest:
-    """SHA-256 on another thread, because it can take as long as all the rest."""
+    """Computes SHA-256 on another thread, because that can take as long as all the rest."""
 
     def __init__(self, thread: ThreadPoolExecutor) -> None:
         self._thread = thread

@@ -99,5 +99,7 @@ class Series:
         entry.series = self.name
 
     def _patch_key(self, base: CacheEntry) -> str:
-        """Up to level 10, patches could delete files. They have other keys, so no build finds them."""
+        """The cache key of a patch for `base`.
+
+        Up to level 10, patches could delete files; they have other keys, so no build finds them."""
         return keys.digest_of("patch without deletions", base.id, self.key)

@@ -18,7 +18,9 @@ READ_TIMEOUT = 600.0  # seconds; other builds may wait for a step whose client h
 
 
 class BuildReporter:
-    """Output waits for the client. Changes of state never wait, so that a cancelled step can report its end."""
+    """Queues the progress of a build for its client.
+
+    Output waits for the client. Changes of state never wait, so that a cancelled step can report its end."""
 
     def __init__(self) -> None:
         self._queue: asyncio.Queue[tuple[BuildOutput, bool] | None] = asyncio.Queue()
@@ -91,5 +93,5 @@ class StepReport:
 
 
 def printable(text: str) -> str:
-    """A Dockerfile or a file name may have bytes that are not UTF-8, but a message may not."""
+    """Replaces the bytes that are not UTF-8. A Dockerfile or a file name may have them, but a message may not."""
     return text.encode(errors="replace").decode()

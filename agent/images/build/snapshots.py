@@ -100,7 +100,9 @@ class BuildWorkspace:
                 await run_shielded(asyncio.to_thread(mounting.unmount, root))
 
     async def _mount(self, mounter: OverlayMounter, directories: Sequence[Path], upper: Path, root: Path) -> None:
-        """The options of a mount have a limited length, so they name short links."""
+        """Mounts an overlay of the directories at `root`.
+
+        The options of a mount have a limited length, so they name short links."""
         place = root.parent
         for name in (root.name, "work", "empty"):
             (place / name).mkdir()

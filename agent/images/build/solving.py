@@ -58,7 +58,9 @@ class Solver:
         progress: BuildReporter,
         resources: AsyncExitStack,
     ) -> BuildResult:
-        """The caller closes `resources` afterwards. Raises SwarmError and OSError."""
+        """Runs a build from its Dockerfile to its result.
+
+        The caller closes `resources` afterwards. Raises SwarmError and OSError."""
         names = self._names(options)
         settings = step_settings(options, network)
         trees = named_trees(options.contexts)
@@ -145,7 +147,7 @@ def _recipe(options: BuildOptions, platform: str, named_bases: set[str], files: 
 
 
 async def _dockerfile(options: BuildOptions, sources: BuildSources) -> parsing.Dockerfile:
-    """Clients send the Dockerfile, unless the context is a URL."""
+    """Parses the build's Dockerfile. Clients send the Dockerfile, unless the context is a URL."""
     place = options.contexts.get(graph.MAIN_CONTEXT, "")
     if place and not place.startswith(OF_CLIENT):
         root = await sources.fetch(graph.Context())

@@ -74,7 +74,7 @@ def leads_to(digest: str, image_id: str, documents: Iterable[bytes], machine: st
 
 
 def _checked(digest: str) -> str:
-    """Digests become file names."""
+    """Returns the digest, or raises ValueError if it is malformed, because digests become file names."""
     if not _DIGEST.fullmatch(digest):
         raise ValueError(digest)
     return digest

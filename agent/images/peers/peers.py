@@ -57,7 +57,9 @@ class Peers:
 
     @contextlib.asynccontextmanager
     async def in_swarm(self, manager: Callable[[], str]) -> AsyncIterator[None]:
-        """Lasts while this node is a member. `manager` returns the address of its session's manager, or ""."""
+        """Connects the peers to the swarm's tracker during the block, which lasts while this node is a member.
+
+        `manager` returns the address of its session's manager, or ""."""
         tracker = self._tracker = TrackerClient(manager, self.tls.read)
         try:
             yield

@@ -311,7 +311,7 @@ class Client:
                 raise Unavailable(f"{self._subject}: the registry sent other content than {digest[:19]}")
 
     async def _json(self, path: str) -> Any:
-        """`path` ends with a digest."""
+        """Reads a JSON document, from the cache if possible. `path` ends with a digest."""
         url = f"{self._path}/{path}"
         body = self._documents.get(url) or await self.read(path)
         try:
@@ -398,7 +398,7 @@ class Client:
     async def _fetch(
         self, method: str, url: str, headers: dict[str, str], body: bytes | None = None, *, file: Path | None = None
     ) -> http.Response:
-        """Raises `http.NotTls` and SwarmErrors."""
+        """Sends one HTTP request. Raises `http.NotTls` and SwarmErrors."""
         try:
             unverified = self._is_insecure(url)
             tls = self._link.contexts.get(unverified) or await asyncio.to_thread(

@@ -46,7 +46,7 @@ class Logins:
         self._known.set()
 
     def expect(self) -> None:
-        """The managers will send the credentials soon."""
+        """Marks the credentials as unknown, because the managers will send them soon."""
         self._known.clear()
 
     def use(self, logins: Iterable[LoginSpec]) -> None:

@@ -28,7 +28,7 @@ def config_digest(manifest: Any) -> str:
 
 
 def layer_digests(manifest: Any) -> list[str]:
-    """From the lowest layer to the top one. The registry wrote them, so check their form."""
+    """The digests of a manifest's layers, from the lowest to the top one. The registry wrote them, so check their form."""
     match manifest:
         case {"layers": list(layers)}:
             return [str(layer.get("digest")) if isinstance(layer, dict) else "" for layer in layers]

@@ -82,7 +82,9 @@ def sources_of(wanted: Reference, texts: Iterable[str]) -> list[PullSource]:
 
 @lru_cache(maxsize=32)
 def _registries_in(text: str) -> Any:
-    """Callers must not change the result. Debian's long list of short names would slow each lookup."""
+    """The registry entries in the text of a registries.conf.
+
+    Callers must not change the result. Debian's long list of short names would slow each lookup."""
     return tomllib.loads(text).get("registry", [])
 
 

@@ -73,7 +73,9 @@ def _obstacles(rule: TrustRuleSpec, signer: Signer) -> list[str]:
 
 
 def _is_identity(pattern: str, name: str) -> bool:
-    """The first `@` of the pattern is the first of the name, because a branch may be called `x@refs/heads/main`."""
+    """Whether a signer's name matches the pattern.
+
+    The first `@` of the pattern is the first of the name, because a branch may be called `x@refs/heads/main`."""
     if "@" not in pattern:
         return _matches(pattern, name)
     return all(map(_matches, pattern.partition("@"), name.partition("@")))

@@ -21,7 +21,7 @@ _SIGNS_IMAGE = "https://sigstore.dev/cosign/sign/v1"
 
 @dataclass(frozen=True)
 class SignatureClaim:
-    """Somebody says that they signed the image. The last three fields are for keyless signers."""
+    """An unverified signature of an image. The last three fields are for keyless signers."""
 
     message: bytes
     signature: bytes

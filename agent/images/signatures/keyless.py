@@ -96,7 +96,9 @@ def _signers_in(certificate: x509.Certificate) -> list[Signer]:
 
 
 def _logged_at(claim: SignatureClaim, certificate: x509.Certificate, logs: list[Any]) -> datetime:
-    """Raises ValueError unless one of the logs has signed an entry for exactly this signature."""
+    """When a transparency log recorded the signature.
+
+    Raises ValueError unless one of the logs has signed an entry for exactly this signature."""
     if not claim.log_entry:
         raise ValueError("the signature has no entry of a transparency log")
     promise = json.loads(claim.log_entry)

@@ -86,7 +86,7 @@ class Verifier:
         return warnings
 
     async def _verify_stored(self, name: str, digests: Sequence[str], rule: TrustRuleSpec) -> Verification:
-        """By its own digests: the registry's tag may mean another image."""
+        """Verifies a stored image by its own digests, because the registry's tag may mean another image."""
         worst = Verification(result=Verification.RESULT_UNSIGNED)
         for digest in digests:
             found = await self.verify(f"{name.partition('@')[0]}@{digest}", "", rule)

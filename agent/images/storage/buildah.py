@@ -162,7 +162,9 @@ class Buildah:
         return printed
 
     async def sync_lists(self, driver: str) -> None:
-        """buildah syncs its lists of images and layers, but not the renames that put them in place."""
+        """Syncs the directories of buildah's lists of images and layers.
+
+        buildah syncs the lists, but not the renames that put them in place."""
         with _as_swarm_error(self._root):
             await asyncio.to_thread(durable.sync, *self._root.glob(f"{driver}-*"), self._root)
 
@@ -251,7 +253,9 @@ class Buildah:
             raise await self._after_failure(driver, words[0], to_error(subject, "\n".join(stderr_lines)))
 
     def _clean_up(self, temporary: Path, *, was_killed: bool) -> None:
-        """A killed buildah may leave the mounts with which it tests the kernel. They stay while another one runs."""
+        """Removes what a buildah process has left.
+
+        A killed buildah may leave the mounts with which it tests the kernel. They stay while another one runs."""
         shutil.rmtree(temporary, ignore_errors=True)
         self._running.discard(temporary)
         self._was_killed |= was_killed

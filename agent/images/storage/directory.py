@@ -65,7 +65,7 @@ class Storage:
         self._image_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     def image_lock(self, image_id: str) -> asyncio.Lock:
-        """Two buildah processes that store or tag the same image overwrite each other's names."""
+        """The lock for storing or tagging an image. Two buildah processes that do so at once overwrite each other's names."""
         return self._image_locks.setdefault(image_id, asyncio.Lock())
 
     def use_registry(self, name: str) -> None:
@@ -120,7 +120,9 @@ class Storage:
         return self._integrity
 
     async def intact_layers(self) -> Layers:
-        """Use this instead of `open` before you rely on stored files or add some. The first call may take a while."""
+        """The layers, after those that a power cut has damaged were dropped.
+
+        Use this instead of `open` before you rely on stored files or add some. The first call may take a while."""
         await (await self.integrity()).recover()
         return (await self.open())[0]
 

@@ -52,7 +52,9 @@ class Integrity:
                 self._has_recovered = True
 
     async def _remove_unlisted(self) -> None:
-        """The files wait for all running containers, because no list says which of them use these layers."""
+        """Removes the layers that no list names.
+
+        The files wait for all running containers, because no list says which of them use these layers."""
         with suppress(OSError, ValueError):  # on a full disk, the next process tries again
             if any(await asyncio.to_thread(dropping.unlisted, self._layers)):
                 aside = self._aside / secrets.token_hex(8)

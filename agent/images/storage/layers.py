@@ -385,7 +385,7 @@ def chain(layer: str, sizes: Mapping[str, tuple[str, int]]) -> Iterator[str]:
 
 
 def _by_name(records: Mapping[str, ImageRecord]) -> dict[str, ImageRecord]:
-    """If two images have the same pin, the older one counts."""
+    """The records by each of their names. If two images have the same pin, the older one counts."""
     return {name: record for record in reversed(list(records.values())) for name in record.names}
 
 

@@ -40,7 +40,7 @@ class Listing(Generic[T]):
         self._lock = threading.Lock()  # for `_known`; it is not held while the file is written
 
     def stamp(self) -> object:
-        """Changes whenever the file does."""
+        """A value that changes whenever the file does."""
         try:
             status = self._path.stat()
         except FileNotFoundError:

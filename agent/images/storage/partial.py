@@ -80,7 +80,7 @@ class PartialImages:
 
 
 def _age(path: Path) -> float:
-    """Seconds. A time in the future counts too, because the clock may have been wrong."""
+    """The seconds since the file was modified. A time in the future counts too, because the clock may have been wrong."""
     with contextlib.suppress(OSError):
         return abs(time.time() - path.stat().st_mtime)
     return math.inf

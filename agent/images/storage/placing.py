@@ -31,7 +31,9 @@ from agent.images.storage.listing import Entry
 
 @dataclass(frozen=True)
 class UnpackedLayer:
-    """Whoever makes one has checked that `files` and `tar_split` add up to the layer's digest."""
+    """A layer that is unpacked, but not in the store yet.
+
+    Its creator has checked that `files` and `tar_split` add up to the layer's digest."""
 
     files: Path  # in the format of an overlay's layer
     tar_split: Path
@@ -76,7 +78,7 @@ def add_names(layers: Layers, owners: Mapping[str, str]) -> None:
 
 
 def remove_names(layers: Layers, names: Collection[str]) -> None:
-    """Their images stay. Blocks. Raises OSError."""
+    """Removes these names, and keeps their images. Blocks. Raises OSError."""
     with lists.locked(layers):
         layers.images.write(_without_names(layers, set(names)).values())
 
@@ -123,7 +125,9 @@ def _can_move(directory: Path, root: Path) -> bool:
 
 
 def _mount_id(directory: Path) -> str:
-    """A rename cannot leave its mount, even for another one of the same file system."""
+    """The id of the mount that has the directory.
+
+    A rename cannot leave its mount, even for another one of the same file system."""
     descriptor = os.open(directory, os.O_PATH)
     try:
         return Path(f"/proc/self/fdinfo/{descriptor}").read_text().partition("mnt_id:")[2].split()[0]

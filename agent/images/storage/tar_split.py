@@ -22,11 +22,11 @@ class TarSplit:
         self._position = 0
 
     def raw(self, data: bytes) -> None:
-        """Headers and padding."""
+        """Adds an entry for headers or padding."""
         self._add(RAW_ENTRY, b'"payload":"%s"' % b64encode(data))
 
     def member(self, name: bytes, size: int = 0, crc: int = 0) -> None:
-        """Stands for the content after a header. `crc` is its `crc64`."""
+        """Adds an entry that stands for the content after a header. `crc` is its `crc64`."""
         try:
             named = b'"name":%s' % json.dumps(name.decode()).encode()
         except UnicodeDecodeError:
@@ -41,7 +41,7 @@ class TarSplit:
 
 @contextmanager
 def writing(path: Path) -> Iterator[TarSplit]:
-    """Blocks. Raises OSError."""
+    """Opens a compressed tar-split file for writing. Blocks. Raises OSError."""
     with gzip.GzipFile(path, "wb", compresslevel=1) as packed, io.BufferedWriter(packed, 1 << 18) as lines:
         yield TarSplit(lines)
 

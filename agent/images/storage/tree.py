@@ -123,7 +123,7 @@ class Tree:
             raise ValueError(f"{member.name!r} has an unusual type")
 
     def _link(self, path: bytes, member: tarfile.TarInfo) -> None:
-        """A link with other attributes than its file is left to buildah, which applies them to both."""
+        """Creates a hard link. A link with other attributes than its file is left to buildah, which applies them to both."""
         os.link(self._path(_encoded(member.linkname)), path, follow_symlinks=False)
         status = os.lstat(path)
         has = (status.st_uid, status.st_gid, stat.S_IMODE(status.st_mode), status.st_mtime_ns)
@@ -170,7 +170,7 @@ def _xattrs_of(member: tarfile.TarInfo) -> dict[str, bytes]:
 
 
 def _time_of(member: tarfile.TarInfo) -> int:
-    """In nanoseconds, which tarfile's float would round.
+    """A member's modification time in nanoseconds, which tarfile's float would round.
 
     As in buildah, a time after 2262 becomes 0. So does one before 1970, except that of a symbolic link."""
     if abs(member.mtime) > _MAX_SECONDS or (member.mtime < 0 and not member.issym()):

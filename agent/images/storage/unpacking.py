@@ -51,7 +51,9 @@ async def unpack(archive: Span, directory: Path) -> tuple[str, UnpackedLayer]:
 
 
 class _Unpacking:
-    """tarfile reads the headers through `read` and `tell`. So all bytes pass here once, in their order."""
+    """Unpacks one layer, and computes its digest and its tar-split file.
+
+    tarfile reads the headers through `read` and `tell`. So all bytes pass here once, in their order."""
 
     def __init__(self, directory: Path) -> None:
         self._files, self._tar_split = directory / "files", directory / "tar-split.gz"
@@ -108,7 +110,9 @@ class _Unpacking:
         split.raw(self._raw)
 
     def _read_end(self, start: int) -> None:
-        """tarfile also takes a damaged or missing header for the end."""
+        """Reads the rest of the archive, and raises ValueError unless it is zeros.
+
+        tarfile also takes a damaged or missing header for the end."""
         while self.read(tarfile.BLOCKSIZE):
             pass
         if self._position - start < tarfile.BLOCKSIZE or any(self._raw):

@@ -68,7 +68,9 @@ class TeamPull:
             raise DeadlineExceeded(f"image {self.wanted} did not arrive within {PULL_TIMEOUT:g} s") from None
 
     async def _apply_policy(self, pinned: Reference) -> None:
-        """Only a pull by buildah applies the host's policy.json. It pulls into an empty store, which is thrown away."""
+        """Raises if the host's policy.json refuses the image.
+
+        Only a pull by buildah applies that file, so it pulls into an empty store, which is thrown away."""
         layers, _ = await self.storage.open()
         buildah, logins = self.storage.buildah, await self.storage.logins.file(pinned.registry, self.auth)
         async with scratch(buildah.temporary) as directory:

@@ -94,7 +94,7 @@ def link_local(text: str) -> str:
 
 
 def choose_subnet6(wanted: str, network_id: str, local: Iterable[str]) -> IPv6Network:
-    """By default a private subnet (RFC 4193) with the random bits of the network's id."""
+    """The IPv6 subnet of a new network: by default a private one (RFC 4193) with the random bits of the network's id."""
     subnet = IPv6Network(wanted or f"fd{network_id[:2]}:{network_id[2:6]}:{network_id[6:10]}::/64")
     if any(subnet.overlaps(IPv6Network(other)) for other in local):
         raise _overlaps(str(subnet))

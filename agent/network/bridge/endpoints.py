@@ -46,7 +46,9 @@ class Allocations:
         self.prefer(container.id, container.endpoints)
 
     def prefer(self, container_id: str, endpoints: Sequence[containers.LocalEndpoint]) -> None:
-        """The container gets these addresses again if they are free. Endpoints without addresses change nothing."""
+        """Remembers a container's addresses, so that it gets them again if they are free.
+
+        Endpoints without addresses change nothing."""
         if last := {one.network_id: one for one in endpoints if one.address}:
             self._last[container_id] = last
 

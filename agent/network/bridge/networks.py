@@ -230,12 +230,14 @@ class StandaloneNetworks:
         return set(self._held)
 
     def remember(self, container: containers.LocalContainer) -> None:
-        """Call it for each new record of a container, also before `start`. The container then gets its last addresses again,
+        """Notes the addresses of a container.
+
+        Call it for each new record of a container, also before `start`. The container then gets its last addresses again,
         and others avoid its fixed ones while it does not run."""
         self._allocations.remember(container)
 
     def forget(self, container_id: str) -> None:
-        """The container was removed."""
+        """Forgets the addresses of a removed container."""
         self._allocations.forget(container_id)
 
     async def reserve(self, container_id: str) -> Path:

@@ -82,7 +82,9 @@ class BridgePlane:
             await self._resolver.set_bridge_networks(bridge_records(self.networks.values(), wirings))
 
     def _withdraw(self, published: dict[OpenPort, str], *, rewritten: bool) -> None:
-        """UDP clients that keep sending must reach the port's next container, not the next user of the old address."""
+        """Has the flows of changed published ports cleaned up.
+
+        UDP clients that keep sending must reach the port's next container, not the next user of the old address."""
         before, self._published = self._published, published
         gone = {(to, port.protocol) for port, to in before.items() if to and published.get(port) != to}
         opened = {port.number for port in published if port.protocol == "udp" and (rewritten or port not in before)}

@@ -58,7 +58,7 @@ def bridge_table(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -
 
 
 def bridge_table6(networks: Iterable[BridgeNetwork]) -> NftTable | None:
-    """The same for IPv6, but without published ports. None if no network has IPv6."""
+    """The IPv6 table of the bridge networks, which has no published ports. None if no network has IPv6."""
     bridges = sorted((one for one in networks if one.subnet6), key=lambda network: network.bridge)
     outside = tuple(_masquerade(one, f"ip6 saddr {one.subnet6}") for one in bridges if one.masquerades)
     chains = {
@@ -82,13 +82,15 @@ def icc_table(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -> N
 
 
 def _sets(networks: Sequence[BridgeNetwork]) -> dict[str, ElementSet]:
-    """With `enable_icc=false`, the host must not route between the containers either."""
+    """The sets of the bridges' table. With `enable_icc=false`, the host must not route between the containers either."""
     passable = [network for network in networks if network.options.icc]
     return {**bridge_sets(networks), "passages": bridge_sets(passable)["passages"]}
 
 
 def _host_isolation(networks: Iterable[BridgeNetwork], version: int) -> dict[str, Chain]:
-    """Names still resolve, because the resolver's sockets are inside the containers."""
+    """The chain that drops packets from isolated networks to the host.
+
+    Names still resolve, because the resolver's sockets are inside the containers."""
     rules = tuple(f'iifname "{one.bridge}" drop' for one in networks if version in one.options.isolated)
     return {"local_input": Chain(rules, "type filter hook input priority 0; policy accept;")} if rules else {}
 
@@ -113,7 +115,9 @@ def _source_nat(networks: Iterable[BridgeNetwork]) -> Chain:
 
 
 def _masquerade(network: BridgeNetwork, source: str) -> str:
-    """Only for packets from the bridge: a neighbour of the host may send with an address of the same subnet."""
+    """The rule that masquerades a network's outgoing packets.
+
+    It matches only packets from the bridge: a neighbour of the host may send with an address of the same subnet."""
     return f'iifname "{network.bridge}" oifname != "{network.bridge}" {source} masquerade'
 
 

@@ -36,7 +36,7 @@ class NetworkStore:
             self._networks[network.id] = network
 
     def __iter__(self) -> Iterator[containers.LocalNetwork]:
-        """In the order of their creation."""
+        """Iterates over the networks in the order of their creation."""
         return iter(sorted(self._networks.values(), key=lambda one: (one.created_at.ToNanoseconds(), one.id)))
 
     async def put(self, network: containers.LocalNetwork) -> None:
@@ -46,7 +46,7 @@ class NetworkStore:
         self._networks[network.id] = network
 
     async def drop(self, network_id: str) -> None:
-        """No container finds the network meanwhile. Raises OSError, and keeps it then."""
+        """Removes a network from the store. No container finds the network meanwhile. Raises OSError, and keeps it then."""
         network = self._networks.pop(network_id)
         try:
             await asyncio.to_thread(durable.remove, self._directory / network_id)

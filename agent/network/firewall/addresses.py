@@ -16,7 +16,7 @@ _KINDS = ("ip", "ip6", "mesh")
 
 @dataclass(frozen=True)
 class Addresses:
-    """Each kind has the form of `ElementSet.elements`."""
+    """Addresses of nodes, sorted into IPv4, IPv6 and those of the mesh. Each kind has the form of `ElementSet.elements`."""
 
     ip: Mapping[str, str] = field(default_factory=dict)
     ip6: Mapping[str, str] = field(default_factory=dict)
@@ -35,7 +35,9 @@ class Addresses:
         return Addresses(**kinds)
 
     def some(self, count: int) -> list[str]:
-        """Up to this many of those outside the mesh. The choice is arbitrary, because sorting all would slow each join."""
+        """Up to `count` of the addresses outside the mesh.
+
+        The choice is arbitrary, because sorting all would slow each join."""
         return sorted(islice(chain(self.ip, self.ip6), count))
 
     def missing_from(self, other: Addresses) -> Iterator[str]:

@@ -110,7 +110,9 @@ class Firewall:
         await self._update(verify=False)
 
     async def _track_tunnels(self) -> None:
-        """From now on, nobody would notice a new firewall."""
+        """Removes the table that exempts tunnels from connection tracking.
+
+        From now on, nobody would notice a new firewall."""
         async with self._updating:
             self._applied = None
             with contextlib.suppress(SwarmError, OSError):

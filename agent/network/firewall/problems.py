@@ -21,7 +21,9 @@ MAX_SOURCES = 10  # members whose packets are followed
 
 
 def blocked(chains: Sequence[BaseChain], access: Access, uplinks: Sequence[str], *, managed: bool) -> list[HostProblem]:
-    """At most one problem. `managed`: the swarm's setting is on, so our table marks the packets."""
+    """Reports, as at most one problem, the paths that the host's own firewalls block.
+
+    `managed`: the swarm's setting is on, so our table marks the packets."""
     closed: dict[str, None] = {}
     commands: dict[str, None] = {}
     firewalls: dict[str, None] = {}

@@ -64,7 +64,7 @@ class Access:
 
     @property
     def has_peers_behind_nat(self) -> bool:
-        """They are in no set of the table, so `source_nat` leaves calls to them alone."""
+        """Whether any peers are behind NAT. They are in no set of the table, so `source_nat` leaves calls to them alone."""
         return bool(self.members.mesh or self.former.mesh)
 
     @property

@@ -20,7 +20,9 @@ _EMPTY = NftTable("ip", UNTRACKED_TABLE)
 
 
 def untracked_table(access: Access) -> NftTable:
-    """Other packets to the tunnels' port stay tracked: they may be replies to a container."""
+    """The table that exempts the tunnels between nodes from connection tracking.
+
+    Other packets to the tunnels' port stay tracked: they may be replies to a container."""
     rules = {
         "prerouting": ("ip saddr @members fib daddr type local", "ip saddr @data_paths fib daddr type local"),
         "output": ("ip daddr @members", "ip daddr @data_paths"),

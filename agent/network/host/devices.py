@@ -237,7 +237,7 @@ def bridge_works(name: str, cidr: str) -> bool:
 
 
 def enable_ipv6(interface: str) -> None:
-    """Its addresses work at once, and no container can advertise itself as its router."""
+    """Turns IPv6 on for an interface. Its addresses work at once, and no container can advertise itself as its router."""
     for name in ("accept_ra", "accept_dad", "disable_ipv6"):
         set_where_present(f"net.ipv6.conf.{interface}.{name}", "0")
 

@@ -90,7 +90,7 @@ def _sources(task: Confined, overlays: Mapping[str, Overlay]) -> Iterator[str]:
 
 
 def _name(task: Confined) -> str:
-    """Other rules get another name, so their set of refused destinations starts empty."""
+    """The name for a task's egress rules. Other rules get another name, so their set of refused destinations starts empty."""
     digest = hashlib.sha256(task.service_id.encode() + task.egress.SerializeToString(deterministic=True))
     return f"egress_{digest.hexdigest()[:12]}"
 

@@ -139,7 +139,7 @@ def _is_on(settings: Path) -> bool:
 
 
 def _routes(family: str) -> bool:
-    """IPv4 can also forward the packets of single interfaces."""
+    """Whether the host forwards packets of this family. IPv4 can also forward the packets of single interfaces."""
     interfaces = [name for _, name in socket.if_nameindex()] if family == IPV4 else []
     return any(_is_on(_SETTINGS[family] / name) for name in ("all", *interfaces))
 

@@ -24,7 +24,7 @@ def stable_addresses(tables: Path = _TABLES) -> list[tuple[str, str]]:
 
 
 def all_addresses(tables: Path = _TABLES) -> list[tuple[str, IPv6Interface]]:
-    """Each with the name of its interface before it."""
+    """All IPv6 addresses of the host, each after the name of its interface."""
     rows = map(str.split, text_or_empty(tables / "if_inet6").splitlines())
     return [(name, IPv6Interface((int(digits, 16), int(length, 16)))) for digits, _, length, _, _, name in rows]
 

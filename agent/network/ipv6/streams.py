@@ -44,7 +44,7 @@ class RelayedStreams:
 
 
 async def readable(source: socket.socket) -> None:
-    """Always lets other tasks run first, so that a busy socket cannot starve them."""
+    """Waits until the socket is readable. It always lets other tasks run first, so that a busy socket cannot starve them."""
     loop, ready = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(source, ready.set)
     try:

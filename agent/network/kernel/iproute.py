@@ -120,7 +120,9 @@ def set_tunnel_learning(name: str, learning: bool, ageing_seconds: int) -> None:
 
 
 def change_local_route(command: Literal["replace", "del"], address: str, protocol: int) -> None:
-    """With this route the host receives its own packets to the address, although no interface has it."""
+    """Sets or deletes the local route of an address.
+
+    With this route the host receives its own packets to the address, although no interface has it."""
     with opened(f"change the local route of {address}", ignore={errno.ESRCH}) as iproute:
         place = {"table": _LOCAL_TABLE, "oif": socket.if_nametoindex("lo")}
         iproute.route(command, dst=f"{address}/32", type="local", scope="host", proto=protocol, **place)

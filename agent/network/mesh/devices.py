@@ -51,7 +51,9 @@ class Devices:
         self.ready: dict[int, Programmed] = {}
 
     def name(self, generation: int) -> str:
-        """All hosts of a lab share the directory of wireguard-go's sockets, so each has names of its own."""
+        """The name of the WireGuard device for this generation.
+
+        All hosts of a lab share the directory of wireguard-go's sockets, so each has names of its own."""
         return f"swg{slot_of(generation)}{hashlib.sha256(os.fsencode(self._path)).hexdigest()[:8]}"
 
     @property

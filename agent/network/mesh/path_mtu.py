@@ -28,7 +28,9 @@ def targets(members: Members) -> frozenset[str]:
 
 
 class PathMtu:
-    """Use it in the host's namespace. Nothing here blocks. Call `close` when done."""
+    """Probes the largest packet size that the paths to other nodes carry.
+
+    Use it in the host's namespace. Nothing here blocks. Call `close` when done."""
 
     def __init__(self) -> None:
         self._sockets: list[socket.socket] = []  # the kernel takes a router's answer only for an open socket

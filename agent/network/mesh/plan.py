@@ -168,7 +168,9 @@ def _outer_endpoints(members: Members, generation: int) -> dict[str, str]:
 
 
 def _endpoint_behind_nat(peer: NodePeer, outer: str, own_outer: str, port: int) -> str:
-    """Few routers pass packets from inside to their own outer address. So nodes behind the same one use their local ones."""
+    """The endpoint at which to reach a peer behind NAT.
+
+    Few routers pass packets from inside to their own outer address. So nodes behind the same one use their local ones."""
     host, _, outer_port = outer.rpartition(":")
     if host and host == own_outer.rpartition(":")[0]:
         return _endpoint(peer.mesh.local_address, port)
@@ -176,7 +178,7 @@ def _endpoint_behind_nat(peer: NodePeer, outer: str, own_outer: str, port: int) 
 
 
 def _endpoint(host: str, port: int) -> str:
-    """Empty if this is no endpoint. What one node reports must not break the devices of the others."""
+    """HOST:PORT, or "" if this is no valid endpoint. What one node reports must not break the devices of the others."""
     try:
         address = ipaddress.ip_address(host)
     except ValueError:

@@ -51,7 +51,9 @@ class Layout:
 
 
 class MeshPlane:
-    """Lives as long as the agent. Its methods may run concurrently, and raise OSError."""
+    """Keeps this node's part of the encrypted mesh, and lives as long as the agent.
+
+    Its methods may run concurrently, and raise OSError."""
 
     def __init__(self, run_dir: Path, tools: Tools, clock: Clock) -> None:
         self._clock = clock

@@ -54,7 +54,9 @@ class Interfaces:
 def files_of(
     election: Election, interfaces: Interfaces, directory: Path, *, leaving: Iterable[str] = (), is_silent: bool = False
 ) -> dict[str, bytes]:
-    """By name. `leaving` are former candidates that may still hold the addresses.
+    """The files that keepalived needs for an election, by name.
+
+    `leaving` are former candidates that may still hold the addresses.
 
     Raises FailedPrecondition if this host cannot take part."""
     others = () if is_silent else sorted({*election.candidates, *leaving} - {election.own_address})

@@ -59,7 +59,7 @@ _ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin
 
 
 def read_interfaces() -> Interfaces:
-    """Blocks. Raises OSError."""
+    """Reads the host's addresses and uplinks. Blocks. Raises OSError."""
     names = dict(socket.if_nameindex())
     with NetlinkSocket() as netlink:
         listed = rtnetlink.list_addresses(netlink)
@@ -122,7 +122,7 @@ class FloatingAddresses:
                 report()
 
         async def due() -> None:
-            """Most swarms have no floating address, and nothing to look at."""
+            """Waits until the next check is due. Most swarms have no floating address, and nothing to look at."""
             await self._attempted.wait_until(lambda: self._has_work or reported != self.held)
             await sleep_about(INTERVAL)
 
@@ -212,7 +212,9 @@ class FloatingAddresses:
         self._note_held([])
 
     def _keep_claiming(self) -> None:
-        """keepalived starts the script only for a new active proxy, and not for a new command."""
+        """Starts the script that claims the addresses, unless it runs.
+
+        keepalived starts the script only for a new active proxy, and not for a new command."""
         (self._adopt(CLAIM_PID, CLAIM) or self._spawn(SHELL, self._path / CLAIM)).close()
 
     async def _end_claiming(self) -> None:
@@ -225,7 +227,9 @@ class FloatingAddresses:
         (self._path / CLAIM_RESULT).unlink(missing_ok=True)
 
     def _command_problems(self) -> list[HostProblem]:
-        """The command's output stays on the host, because it may contain the secret."""
+        """Reports a failed --proxy-address-command.
+
+        The command's output stays on the host, because it may contain the secret."""
         code = text_or_empty(self._path / CLAIM_RESULT).strip() if self.held else ""
         if code in ("", "0"):
             return []

@@ -82,7 +82,9 @@ def parse_tables(text: str) -> dict[Series, int]:
 
 
 def without_dips(before: Mapping[Series, int], now: Mapping[Series, int]) -> dict[Series, int]:
-    """HAProxy does not read its counters at one instant. So their difference can dip, which would look like a new count."""
+    """The counters of `now`, in which those of closed requests never fall.
+
+    HAProxy does not read its counters at one instant. So their difference can dip, which would look like a new count."""
     closed = (series for series in before if series.status_class == CLOSED)
     return {**now, **{series: max(before[series], now.get(series, 0)) for series in closed}}
 

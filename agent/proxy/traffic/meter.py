@@ -146,7 +146,7 @@ class Meter:
         self._releasing = {service.id for service in services if revisions[service.id] > 1}
 
     async def _increase(self) -> Counter[Series]:
-        """Raises SwarmError."""
+        """How much HAProxy's counters have grown since the last call. Raises SwarmError."""
         pid = self._proxy.pid
         if not pid or self._snapshot is None:
             return Counter()
@@ -213,7 +213,7 @@ def _sum(steps: list[_Step], into: ServiceTraffic) -> None:
 
 
 def _histogram(responses: Responses) -> Histogram:
-    """Each response counts with the middle of its bucket."""
+    """The latencies of the responses as a histogram. Each response counts with the middle of its bucket."""
     histogram = Histogram([bound / 1000 for bound in BOUNDS])
     for bound, number in responses.latency.items():
         histogram.observe(sum(bucket_range(bound)) / 2 if bound in BOUNDS else 2 * BOUNDS[-1] / 1000, number)

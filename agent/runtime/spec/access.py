@@ -89,7 +89,9 @@ def _without_effect(access: HostAccess) -> Iterator[str]:
 
 
 def _restrict_paths(linux: dict[str, Any], access: HostAccess) -> None:
-    """Each list that is given replaces its default, also in a privileged container."""
+    """Sets the masked and the read-only paths.
+
+    Each list that is given replaces its default, also in a privileged container."""
     if access.HasField("masked_paths"):
         linux["maskedPaths"] = list(access.masked_paths.paths)
     if access.HasField("read_only_paths"):

@@ -79,7 +79,7 @@ class Specification:
 
 
 def _share_on(host: HostFacts, settings: ContainerSettings) -> Share | None:
-    """None if the container has no place in the order, as in Docker."""
+    """The container's share of the host, or None if it has no place in the order, as in Docker."""
     if not host.keeps_order and settings.rank is not Rank.CLONE:
         return None
     reserved = min(settings.reserved_bytes, settings.memory_bytes or settings.reserved_bytes)
@@ -314,7 +314,7 @@ def _cpu(settings: ContainerSettings, *, is_weighted: bool) -> dict[str, int]:
 
 
 def _enforceable(settings: ContainerSettings, host: HostFacts, warnings: list[str]) -> ContainerSettings:
-    """Without the default limits that the host cannot enforce. Raises FailedPrecondition for the other ones."""
+    """The settings without the default limits that the host cannot enforce. Raises FailedPrecondition for the other ones."""
     limits = {
         "cpu": settings.nano_cpus or settings.cpu_shares_nano,
         "memory": settings.memory_bytes,

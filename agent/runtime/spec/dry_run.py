@@ -14,7 +14,9 @@ SOMEWHERE = Path("/")  # stands for a path that exists only at the start
 
 
 def dry_run(settings: ContainerSettings, host: HostFacts) -> Specification:
-    """Assumes whatever may still come before the start: programs of the host, other containers, and the user.
+    """Builds a container's specification only to check its settings.
+
+    It assumes whatever may still come before the start: programs of the host, other containers, and the user.
 
     Raises InvalidArgument."""
     host = replace(

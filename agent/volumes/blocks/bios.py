@@ -34,7 +34,7 @@ class Bios:
         return max(self._queued, self._completed)
 
     def running(self) -> Ranges:
-        """Unsorted."""
+        """The ranges of the writes that have not completed, unsorted."""
         return [(starts[0], end) for end, starts in self._starts.items()]
 
     def note(self, queued: Ranges, completed: Ranges) -> Ranges:

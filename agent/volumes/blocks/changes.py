@@ -101,7 +101,7 @@ class ChangedBlocks:
         return BlockChanges(common(data, gaps(same)), data, size)
 
     def forget_places(self) -> None:
-        """The next `take` returns everything."""
+        """Forgets where the files' blocks are, so that the next `take` returns everything."""
         self._places = {}
 
     def note(self, recent: Ranges | None = None) -> None:

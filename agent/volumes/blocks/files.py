@@ -26,7 +26,9 @@ def read(file: int, ranges: Ranges) -> Iterator[tuple[int, bytes]]:
 
 
 def write(file: int, parts: Iterable[tuple[int, bytes]], check: Callable[[int], None]) -> None:
-    """Leaves the host's cache and most of the disk's queue to the containers. `check` gets the size of each part."""
+    """Writes the parts at their offsets, and leaves the host's cache and most of the disk's queue to the containers.
+
+    `check` gets the size of each part."""
     unflushed = 0
     for offset, data in parts:
         check(len(data))
@@ -40,7 +42,7 @@ def write(file: int, parts: Iterable[tuple[int, bytes]], check: Callable[[int], 
 
 
 def data_ranges(file: int) -> Ranges:
-    """All but the holes."""
+    """The ranges of the file that are not holes."""
     found, end = [], 0
     with ignoring(errno.ENXIO):  # no data follows
         while True:

@@ -12,7 +12,7 @@ _END = 1 << 63
 
 
 def union(*sets: Iterable[tuple[int, int]]) -> Ranges:
-    """The arguments may be unsorted, and may overlap."""
+    """Merges sets of ranges, which may be unsorted and may overlap."""
     merged: Ranges = []
     for start, end in sorted(chain(*sets)):
         if merged and start <= merged[-1][1]:
@@ -34,7 +34,7 @@ def common(one: Ranges, other: Ranges) -> Ranges:
 
 
 def gaps(ranges: Ranges) -> Ranges:
-    """All other bytes."""
+    """The ranges of all bytes outside these ranges."""
     edges = [0, *chain(*ranges), _END]
     return [(start, end) for start, end in paired(edges) if start < end]
 

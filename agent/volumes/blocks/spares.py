@@ -39,7 +39,7 @@ class _Version:
     missed: Ranges = field(default_factory=list)  # the ranges in which it differs from the newest version
 
     def links(self) -> int:
-        """0 if it was removed to free space."""
+        """The file's number of hard links, or 0 if it was removed to free space."""
         with suppress(FileNotFoundError):
             return self.link.stat().st_nlink
         return 0

@@ -135,7 +135,7 @@ class Trace:
         return [] if self._bios is None else self._bytes(self._bios.running())
 
     def _written(self, text: bytes) -> Ranges:
-        """In sectors."""
+        """The ranges of sectors that this part of the trace shows as written."""
         if self._bios is None:
             requests = _REQUEST.findall(text)
             self._seen += sum(int(count) for kind, _, count in requests if b"D" not in kind)  # discards count apart
@@ -176,7 +176,7 @@ def _check_file_system(name: str) -> None:
 
 
 def _bios_of(disk: Path) -> Bios:
-    """For a device without requests. Raises OSError unless its events are known to show all writes."""
+    """The tracker of writes for a device without requests. Raises OSError unless its events are known to show all writes."""
     if not exists(disk / "dm") and not exists(disk / "md"):
         raise OSError(f"{disk.name} is not a plain disk, LVM, LUKS or software RAID")
     if (disk / "queue/dax").read_text().strip() != "0":  # programs can write to it without a bio

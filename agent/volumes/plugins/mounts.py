@@ -67,7 +67,7 @@ class PluginVolumes:
         self._lost: dict[str, set[str]] = {}  # container → the volumes whose mounts died under it
 
     async def create(self, spec: VolumeSpec) -> None:
-        """Does nothing if the plugin has the volume."""
+        """Creates the volume in its plugin, unless the plugin has it."""
         plugin = await self._plugin(spec)
         if not await _has(plugin, spec.name):
             try:
@@ -77,7 +77,9 @@ class PluginVolumes:
                     raise
 
     async def remove(self, spec: VolumeSpec, *, force: bool = False) -> None:
-        """No container may hold the volume. With `force`, the node forgets it whatever the plugin does."""
+        """Removes the volume from its plugin.
+
+        No container may hold the volume. With `force`, the node forgets it whatever the plugin does."""
         async with self._lock(spec.name):
             try:
                 await self._unmount(spec.name)
@@ -213,7 +215,7 @@ class PluginVolumes:
 
 
 async def _has(plugin: Endpoint, name: str) -> bool:
-    """The protocol has no special error for an unknown volume."""
+    """Whether the plugin has the volume. The protocol has no special error for an unknown volume."""
     try:
         return bool((await plugin.call("VolumeDriver.Get", CALL_TIMEOUT, Name=name)).get("volume"))
     except PluginRefused:

@@ -100,7 +100,9 @@ class Endpoint:
         raise PluginRefused(self.name, f"returned the mount point {str(mountpoint)[:80]!r}, which the host cannot see")
 
     def _keeps_to_itself(self, path: Path) -> bool:
-        """The host would then see only the empty directory below the mount. False if that cannot be known."""
+        """Whether the plugin's mount at this path is private to the plugin.
+
+        The host would then see only the empty directory below the mount. False if that cannot be known."""
         if self.address.startswith("unix://"):
             with suppress(OSError), socket.socket(socket.AF_UNIX) as connection:
                 connection.setblocking(False)

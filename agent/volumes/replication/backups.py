@@ -70,12 +70,14 @@ class VolumeBackups:
         return version
 
     def _is_damaged(self, repository: BackupRepository) -> bool:
-        """A read-back may have found damage since the backup began."""
+        """Whether a read-back has found damage in the repository.
+
+        A read-back may have found damage since the backup began."""
         declared = self.store.swarm.declared(repository.volume)
         return declared is not None and bool(read_back_of(declared.backup, repository.plan.target).damage)
 
     async def _update_copies(self, name: str) -> None:
-        """No copy takes over while a backup is newer."""
+        """Brings the copies of a volume with failover up to date, because no copy takes over while a backup is newer."""
         if (declared := self.store.swarm.declared(name)) and declared.spec.copies.HasField("failover"):
             await self.store.swarm.catch_up(name)
 

@@ -169,7 +169,9 @@ class Capture:
         self._keeping_up.append(asyncio.create_task(self._keep_up()))
 
     async def _keep_up(self) -> None:
-        """Other volumes or nodes may need minutes until they are ready for the freeze."""
+        """Keeps the pool's followed files up to date until the freeze.
+
+        Other volumes or nodes may need minutes until they are ready for the freeze."""
         with suppress(OSError, SwarmError):  # `take` repeats the work
             while self._pool.followed:
                 await asyncio.sleep(self._limits.keep_up)

@@ -107,7 +107,7 @@ async def _capture(store: VolumeStore, places: Mapping[str, Path], frozen: Froze
 
 
 async def _restore(repository: BackupRepository, backup_id: str, place: Path) -> Backup:
-    """Without an id, it takes the newest backup."""
+    """Restores a backup into `place`: the one with this id, or without an id the newest."""
     restic = Restic(repository)
     backups = [each for each in await restic.backups() if backup_id in ("", each.id)]
     if backup_id and not backups:

@@ -82,7 +82,9 @@ async def _activate(store: VolumeStore, volume: types.Volume, clock: Clock) -> N
 
 
 def _has_all_writes(copy: About | None, own: About | None) -> bool:
-    """False if that is not certain. Only the version of contents that had a primary node counts their writes."""
+    """Whether the copy certainly has all writes of the node's own contents.
+
+    Only the version of contents that had a primary node counts their writes."""
     if copy is None or own is None or not (own.volume_id and own.version.branches):
         return False
     return volume_versions.contains(copy.version, own.version)

@@ -115,7 +115,9 @@ class Pool:
         self.followed = followed
 
     def _is_worth_following(self, status: os.stat_result) -> bool:
-        """A database with direct writes may have many small files that rest, but are not settled yet."""
+        """Whether to follow the file's writes block by block: it is large, or not settled.
+
+        A database with direct writes may have many small files that rest, but are not settled yet."""
         return status.st_size >= self._limits.large_bytes or status.st_ino in self._settled.but
 
     def add_rest(self, changed: list[bytes]) -> None:
@@ -149,7 +151,9 @@ class Pool:
             write_attributes(directory, attributes)
 
     def _update_list(self) -> None:
-        """Also adds the unchanged names of captured files, or rsync would break their hard links."""
+        """Puts the changed files into the list.
+
+        It also captures the unchanged names of captured files, or rsync would break their hard links."""
         found = {path: status for path, status in self._changed.items() if status is not None}
         linked = {version(status): self._files[path] for path, status in found.items() if path in self._files}
         with tempfile.TemporaryFile() as new:
@@ -266,7 +270,7 @@ class Pool:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def _copy_bytes(self, old: int, new: int, size: int) -> None:
-        """Holes stay holes."""
+        """Copies a file's data, and keeps its holes."""
         for offset, end in pieces(common(files.data_ranges(old), [(0, size)]), _CHUNK_BYTES):
             self._check_write(end - offset)
             os.lseek(new, offset, os.SEEK_SET)

@@ -107,7 +107,7 @@ class ReplicationState:
         return self.began + max([seconds_of(volume.spec.copies.every) or DEFAULT_COPY_INTERVAL, *self.cycles[-1:]])
 
     def rests_until(self, volume: types.Volume) -> float:
-        """No round begins earlier, even if another volume of its set is due."""
+        """The earliest time of the volume's next round, even if another volume of its set is due."""
         if self.began < self.stopped_at or not (self.too_early or self.problem):
             return -NEVER
         if self.too_early:
@@ -202,7 +202,7 @@ class PrimaryVolumes:
         now = self.clock.monotonic()
 
         def copied() -> dict[str, ReplicationState]:
-            """Without those that have moved away meanwhile, or need no further round."""
+            """The progress of this node's volumes that need another round, by name."""
             mine = ((each, self._progress.setdefault(each.id, ReplicationState())) for each in self.mine())
             return {volume.spec.name: progress for volume, progress in mine if progress.due(volume) < NEVER}
 
@@ -477,7 +477,7 @@ class PrimaryVolumes:
     def _member(
         self, volume: types.Volume, progress: ReplicationState, set_round: str, receivers: set[str]
     ) -> VolumeInSet:
-        """`receivers` are those of the whole round."""
+        """The volume as a member of a set's round. `receivers` are those of the whole round."""
         from agent.volumes.replication.sets import VolumeInSet
         from agent.volumes.replication.transfer import CopyTarget
 

@@ -71,7 +71,9 @@ class RoomReporter:
 
 
 async def _measure(store: VolumeStore, subjects: Subjects) -> list[VolumeRoom]:
-    """The files of a running backup or round count as room, because they go away or become the copy."""
+    """Measures the volumes, and the room for their copies and backups.
+
+    The files of a running backup or round count as room, because they go away or become the copy."""
     if not any(subjects):
         return []
     scratch = store.path(SCRATCH)

@@ -117,7 +117,7 @@ class _RoundSteps:
     obstacle: str = ""  # why there was no capture
 
     async def send_unused(self) -> None:
-        """Nothing will write any more, so one pass is enough, however long it takes."""
+        """Sends a volume that nothing uses. Nothing will write any more, so one pass is enough, however long it takes."""
         async with self.quiesce():
             await self._list()
             self.at = self.clock.wall()
@@ -184,7 +184,7 @@ class _RoundSteps:
             self.baseline.advance(self.moment)
 
     async def send_frozen(self) -> None:
-        """rsync reads the files while they are quiesced."""
+        """Sends the last pass, in which rsync reads the files while they are quiesced."""
         passes, limit = self.passes, SYNC_TIMEOUT if self.changing else self.limits.max_frozen
         if self.expected > limit and not self.changing:
             refusal = await too_slow(self.source, self.limits, self.expected, self.obstacle)

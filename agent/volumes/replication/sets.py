@@ -59,7 +59,7 @@ class SetRound:
         self._frozen, self._thawed, self._changed = asyncio.Event(), asyncio.Event(), Pulse()
 
     async def run(self) -> None:
-        """Afterwards each member has a result."""
+        """Copies all volumes of the set. Afterwards each member has a result."""
         if not self.id:
             (name,) = self.members
             await self._copy(name, partial(self._timed_freeze, {name}))

@@ -220,7 +220,7 @@ async def _send(
 
 
 async def _raise_peers_error(call: _Watched, responses: asyncio.Task[None]) -> None:
-    """Call this after our rsync has failed. Returns if the peer has only noticed that."""
+    """Raises the peer's error after our rsync has failed. Returns if the peer has only noticed our failure."""
     with contextlib.suppress(Unavailable, TimeoutError):
         async with asyncio.timeout(START_TIMEOUT):
             with contextlib.suppress(*_CALL_CLOSED):
@@ -258,7 +258,7 @@ async def _forward(
 
 
 def _packed(data: bytes) -> CopyTransfer:
-    """rsync sends holes as zeros. A sample of the bytes shows whether there are many."""
+    """A message with the data, compressed if a sample of it is mostly zeros. rsync sends holes as zeros."""
     sample = data[::251]
     if 2 * sample.count(0) < len(sample):
         return CopyTransfer(data=data)
@@ -266,7 +266,7 @@ def _packed(data: bytes) -> CopyTransfer:
 
 
 def _unpacked(message: CopyTransfer) -> bytes:
-    """Raises InvalidArgument."""
+    """The data of a message, decompressed if necessary. Raises InvalidArgument."""
     try:
         return message.data or zlib.decompressobj().decompress(message.packed, 2 * rsync.CHUNK_BYTES)
     except zlib.error as error:
@@ -349,7 +349,7 @@ async def _take(
 
 
 async def _wait_for_sender(reading: Awaitable[object]) -> None:
-    """Call this before a call fails. gRPC loses the error if the sender still writes."""
+    """Waits briefly until the sender stops writing, or gRPC would lose our error. Call this before a call fails."""
     with contextlib.suppress(TimeoutError):
         await asyncio.wait_for(reading, STOP_TIMEOUT)
 
@@ -375,7 +375,7 @@ class _Listing:
         raise Unavailable("the sender stopped; the copy is as it was")
 
     async def patches(self) -> AsyncGenerator[FilePatch, None]:
-        """They follow the last chunk."""
+        """Yields the patches, which follow the last chunk."""
         for _ in range(self._patches):
             if (request := await anext(self._requests, None)) is None:
                 raise Unavailable("the sender stopped; the copy is as it was")
@@ -409,7 +409,7 @@ class _Feed:
         return False
 
     async def watch(self) -> None:
-        """rsync also writes without new bytes, when it builds a file from the old one."""
+        """Checks the free space regularly. rsync also writes without new bytes, when it builds a file from the old one."""
         shortest, longest = SPACE_CHECK_INTERVALS
         while self.problem is None:
             room = await self._check()

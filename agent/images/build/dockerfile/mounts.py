@@ -124,7 +124,7 @@ def _switch(options: dict[str, str], key: str, *, default: bool) -> bool:
 
 
 def _permissions(options: dict[str, str], default_mode: int) -> tuple[int, int, int]:
-    """Mode, user and group."""
+    """The mode, uid and gid that the options of a mount ask for."""
     mode = options.get("mode", f"{default_mode:o}")
     if not re.fullmatch("0*[0-7]{1,4}", mode):
         raise InvalidArgument(f"the mode {quoted(mode)} is not valid; write it in octal, such as 0755")

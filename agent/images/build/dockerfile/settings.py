@@ -25,7 +25,7 @@ _DURATIONS = {
 
 
 def _pairs(state: State, instruction: Instruction) -> dict[str, str]:
-    """All values are expanded before the first one is set."""
+    """The names and values of an instruction. All values are expanded before the first one is set."""
     pairs = (argument.partition("=") for argument in instruction.arguments)
     expanded = {state.expand.word(name): state.expand.word(value) for name, _, value in pairs}
     if "" in expanded:

@@ -144,7 +144,9 @@ class _Copier:
         return destination
 
     def _destination(self) -> str:
-        """Resolved anew for each match, because the one before may have added a link."""
+        """The destination with its links followed.
+
+        It is resolved for each match, because the one before may have added a link."""
         return follow(self._target, clean(self._operation.destination))
 
     def _file_destination(self, name: str) -> str:

@@ -193,7 +193,7 @@ class _Repository:
         return ref
 
     async def _shallow(self, *arguments: str) -> None:
-        """Leaves out the history, if the server can."""
+        """Runs a Git command without fetching the history, if the server supports that."""
         done = await self._git(*arguments, "--depth=1", check=False)
         if done.exit_code != 0:
             if "shallow" not in done.complaint:

@@ -43,7 +43,7 @@ class Patch(NamedTuple):
 
 
 def size_of(files: Iterable[PatchFile]) -> int:
-    """About the bytes that they take on a disk."""
+    """About how many bytes the files take on a disk."""
     return sum(file.size + _BYTES_PER_FILE for file in files)
 
 
@@ -80,18 +80,18 @@ def _with_parents(names: Iterable[str]) -> set[str]:
 
 
 def add_names(names: Iterable[str], path: Path) -> None:
-    """Blocks. Raises OSError."""
+    """Appends names to the file that `read_names` reads. Blocks. Raises OSError."""
     with path.open("ab") as file:
         file.write(os.fsencode("".join(f"\0{name}" for name in names)))
 
 
 def read_names(path: Path) -> set[str]:
-    """Blocks. Raises OSError."""
+    """The names that `add_names` has written to the file. Blocks. Raises OSError."""
     return set(os.fsdecode(path.read_bytes()).split("\0")) if path.exists() else set()
 
 
 def write_listing(listing: Listing, path: Path) -> None:
-    """Blocks. Raises OSError."""
+    """Writes the listing as JSON. Blocks. Raises OSError."""
     path.write_text(json.dumps(listing, separators=(",", ":")))
 
 

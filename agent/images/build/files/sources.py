@@ -37,7 +37,9 @@ class Match:
 
 
 def matches(operation: Copy, selection: Selection, root: Path) -> Iterator[Match]:
-    """A wildcard may match nothing. Raises NotFound if any other source is missing, InvalidArgument, OSError."""
+    """Yields the files and directories that a source of a copy names.
+
+    A wildcard may match nothing. Raises NotFound if any other source is missing, InvalidArgument, OSError."""
     if isinstance(selection.tree, Download | Text):  # the name of their one file is no pattern
         yield existing(root, selection.tree.name)
         return
@@ -84,7 +86,9 @@ def existing(root: Path, path: str, *, hint: str = "") -> Match:
 
 
 def _check_without_following(root: Path, path: str, source: str, *, hint: str) -> None:
-    """`--parents` follows links only before `/./`, so a path through a later link would silently copy nothing."""
+    """Raises NotFound unless the path exists without following links after `/./`.
+
+    `--parents` follows links only before `/./`, so a path through a later link would silently copy nothing."""
     start = patterns.split_wildcards(patterns.split_parents(source)[0])[0]
     below = posixpath.join(patterns.follow(str(root), start), path.removeprefix(start).lstrip("/"))
     parent = posixpath.dirname(below)

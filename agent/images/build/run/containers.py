@@ -37,7 +37,9 @@ _PIECE = 1 << 16  # bytes of output in one message
 def step_specification(
     settings: ContainerSettings, who: Identity, facts: HostFacts, cgroup_path: str, *, offline: bool
 ) -> Specification:
-    """That of a task. With `offline`, the container has only a loopback interface."""
+    """The runtime specification of a build step, which is much like that of a task.
+
+    With `offline`, the container has only a loopback interface."""
     spec = specification(settings, who, facts, cgroup_path)
     if settings.access is not None:
         spec = with_access(spec, settings.access, facts, peers={})
@@ -116,7 +118,7 @@ async def in_memory(directory: Path) -> AsyncIterator[Path]:
 
 
 def _without_time(log: str) -> str:
-    """crun begins each line with the time."""
+    """Removes the time with which crun begins a line of its log."""
     return log.partition("Z: ")[2] or log
 
 
@@ -150,7 +152,9 @@ async def _stream(words: Sequence[str | Path], report: StepReport) -> int:
 
 
 async def _pipe(readers: contextlib.ExitStack, writers: contextlib.ExitStack) -> tuple[asyncio.StreamReader, int]:
-    """With asyncio's own pipes, waiting for a killed process also waits until its output has been read."""
+    """Opens a pipe, and returns a reader and the descriptor to write to.
+
+    With asyncio's own pipes, waiting for a killed process also waits until its output has been read."""
     reading, writing = os.pipe()
     writers.callback(os.close, writing)
     stream = asyncio.StreamReader(_PIECE)

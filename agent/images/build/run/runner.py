@@ -124,7 +124,9 @@ class Runner:
         return mounts
 
     def _failure(self, run: graph.Run, code: int) -> Exception:
-        """The error has none of the step's output, because that may contain secrets, and errors are logged."""
+        """The error for a step that exited with this code.
+
+        It has none of the step's output, because that may contain secrets, and errors are logged."""
         command = " ".join(run.arguments)
         command = command if len(command) <= _LONGEST_COMMAND else f"{command[:_LONGEST_COMMAND]}…"
         text = f'the command "{command}" failed with exit code {code}'

@@ -116,7 +116,9 @@ class Mirror:
         self._check_room()
 
     def _link_from(self, sibling: Path, entries: Sequence[FileEntry]) -> None:
-        """The sibling may be updated or removed meanwhile. Both delete its list first, and then the links are undone."""
+        """Hard-links the wanted files that a sibling mirror has too.
+
+        The sibling may be updated or removed meanwhile. Both delete its list first, and then the links are undone."""
         missing = {entries[position].path: position for position in self.wanted.difference(self.similar)}
         prefix, linked = os.fsencode(sibling / self.root.name) + b"/", []
         with suppress(FileNotFoundError), (sibling / LIST).open("rb") as file:
@@ -157,7 +159,7 @@ class Mirror:
                 _set_attributes(path, entry)
 
     def write(self, contents: FileContents) -> None:
-        """The parts of several files may alternate."""
+        """Writes parts of the files that the node has asked for. The parts of several files may alternate."""
         check_room(self.root)
         for part in contents.parts:
             position, data = part.file, part.data

@@ -73,7 +73,7 @@ class Walk:
                     yield Piece(path, offset)
 
     def _names(self, directory: bytes) -> list[bytes]:
-        """The last name comes first."""
+        """The directory's names from the walk's start on, in reverse order."""
         above = join(directory, b"")
         first = self._start.path.removeprefix(above).split(b"/")[0] if self._start.path.startswith(above) else b""
         return sorted((name for name in self._tree.names(directory) if name >= first), reverse=True)

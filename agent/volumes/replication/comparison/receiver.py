@@ -39,7 +39,9 @@ MAX_SHOWN = 200  # characters of a path in the node's report
 
 @dataclass(eq=False)
 class ComparedCopies:
-    """The caller has checked that the requests come from the volume's primary node. The methods raise SwarmError."""
+    """The receiver's side of comparisons.
+
+    The caller has checked that the requests come from the volume's primary node. The methods raise SwarmError."""
 
     store: VolumeStore
     clock: Clock
@@ -131,7 +133,7 @@ def _is_file(status: os.stat_result, max_bytes: int) -> bool:
 
 
 def _shift_times(root: Path, paths: Iterable[bytes]) -> None:
-    """rsync compares the contents of a file whose time differs by a nanosecond."""
+    """Moves the files' modification times back by a nanosecond, so that rsync compares their contents."""
     with Tree(str(root)) as tree:
         for path in paths:
             parent, name = split(path)

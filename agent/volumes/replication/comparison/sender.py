@@ -103,7 +103,7 @@ class Comparison:
         self._freezes = 0  # in this round
 
     def set_move(self, *, is_moving: bool) -> None:
-        """A move needs a comparison of its own, at full speed."""
+        """Notes whether the volume is moving. A move needs a comparison of its own, at full speed."""
         self._is_wanted |= is_moving and not self.is_urgent
         self.is_urgent = is_moving
 
