@@ -24,7 +24,7 @@ def version(root: Path = ROOT) -> str:
 
 
 def _commit_time(root: Path) -> int:
-    """0 if `root` is no checkout, or this host has no git."""
+    """The time of the last commit, or 0 if `root` is no checkout or this host has no git."""
     if not (root / ".git").exists():  # a directory above may be a repository of something else
         return 0
     # git refuses the checkout of another user, but root often installs from one.
@@ -36,7 +36,7 @@ def _commit_time(root: Path) -> int:
 
 
 def _archive_time(root: Path) -> int:
-    """0 if no archive of git's was unpacked here."""
+    """The commit time that git has written into its archive, or 0 if no such archive was unpacked here."""
     try:
         return int((root / "proto" / "archive-time").read_text())
     except (OSError, ValueError):

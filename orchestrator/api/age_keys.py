@@ -67,7 +67,7 @@ class AgeKeyCalls(Calls):
 
 
 def _data_key(request: teams.DecryptDataKeyRequest, private_key: str) -> bytes:
-    """Empty if the file is not encrypted for this key."""
+    """Decrypts a file's data key. Empty if the file is not encrypted for this private key."""
     import pyrage
 
     identity = pyrage.x25519.Identity.from_str(private_key)

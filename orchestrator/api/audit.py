@@ -17,13 +17,13 @@ from orchestrator.api.listing import MAX_PAGE, Predicate, matcher
 
 
 def _is_by(record: AuditRecord, user: str) -> bool:
-    """`ann@laptop as root` is also found as `ann@laptop`, `ann` and `root`."""
+    """Whether the record is by this user. `ann@laptop as root` is also found as `ann@laptop`, `ann` and `root`."""
     person, _, account = record.actor.user.partition(" as ")
     return user in {record.actor.user, person, person.partition("@")[0], account or person}
 
 
 def _has_action(record: AuditRecord, action: str) -> bool:
-    """`service remove` is also found by each of its words, and as `service rm`."""
+    """Whether the record has this action. `service remove` is also found by each of its words, and as `service rm`."""
     action = re.sub(r"\brm$", "remove", action)
     return action == record.action or action in record.action.split()
 

@@ -253,7 +253,9 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
         return response
 
     async def _until_unreported(self, volume: str, nodes: Collection[str]) -> None:
-        """A pattern would declare a removed volume again while the last report of its node still has it."""
+        """Waits briefly until these nodes no longer report the volume.
+
+        A pattern would declare a removed volume again while the last report of its node still has it."""
         with self.store.changes(kinds.NODE) as watch, suppress(TimeoutError):
             async with asyncio.timeout(REPORT_TIMEOUT):
                 while any(node_name(node) in nodes for node in self.store.snapshot().nodes.with_volume(volume)):
@@ -329,7 +331,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
                 yield response
 
     async def _tell_leader(self, report: control_pb2.ReportRestoreRequest) -> None:
-        """Any manager serves a transfer, but only the leader can write."""
+        """Has the leader record a restore. Any manager serves a transfer, but only the leader can write."""
         if not _restored(self.store.snapshot(), report):
             return
         if (channel := await self.forwarder.leader_channel()) is None:

@@ -69,7 +69,9 @@ class Forecasts:
 
 
 def _work(snapshot: Snapshot) -> int:
-    """For each node in turn: each forecast looks at all objects, and replacing a task costs about five looks."""
+    """Estimates the work of forecasting the loss of each node in turn.
+
+    Each forecast looks at all objects, and replacing a task costs about five looks."""
     return (len(snapshot.nodes) + 5) * (len(snapshot.nodes) + len(snapshot.services) + len(snapshot.tasks))
 
 

@@ -145,7 +145,7 @@ class HealthHistory:
 
 
 def _health_of(snapshot: Snapshot) -> dict[str, Health]:
-    """By service."""
+    """The health of each service, by its id."""
     counts, found = TaskCounts(snapshot), {}
     for service in snapshot.services:
         counted = counts.of(service)

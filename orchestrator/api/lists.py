@@ -101,7 +101,7 @@ def list_services(snapshot: Snapshot, request: control_pb2.ListRequest) -> contr
 
 
 def _services_matching(snapshot: Snapshot, filters: Sequence[control_pb2.Filter]) -> list[types_pb2.Service]:
-    """If the filters name stacks, this looks at no other services."""
+    """The services that pass the filters. If the filters name stacks, this looks at no other services."""
     labels = {entry.value.partition("=")[::2] for entry in filters if entry.key == "label"}
     services: Iterable[types_pb2.Service] = snapshot.services
     if labels and all(key == STACK_LABEL and stack for key, stack in labels):

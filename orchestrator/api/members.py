@@ -64,7 +64,9 @@ def with_member_checks(servicer: object, store: Store) -> object:
 
 @dataclass
 class _Request:
-    """Each check raises PermissionDenied, or NotFound for an object that the caller does not see."""
+    """Checks one request of a team member.
+
+    Each check raises PermissionDenied, or NotFound for an object that the caller does not see."""
 
     store: Store
     caller: Peer
@@ -139,7 +141,7 @@ class _Request:
             check_spec(self._snapshot, self._teams, kind, spec)
 
     def deploy_stack(self, request: control.DeployStackRequest) -> None:
-        """A release has the rights of the team that owns its stack."""
+        """Checks the deployment of a stack. A release has the rights of the team that owns its stack."""
         stack = from_contents(request.name, request.contents, load=lambda _: b"")
         if problem := size_problem(stack, CurrentObjects()):  # first, because it bounds the work of the other checks
             raise ResourceExhausted(problem)

@@ -18,7 +18,9 @@ MAX_BYTES = MAX_MESSAGE_BYTES - (64 << 10)  # a response may get some more field
 
 
 def attach(response: Any, related: Related) -> None:
-    """Does nothing if the response would become too large. The caller then asks for the objects itself."""
+    """Adds the related objects to a response, unless it would become too large.
+
+    The caller then asks for the objects itself."""
     if response.ByteSize() + related.ByteSize() <= MAX_BYTES:
         response.related.CopyFrom(related)
 

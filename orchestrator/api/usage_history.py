@@ -104,7 +104,9 @@ def _parts_of_tasks(snapshot: Snapshot, service: types.Service) -> Iterator[_Par
 
 
 def _lost_at(snapshot: Snapshot, node_id: str) -> float:
-    """From then on, the other nodes have the whole sum. For an unknown node, it is the time of the last removal."""
+    """When the node went down, or infinity if it is up.
+
+    From then on, the other nodes have the whole sum. For an unknown node, it is the time of the last removal."""
     if (node := snapshot.nodes.get(node_id)) is None:
         removed = snapshot.cluster.revoked_nodes if snapshot.cluster else ()
         return max((seconds_of(each.at) for each in removed), default=0)

@@ -25,7 +25,9 @@ CALL_TIMEOUT = 30.0  # seconds
 
 @dataclass
 class Agents:
-    """All methods raise SwarmError, and Unavailable if the node does not answer.
+    """The calls to agents for clones and rehearsals.
+
+    All methods raise SwarmError, and Unavailable if the node does not answer.
 
     `clone` prefers the `patient_channel`, because it starts over if its connection breaks."""
 

@@ -142,7 +142,7 @@ class _Restore:
         await self._write(partial(steps.replaced, name=entry.name, kept_as=last.aside, now=self.carrier.clock.wall()))
 
     def _stack(self) -> Stack:
-        """Raises Conflict if this restore is over. The job is then about to be cancelled."""
+        """The stack as it is now. Raises Conflict if this restore is over. The job is then about to be cancelled."""
         stack = self.carrier.store.snapshot().get(kinds.STACK, self.began_with.id)
         if stack is None or stack.restore.id != self.began_with.restore.id or not is_running(stack.restore):
             raise Conflict("the restore has ended")

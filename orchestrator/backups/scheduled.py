@@ -141,7 +141,7 @@ class ScheduledBackups:
     def _record_attempt(
         self, status: BackupStatus, snapshot: Snapshot, subject: Subject, latest: Backup | None, problem: str
     ) -> None:
-        """`snapshot` and `subject` are those with which the attempt began."""
+        """Writes the outcome of an attempt into `status`. `snapshot` and `subject` are those with which the attempt began."""
         plan = subject.spec.backups
         status.plan.CopyFrom(plan)
         status.attempted_at.CopyFrom(timestamp(self.clock.wall()))
@@ -231,7 +231,9 @@ def _record_latest(status: BackupStatus, latest: Backup | None, plan: BackupPlan
 
 
 def _spared_sets(snapshot: Snapshot, volume: Volume) -> list[BackupSet]:
-    """If one volume of a set spares its backup, all do. So the whole stack can return to that moment."""
+    """The sets of backups that any volume of this one's group spares.
+
+    If one volume of a set spares its backup, all do. So the whole stack can return to that moment."""
     group = next((each for _, each in groups(snapshot) if any(other.id == volume.id for other in each)), [])
     return [label for each in group for label in spared(each.backup, each.spec.backups.target)]
 

@@ -108,7 +108,9 @@ class BackupSets:
 
 
 def _repositories(snapshot: Snapshot, due: DueSet, volumes: Sequence[Volume]) -> list[BackupRepository]:
-    """The complete sets stay, because nobody knows yet whether the new one will be complete."""
+    """The repository of each volume, with the sets that it must keep.
+
+    The complete sets stay, because nobody knows yet whether the new one will be complete."""
     found = [repository_of(snapshot, each) for each in volumes]
     if due.is_partial or len(due.volumes) > 1:
         for repository, volume in zip(found, volumes, strict=True):
@@ -126,7 +128,9 @@ def _label(snapshot: Snapshot, due: DueSet, now: float) -> BackupSet:
 
 
 def _outcomes(node: Node, volumes: Sequence[Volume], response: BackUpTogetherResponse) -> dict[str, VolumeOutcome]:
-    """Raises FailedPrecondition. A node's word counts only for the volumes that it was asked for."""
+    """The outcome of each volume in a node's response.
+
+    Raises FailedPrecondition. A node's word counts only for the volumes that it was asked for."""
     results, found = {each.volume: each for each in response.results}, {}
     for name in (each.spec.name for each in volumes):
         if (result := results.get(name)) is None:

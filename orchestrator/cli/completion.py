@@ -81,7 +81,9 @@ def containers_and_services(ctx: typer.Context, incomplete: str) -> list[str]:
 
 
 def _names(client: Session, kind: str) -> Iterable[str]:
-    """`image`: the images of the cluster's services. `constraint`: the constraints that at least one node meets now."""
+    """The names of one kind that the shell can complete.
+
+    `image`: the images of the cluster's services. `constraint`: the constraints that at least one node meets now."""
     from swarm.basics.packing import unpacked
     from swarm.v1.control_pb2 import ListRequest
 
@@ -111,7 +113,9 @@ def _names(client: Session, kind: str) -> Iterable[str]:
 
 
 def _found(ctx: typer.Context, incomplete: str, fetch: Callable[[Session], Iterable[str]]) -> list[str]:
-    """Only names that need no quotes, because bash inserts them as they are."""
+    """The fetched names that complete the word.
+
+    It offers only names that need no quotes, because bash inserts them as they are."""
     from orchestrator.client.session import Session
 
     try:

@@ -411,7 +411,7 @@ class Root(LazyGroup):
         return super().resolve_command(ctx, args)
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
-        """The commands come first, as in Docker."""
+        """Writes the help's lists: first the commands, as in Docker, and then the options."""
         sections = {title: names.split() for title, names in SECTIONS.items()}
         placed = {name for names in sections.values() for name in names}
         shown = [name for name, command in self.commands.items() if not command.hidden]

@@ -52,7 +52,7 @@ class AsyncCaller:
         self._channels: dict[tuple[Endpoint, Account | None], grpc.aio.Channel] = {}
 
     def endpoints(self) -> list[Endpoint]:
-        """The preferred endpoint comes first. Raises SwarmError if there is none."""
+        """The endpoints to try, the preferred one first. Raises SwarmError if there is none."""
         found = sorted(self._find(), key=lambda endpoint: endpoint != self._preferred)
         if not found:
             raise Unavailable(f"no {self._policy.server} is running here")

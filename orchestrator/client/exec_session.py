@@ -19,7 +19,9 @@ CLOSE_TIMEOUT = 2.0  # seconds to send the last frames
 
 
 class ExecSession:
-    """On each connection, send `connect()` and then every `next_request()`. Pass every response to `receive`."""
+    """The client's state of one command session, without any I/O.
+
+    On each connection, send `connect()` and then every `next_request()`. Pass every response to `receive`."""
 
     def __init__(self, opening: inside.Opening, session_id: str, keys: bytes = b"", *, detached: bool = False) -> None:
         """`keys` detach the user's terminal. With `detached`, the process does not depend on this client."""
@@ -41,7 +43,7 @@ class ExecSession:
 
     @property
     def accepts_input(self) -> bool:
-        """False while the process lags behind its input."""
+        """Whether more input may be sent. It may not while the process lags behind its input."""
         return self._conversation.room
 
     def send_input(self, data: bytes) -> bool:

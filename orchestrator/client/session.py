@@ -59,7 +59,9 @@ class Session:
         self._images: Caller[ImagesStub] | None = None
 
     def control(self, *, stale: bool = False) -> Caller[ControlStub]:
-        """With `stale`, any manager may serve reads from its replica. Raises the errors of `managers`.
+        """The caller for the managers' Control service.
+
+        With `stale`, any manager may serve reads from its replica. Raises the errors of `managers`.
 
         Repeated calls return the same caller, so a command connects once."""
         from swarm.v1.control_pb2_grpc import ControlStub

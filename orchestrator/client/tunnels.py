@@ -49,7 +49,9 @@ class _Tunnel:
         self._live: set[str] = set()
 
     def sockets(self, timeout: int) -> dict[str, Path]:
-        """Raises FailedPrecondition, Unavailable."""
+        """The local sockets that lead to the host, by name.
+
+        It logs in if necessary. Raises FailedPrecondition, Unavailable."""
         if self._hold is not None and self._attach():
             self._live |= self._answering(_SOCKETS - self._live, ssh.TIMEOUT)
         elif not self._reuse() or self._live != _SOCKETS:
@@ -131,7 +133,7 @@ def _connect(path: Path, greeting: bytes = b"") -> socket.socket | None:
 
 @contextmanager
 def _locked(directory: Path, timeout: float) -> Iterator[None]:
-    """Commands that start together log in once."""
+    """Locks the directory during the block, so that commands that start together log in once."""
     import fcntl  # Windows lacks it, and must get as far as its refusal
 
     directory.mkdir(exist_ok=True)

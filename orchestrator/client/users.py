@@ -26,12 +26,14 @@ def find_user(client: Session, name: str) -> User | None:
 
 
 def list_access(managers: Caller[UsersStub]) -> Mapping[str, Access]:
-    """By user id."""
+    """The valid credentials and the last login of each user, by user id."""
     return dict(managers.call(lambda stub: stub.ListAccess, ListAccessRequest()).users)
 
 
 def login_address(client: Session, given: Sequence[str] | None = None) -> tuple[LoginAddress, Cluster]:
-    """Managers often advertise private addresses. So the one by which this client reaches the swarm comes first."""
+    """The address at which users log in, and the cluster.
+
+    Managers often advertise private addresses. So the one by which this client reaches the swarm comes first."""
     managers = client.control()
     cluster = managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster
     if not given:

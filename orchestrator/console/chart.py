@@ -79,7 +79,7 @@ UNITS = {  # by their names in dashboards.proto
 
 
 def unit_of(name: str) -> Unit:
-    """A newer manager may know more units."""
+    """The unit of this name, or a plain count, because a newer manager may know more units."""
     return UNITS.get(name, UNITS["count"])
 
 

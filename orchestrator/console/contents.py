@@ -80,7 +80,7 @@ class Shared:
         self.history = lru_cache(MAX_HISTORIES)(self._history)
 
     def version(self) -> object:
-        """Differs after each change of a value."""
+        """A value that differs after each change of the shared values."""
         self.traffic.latest()  # is due more often than pages are rendered
         return self._version
 

@@ -27,7 +27,9 @@ OPEN = "open"
 
 
 class Guard:
-    """`new_token` returns another unguessable token each time."""
+    """Admits only the browser that has opened the dashboard's link.
+
+    `new_token` returns another unguessable token each time."""
 
     def __init__(self, new_token: Callable[[], str]) -> None:
         self._link_token = new_token()
@@ -68,7 +70,9 @@ class Guard:
         return None
 
     def _opened(self, request: Request, port: str, is_known: bool) -> Document:
-        """`is_known`: this browser has used the link already."""
+        """Answers the link: sets the session's cookie, and redirects to the front page.
+
+        `is_known`: this browser has used the link already."""
         headers = {"Location": self._front}
         if not is_known:
             if not self._link_token or not _same(request.query.get("token", ""), self._link_token):
@@ -85,7 +89,7 @@ def _same(given: str, secret: str) -> bool:
 
 
 def _cookie_name(port: str) -> str:
-    """Browsers keep the cookies of a host's ports together."""
+    """The name of the session's cookie. It has the port, because browsers keep the cookies of a host's ports together."""
     return f"swarm-{port}"
 
 

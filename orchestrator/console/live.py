@@ -57,8 +57,10 @@ async def page_events(
     *,
     pause: float = POLL_INTERVAL,
 ) -> AsyncGenerator[bytes, None]:
-    """`state` returns another value after each change of the swarm. `page` makes the page, and `shown` is what the browser
-    has already."""
+    """Yields the events that keep a page in the browser up to date.
+
+    `state` returns another value after each change of the swarm. `page` makes the page, and `shown` is what the browser has
+    already."""
     seen: object = None
     shown_at = 0.0
     while True:

@@ -60,7 +60,7 @@ def log_request(query: Mapping[str, str], now: float) -> control.ServiceLogsRequ
 
 
 def range_of(query: Mapping[str, str]) -> str:
-    """From and To replace the range that was chosen from the list."""
+    """The time range that a search asks for. From and To replace the range that was chosen from the list."""
     return "times" if query.get("from") or query.get("to") else query.get("last", "")
 
 
@@ -107,7 +107,7 @@ def file_name(query: Mapping[str, str], now: float) -> str:
 async def log_file(
     connect: Callable[[], Session], request: control.ServiceLogsRequest, in_thread: Callable[..., Awaitable[Any]]
 ) -> AsyncGenerator[bytes, None]:
-    """Like `service logs --timestamps`. If it cannot be finished, its last line says so."""
+    """Yields a log as a file, like `service logs --timestamps`. If it cannot be finished, its last line says so."""
     try:
         with closing(connect()) as session:
             lines = _from_first_character(whole_lines(resumed_logs(session.control(), request)))
@@ -118,7 +118,9 @@ async def log_file(
 
 
 def _from_first_character(lines: Iterator[Line]) -> Iterator[Line]:
-    """Rotation or the time range may have taken the start of a stream's first line, and with it a part of a character."""
+    """Replaces a broken character at the start of each stream.
+
+    Rotation or the time range may have taken the start of a stream's first line, and with it a part of a character."""
     begun = set()
     for line in lines:
         is_first = stream_of(line) not in begun

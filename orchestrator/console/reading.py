@@ -133,7 +133,7 @@ class NodeDetails:
 
 
 def state_index(connections: Managers) -> tuple[str, int, str]:
-    """Changes if and only if the state of the swarm has changed, or another manager responds, or leads."""
+    """A value that changes if and only if the swarm's state changes, or another manager responds or leads."""
     info = connections.control.call(lambda stub: stub.GetInfo, control.GetInfoRequest())
     return info.node_id, info.raft.applied_index, info.leader_id
 
@@ -240,7 +240,7 @@ def read_stack(connections: Managers, name: str, curves: CurveReader, now: float
 
 
 def read_release(managers: Caller[ControlStub], stack: str, number: int) -> ReleaseDetails:
-    """With the contents of both releases. Raises NotFound."""
+    """Reads a release and its predecessor, with the contents of both. Raises NotFound."""
 
     def read(*with_contents: int) -> ReleaseDetails:
         request = control.GetRequest(reference=stack, releases=with_contents)

@@ -33,7 +33,7 @@ class Rights:
         return self.sees_all or path not in ("images", "node")
 
     def digest(self) -> str:
-        """Differs if the rights do."""
+        """A short digest that differs if the rights do."""
         held = (self.is_admin, self.sees_all, sorted(self.teams), sorted(team.name for team in self.deploys))
         return hashlib.sha256(repr(held).encode()).hexdigest()[:12]
 

@@ -180,5 +180,5 @@ class UserSite:
             yield notice(error)
 
     def _in_thread(self, function: Callable[..., Any], *arguments: Any) -> asyncio.Future[Any]:
-        """The function keeps the context, which names the lab for links."""
+        """Runs the function in a thread. It keeps the context, which names the lab for links."""
         return asyncio.get_running_loop().run_in_executor(self._threads, copy_context().run, function, *arguments)

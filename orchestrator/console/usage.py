@@ -71,7 +71,7 @@ class Usage:
     tasks: Mapping[str, TaskUsage] = field(default_factory=dict)  # by task id
 
     def of_host(self, node: types.Node) -> MeasuredHost | None:
-        """None if the node has gone down since the measurement."""
+        """The measured usage of a node's host, or None if the node has gone down since."""
         return None if node.status.state == types.NODE_STATE_DOWN else self.hosts.get(node.id)
 
     def of(self, tasks: Iterable[tuple[types.Task, TaskNames]]) -> TaskUsage | None:

@@ -13,7 +13,9 @@ if TYPE_CHECKING:
 
 
 def tls_info(cluster: types.Cluster, node: types.Node | None = None) -> Json:
-    """That of the swarm, or of one of its nodes. `docker swarm ca --rotate` waits until both are equal for each node."""
+    """Docker's `TLSInfo` of the swarm, or of one of its nodes.
+
+    `docker swarm ca --rotate` waits until both are equal for each node."""
     trusted = cluster.ca.certificate_pem
     issuers = _issuers(trusted) if trusted else {}
     issuer = next(iter(issuers), "") if node is None else node.description.certificate_authority
@@ -22,7 +24,7 @@ def tls_info(cluster: types.Cluster, node: types.Node | None = None) -> Json:
 
 @lru_cache(maxsize=1)
 def _issuers(trusted: bytes) -> dict[str, dict[str, str]]:
-    """By the identifiers of their keys. The current CA is first."""
+    """The subject and public key of each trusted CA, by the identifier of its key. The current CA is first."""
     from cryptography import x509  # slow to import, and most commands do not need it
     from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
     from swarm.identity.peers import authorities

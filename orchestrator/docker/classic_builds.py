@@ -67,7 +67,7 @@ def _heading(title: str) -> str:
 
 
 def build_failure(sentence: str) -> bytes:
-    """Clients look for Docker's words if a command failed."""
+    """The message that ends a failed build. Clients look for Docker's words if a command failed."""
     found = _FAILED_COMMAND.search(sentence)
     if found is None:
         return failure(sentence)

@@ -49,7 +49,9 @@ def _single_bindings(bindings: Json) -> Iterator[tuple[int, str, Json]]:
 
 
 def _host_ip(place: Json) -> str:
-    """Each port of a range gets a copy of this text, so its length matters."""
+    """Reads the `HostIp` of a port binding, and refuses a long one.
+
+    Each port of a range gets a copy of this text, so its length matters."""
     address: str = place.get("HostIp") or ""
     if len(address) > _LONGEST_ADDRESS:
         raise InvalidArgument(f"invalid host address: {address[:80]!r}")
@@ -67,7 +69,7 @@ def with_host_ports(port: containers.LocalPort, text: str) -> containers.LocalPo
 
 
 def _read_host(text: str) -> str:
-    """`NAME:ADDRESS` and `NAME=ADDRESS`; services have `ADDRESS NAME`."""
+    """Turns `NAME:ADDRESS` or `NAME=ADDRESS` into `ADDRESS NAME`, the form that services have."""
     if not all(fields.split_host(text)):
         raise InvalidArgument(f"bad format for add-host: {text[:80]!r}: write NAME:ADDRESS")
     return fields.host(text)

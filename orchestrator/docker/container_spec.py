@@ -153,7 +153,7 @@ def _has_endpoints(mode: str) -> bool:
 
 
 def _read_swap(spec: containers.LocalContainerSpec, total: int, swappiness: int | None) -> None:
-    """Docker's value is the sum of memory and swap."""
+    """Sets the swap limit and the swappiness. Docker's value is the sum of memory and swap."""
     limits = spec.task.limits
     if total < 0:
         limits.swap_bytes = -1
@@ -235,7 +235,7 @@ def read_endpoint(network: str, settings: Loose) -> containers.LocalEndpointSpec
 
 
 def _check(spec: containers.LocalContainerSpec) -> None:
-    """Settings that services have too get the same checks."""
+    """Checks and normalizes a container's spec. Settings that services have too get the same checks."""
     container = spec.task.container
     container.env[:] = [text for text in container.env if "=" in text]  # the others have no value on the client's host
     if 0 < spec.task.limits.memory_bytes < MINIMUM_MEMORY:  # a service may have less
@@ -257,7 +257,7 @@ def _check(spec: containers.LocalContainerSpec) -> None:
 
 
 def _with_dockers_name(message: str) -> str:
-    """`task.limits.memory_bytes: …` becomes `HostConfig.Memory: …`."""
+    """Puts Docker's name of the field into a message: `task.limits.memory_bytes: …` becomes `HostConfig.Memory: …`."""
     for field in CONTAINER_FIELDS:
         if message.startswith(tuple(field.path + end for end in ":[.")):
             return field.json + message.removeprefix(field.path)

@@ -157,7 +157,9 @@ def _port_list(each: containers.LocalContainer) -> list[Json]:
 
 
 def port_address(host_ip: str) -> str:
-    """Clients parse this as one address, so a port for a subnet shows the subnet's first one."""
+    """The host address to show for a published port.
+
+    Clients parse this as one address, so a port for a subnet shows the subnet's first one."""
     return host_ip.partition("/")[0] or ANYWHERE
 
 
@@ -365,7 +367,7 @@ def _health(health: containers.LocalHealth) -> Json:
 
 
 def _mounts(each: containers.LocalContainer, document: Loose) -> list[Json]:
-    """As in Docker, this omits the mounts of `--tmpfs`."""
+    """The container's `Mounts`. As in Docker, they omit those of `--tmpfs`."""
     host = document.get("HostConfig") or Loose()
     modes, temporary = mount_syntax.modes(host.get("Binds") or ()), host.get("Tmpfs") or {}
     for one in each.spec.task.container.mounts:

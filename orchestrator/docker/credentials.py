@@ -29,7 +29,7 @@ def credentials_for_build(header: str) -> list[LoginSpec]:
 
 
 def _unpacked(header: str) -> Any:
-    """None if it cannot be read."""
+    """Decodes the JSON in a header, or returns None if it cannot be read."""
     try:
         padded = header + "=" * (-len(header) % 4)
         return parse(base64.urlsafe_b64decode(padded))

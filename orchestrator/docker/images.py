@@ -164,7 +164,9 @@ def chosen(
         return earliest < at < latest and has_reference(patterns, references) and matches(filters, fits, image.labels)
 
     def with_matching_names(image: node.ImageInfo) -> node.ImageInfo:
-        """Scripts remove all that `docker images NAME` shows, so it must not show the image's other names."""
+        """A copy of the image with only the names that match.
+
+        Scripts remove all that `docker images NAME` shows, so it must not show the image's other names."""
         shown = node.ImageInfo()
         shown.CopyFrom(image)
         shown.names[:] = [

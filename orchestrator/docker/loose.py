@@ -34,7 +34,7 @@ class Loose(dict[str, Any]):
         return super().get(self.key(name), default)
 
     def pop(self, name: str, default: Any = None, /) -> Any:
-        """Unlike `dict.pop`, it never raises KeyError."""
+        """Removes a key and returns its value. Unlike `dict.pop`, it never raises KeyError."""
         return super().pop(self.key(name), default)
 
 
@@ -81,7 +81,7 @@ def read_body(content: bytes) -> Loose:
 
 
 def read_array(content: bytes) -> list[Any]:
-    """The same for the few requests whose body is an array. Go sends an empty one as null."""
+    """Parses the body of one of the few requests that send an array. Go sends an empty one as null."""
     found = _read(content or b"[]") or []
     if not isinstance(found, list):
         raise InvalidArgument("the body must be a JSON array")

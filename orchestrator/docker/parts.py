@@ -271,7 +271,7 @@ SPREAD = Codec(
 
 
 def is_set(value: Any) -> bool:
-    """0 counts as set, for example as the parallelism of updates."""
+    """Whether a JSON value says anything. 0 counts as set, for example as the parallelism of updates."""
     return value is not False and value not in (None, "", [], {})
 
 

@@ -66,7 +66,7 @@ class Seconds(Text):
 
 
 class TotalSwap(Setting):
-    """Docker's value is the sum of memory and swap."""
+    """The setting `--memory-swap`, whose value in Docker is the sum of memory and swap."""
 
     def flags(self, *, new: bool) -> Sequence[Flag]:
         return (Flag("memory-swap", "BYTES", "Memory and swap together (-1: unlimited swap)"),)
@@ -110,7 +110,7 @@ def _ports(text: str, where: str) -> list[containers.LocalPort]:
 
 
 class Exposed(Many):
-    """A range gives several ports."""
+    """The setting for exposed ports. A range gives several."""
 
     def parsed(self, texts: Iterable[str], where: str, around: SettingContext) -> list[Any]:
         from orchestrator.docker.container_parts import read_exposed
@@ -135,8 +135,9 @@ class Restart(Setting):
 
 
 class ContainerNetworks(Setting):
-    """The first network is the container's network mode. `--network-alias`, `--ip`, `--mac-address` and `--link` apply to
-    it."""
+    """The setting for a container's networks.
+
+    The first network is the container's network mode. `--network-alias`, `--ip`, `--mac-address` and `--link` apply to it."""
 
     def flags(self, *, new: bool) -> Sequence[Flag]:
         return (
@@ -171,7 +172,7 @@ class ContainerNetworks(Setting):
 
 
 def _endpoint(text: str) -> containers.LocalEndpointSpec:
-    """`NAME` or `name=NAME,alias=ALIAS,ip=ADDRESS`."""
+    """Parses `--network`: `NAME` or `name=NAME,alias=ALIAS,ip=ADDRESS`."""
     if "=" not in text:
         return containers.LocalEndpointSpec(network="bridge" if text == "default" else text)
     aliases: list[str] = []
@@ -214,7 +215,7 @@ class Security(Setting):
 
 
 def _volume(text: str, where: str) -> types.Mount:
-    """`./data:/data` is relative to the current directory."""
+    """Parses `--volume`. A source such as `./data` is relative to the current directory."""
     source, colon, rest = text.partition(":")
     return mount_syntax.bind(f"{Path(source).absolute()}{colon}{rest}" if colon and source.startswith(".") else text)
 

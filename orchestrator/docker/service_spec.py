@@ -87,7 +87,9 @@ def _blank_task() -> Json:
 
 
 def with_current_replicas(summary: ServiceSummary) -> types.ServiceSpec:
-    """Docker's clients wait until exactly the replicas of the spec run. So they see the count that autoscaling chose."""
+    """The service's spec with the number of replicas that autoscaling chose.
+
+    Docker's clients wait until exactly the replicas of the spec run."""
     spec = summary.service.spec
     if 0 < spec.mode.replicated.replicas < summary.desired:
         spec = copy.deepcopy(spec)
@@ -237,7 +239,9 @@ def updated_spec(spec: types.ServiceSpec, before: types.ServiceSpec) -> types.Se
 
 
 def _keep_options_of_items(spec: types.ServiceSpec, before: types.ServiceSpec) -> None:
-    """Docker has no names for these options, so a client that changes a list would drop them from its other items."""
+    """Copies our own options of ports, networks, mounts and files from the earlier spec.
+
+    Docker has no names for them, so a client that changes a list would drop them from its other items."""
     addresses = {port_key(port): port.host_ip for port in before.ports}
     for port in spec.ports:
         port.host_ip = addresses.get(port_key(port), "")

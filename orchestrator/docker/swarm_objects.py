@@ -142,7 +142,9 @@ def service(summary: control.ServiceSummary, networks: Networks) -> Json:
 
 
 def _desired_tasks(summary: control.ServiceSummary) -> int:
-    """Of a job, Docker counts only the tasks that may run at once. Clients add those that have completed."""
+    """The number of desired tasks, as Docker counts it.
+
+    Of a job, Docker counts only the tasks that may run at once. Clients add those that have completed."""
     mode = summary.service.spec.mode
     if mode.HasField("replicated_job"):
         return min(mode.replicated_job.max_concurrent or summary.desired, summary.desired)
@@ -156,7 +158,7 @@ def previous_spec(current: Json, previous: types.ServiceSpec | None) -> Json:
 
 
 def with_prefix(address: str, of: types.Network | None) -> str:
-    """Clients refuse addresses without the length of their network's prefix."""
+    """The address with the length of its network's prefix, without which clients refuse it."""
     return f"{address}/{of.subnet.partition('/')[2] if of is not None and of.subnet else 32}"
 
 
@@ -328,7 +330,9 @@ def described(info: control.GetInfoResponse, cluster: types.Cluster, nodes: Iter
 
 
 def _warnings(spec: types.ClusterSpec) -> list[str]:
-    """The responses to `docker swarm init` and `update` have no place for them."""
+    """Warnings about the swarm's settings that have no effect.
+
+    The responses to `docker swarm init` and `update` have no place for them."""
     stored = (f"Raft.{key}" for key in _ONLY_STORED if getattr(spec.raft, RAFT[key]))
     return [f"WARNING: the swarm's {warning}" for warning in ignored([*spec.without_effect, *stored])]
 

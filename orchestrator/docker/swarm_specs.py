@@ -114,7 +114,7 @@ def read_join(body: Json) -> node.LocalJoinRequest:
 
 
 def _listen_address(body: Json) -> str:
-    """Without the port, which is fixed, and empty for all addresses."""
+    """The request's listen address without the port, which is fixed. Empty for all addresses."""
     host = str(body.get("ListenAddr") or "").removesuffix(f":{ENROLMENT_PORT}")
     if str(body.get("AdvertiseAddr")).startswith("127."):  # no other host can join, so the port does not matter
         host = re.sub(r"^([0-9.]+):[0-9]+$", r"\1", host)

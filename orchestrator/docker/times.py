@@ -37,5 +37,5 @@ def human_duration(seconds: float) -> str:
 
 
 def moment(text: str, now: float, where: str = "until") -> Timestamp:
-    """From `SECONDS.NANOS`, a date, or a duration before `now`. Raises InvalidArgument."""
+    """Parses a time: `SECONDS.NANOS`, a date, or a duration before `now`. Raises InvalidArgument."""
     return parse_time(text, where, now, UTC)

@@ -20,7 +20,7 @@ PERIOD = 1.0  # seconds between two samples
 def stats(
     container: containers.LocalContainer, sample: inside.LookResponse, previous: inside.LookResponse | None, now: float
 ) -> Json:
-    """A sample has no task if the container does not run."""
+    """Docker's statistics of a container, from two samples. A sample has no task if the container does not run."""
     used = _usage_in(sample)
     disks = [
         {"major": 0, "minor": 0, "op": word, "value": count}
@@ -52,8 +52,10 @@ def _usage_in(sample: inside.LookResponse) -> inside.TaskUsage:
 
 
 def _cpu_stats(sample: inside.LookResponse) -> Json:
-    """Clients divide the container's CPU time by that of all CPUs, and multiply by their number. So a sample without
-    its host gives the same percentage with one CPU."""
+    """Docker's `cpu_stats` of a sample.
+
+    Clients divide the container's CPU time by that of all CPUs, and multiply by their number. So a sample without its host
+    gives the same percentage with one CPU."""
     used = _usage_in(sample)
     host = sample.hosts[0] if sample.hosts else inside.HostUsage(at=used.at, cpus=1 if sample.tasks else 0)
     total = int(used.cpu_seconds * SECOND)

@@ -33,7 +33,7 @@ def account_of(request: Request, client: Peer) -> Account | None:
 
 
 async def report_refusal(managers: RemoteManagers, client: Peer, request: Request, error: SwarmError) -> None:
-    """Does nothing unless `error` refuses a client of the TCP port."""
+    """Reports the error to the audit log if it refuses a client of the TCP port."""
     if not (client.relayed and isinstance(error, PermissionDenied | Unauthenticated)):
         return
     from swarm.audit.calls import actor_of  # few nodes have the port

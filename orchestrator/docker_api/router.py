@@ -147,7 +147,7 @@ def _split(path: str) -> tuple[tuple[int, int], str]:
 
 
 def document_of(value: Any, status: int = 200) -> Document:
-    """JSON; without a body for None."""
+    """A response with the value as JSON, or without a body for None."""
     content = b"" if value is None else json.dumps(value).encode() + b"\n"
     return Document(content, JSON if content else "", f"{status} {HTTPStatus(status).phrase}")
 

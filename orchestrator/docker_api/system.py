@@ -65,7 +65,9 @@ async def info(call: Call) -> Json:
 
 
 async def _counts(call: Call) -> Json:
-    """If images or containers cannot be listed, `docker info` still shows the rest."""
+    """The numbers of images and containers for `docker info`.
+
+    If images or containers cannot be listed, `docker info` still shows the rest."""
     try:
         images = (await call.node.images.List(ListImagesRequest(nameless=True))).images
         containers = await all_containers(call)

@@ -67,16 +67,16 @@ class Disk:
             )
 
     async def freeze(self) -> None:
-        """Every write waits until `thaw`. The disk must be online, as for `abort` and `fill`."""
+        """Freezes the disk: every write waits until `thaw`. The disk must be online, as for `abort` and `fill`."""
         await process.run(["fsfreeze", "--freeze", self.directory], timeout=COPY_TIMEOUT)
 
     async def thaw(self) -> None:
-        """Does nothing unless the disk is frozen."""
+        """Lets writes continue if the disk is frozen."""
         if self.is_online():
             await process.run(["fsfreeze", "--unfreeze", self.directory], check=False)
 
     async def abort(self) -> None:
-        """Every write fails until the next mount, as after an I/O error."""
+        """Makes every write fail until the next mount, as after an I/O error."""
         await process.run(["mount", "-o", "remount,errors=remount-ro,abort", self.directory])
 
     async def fill(self) -> None:
@@ -105,7 +105,7 @@ class Disk:
         await durable.sync_file_system(self.directory)
 
     def delete(self) -> None:
-        """Unmount it first."""
+        """Deletes the disk's file. Unmount it first."""
         self._file.unlink(missing_ok=True)
         self._unfinished.unlink(missing_ok=True)
 

@@ -117,7 +117,9 @@ async def follow_hosts(layout: LabLayout) -> None:
 
 
 async def _restart(layout: LabLayout, ports: Mapping[int, int], listeners: Mapping[int, socket.socket]) -> None:
-    """`listeners` has the local ports that are open already."""
+    """Restarts the forwarder with these ports, or stops it if there are none.
+
+    `listeners` has the local ports that are open already."""
     stop(layout.run_directory)
     configuration = layout.run_directory / lab_ports.FORWARDER
     if not ports:

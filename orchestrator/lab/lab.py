@@ -334,7 +334,7 @@ async def break_host(layout: LabLayout, host: LabHost, fault: Fault, amount: flo
 
 
 async def _change_address(name: str, host_name: str, address: str = "") -> None:
-    """Without `address`, the host gets a free one."""
+    """Gives a host another address, by default a free one."""
     async with _exclusively():
         before = _existing(name)
         address = address or before.free_address()

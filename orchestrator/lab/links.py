@@ -73,7 +73,9 @@ async def _drop(link: Link, chain: str, packets: str) -> None:
 
 
 async def _send_segments(end: End, count: int) -> None:
-    """By default, the kernel passes many TCP segments over a veth pair as one large packet."""
+    """Limits how many TCP segments one packet of the device may carry.
+
+    By default, the kernel passes many TCP segments over a veth pair as one large packet."""
     await _run(end, "ip", "link", "set", end.device, "gso_max_segs", str(count))
 
 

@@ -42,7 +42,9 @@ CHECK_INTERVAL = 3600.0  # seconds
 
 
 class AutoLock:
-    """`managers` returns the addresses of the managers' cluster ports, the preferred one first."""
+    """Keeps this manager's keys in line with the swarm's autolock setting.
+
+    `managers` returns the addresses of the managers' cluster ports, the preferred one first."""
 
     def __init__(
         self,

@@ -92,7 +92,9 @@ class Autoscaler:
 
 
 def _load(service: Service, cpus: dict[str, float], counted: Traffic) -> Load:
-    """Only the responses of tasks count, so clients that a guard refuses add no replicas."""
+    """The CPU usage and the request rates of a service's tasks.
+
+    Only the responses of tasks count, so clients that a guard refuses add no replicas."""
     responses = counted.services[service.id].tasks
     rates = {id_: traffic.count(each) / REQUEST_WINDOW for id_, each in responses.items()}
     return Load(cpus, rates, has_all_requests=counted.seconds >= REQUEST_WINDOW and not counted.missing)

@@ -38,7 +38,7 @@ class Backups:
 
     @asynccontextmanager
     async def saved(self) -> AsyncIterator[Path]:
-        """The same as a file, which is removed at the end of the context."""
+        """Saves a snapshot as a file, which is removed at the end of the context."""
         directory = self._scratch()
         try:
             path = directory / "snapshot"

@@ -37,7 +37,7 @@ Ask = Callable[[Member, HashStateRequest], Awaitable[StateHashes]]
 
 
 class _OtherVersion(Unavailable):
-    """Its hashes are not comparable."""
+    """The other manager runs another version, so its hashes are not comparable."""
 
 
 class ManagerStateService(ManagerStateServicer):
@@ -106,7 +106,7 @@ class StateComparer:
         return Compared(found)
 
     async def _compare(self, member: Member) -> Difference:
-        """Raises SwarmError if the states were not compared."""
+        """How a member's state differs from this leader's. Raises SwarmError if the states were not compared."""
         with self.store.recording() as states:
             theirs = await self.ask(member, HashStateRequest(min_index=states[0].index))
             if theirs.method != METHOD:

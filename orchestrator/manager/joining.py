@@ -119,7 +119,7 @@ class Joining:
         return self._was_named
 
     def _addresses(self) -> list[str]:
-        """Of the other managers, the most recent first."""
+        """The addresses of the other managers, the most recent first."""
         own = self.consensus.member
         logged = (each.address for each in self.consensus.members() if each.node_id != own.node_id)
         found = dict.fromkeys((*self.consensus.heard.values(), *self.others, *logged))

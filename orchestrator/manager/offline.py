@@ -293,7 +293,9 @@ def _mark_standby(cluster: types.Cluster, snapshot: Snapshot, node_id: str, addr
 
 
 def _down(worker: types.Node, now: float) -> Change:
-    """The worker cannot find this manager. While it counted as ready, requests would go to its tasks in the original."""
+    """The change that marks a worker as down, because it cannot find this manager.
+
+    While it counted as ready, requests would go to its tasks in the original."""
     changed = copy_of(worker)
     changed.status.state, changed.status.message = types.NODE_STATE_DOWN, "the swarm was restored at another address"
     changed.status.since.CopyFrom(timestamp(now))

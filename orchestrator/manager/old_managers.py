@@ -29,26 +29,30 @@ class OldManagerRuns(FailedPrecondition):
 
 @dataclass(eq=False)
 class OldManagers:
-    """`ask` returns the level that the manager at an address supports, or raises SwarmError."""
+    """Looks for managers of a version that must not mix with this one.
+
+    `ask` returns the level that the manager at an address supports, or raises SwarmError."""
 
     store: Store
     ask: Callable[[str], Awaitable[int]]
     _has_newer_log: bool = False
 
     async def check_at_start(self, commands: Iterable[bytes], addresses: Sequence[str]) -> None:
-        """Raises OldManagerRuns. `commands` are those of the stored log, which the store has not applied yet."""
+        """Raises OldManagerRuns if the swarm is not migrated yet and such a manager answers.
+
+        `commands` are those of the stored log, which the store has not applied yet."""
         self._has_newer_log = any(Command.FromString(command).schema >= OLDEST for command in commands)
         if self._is_old_swarm():
             await self._check(addresses)
 
     async def watch(self, addresses: Callable[[], Sequence[str]]) -> None:
-        """Raises OldManagerRuns if one starts before the migration. Returns after the migration."""
+        """Checks regularly until the migration, and raises OldManagerRuns if an old manager starts."""
         while self._is_old_swarm():
             await asyncio.sleep(CHECK_INTERVAL)
             await self._check(addresses())
 
     def _is_old_swarm(self) -> bool:
-        """Also true while this manager has no state at all."""
+        """Whether the swarm is not migrated yet. Also true while this manager has no state at all."""
         cluster = self.store.snapshot().cluster
         return not self._has_newer_log and (cluster is None or cluster.feature_level < OLDEST)
 

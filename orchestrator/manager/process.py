@@ -418,7 +418,7 @@ class Manager:
         return cluster, enrolment, local
 
     def _to_self(self) -> grpc.aio.Channel:
-        """Its forwarder finds the leader."""
+        """A channel to this manager itself, whose forwarder finds the leader."""
         return self._channels.to(self.consensus.member.address, self._node_id)
 
     def _is_barred(self, node: Node) -> bool:
@@ -565,7 +565,9 @@ class Manager:
         self._stop.set()
 
     def _record_cut(self) -> None:
-        """The mark is permanent, so that the managers left behind cannot form a majority again. Blocks."""
+        """Marks this manager as superseded if the swarm has continued without it.
+
+        The mark is permanent, so that the managers left behind cannot form a majority again. Blocks."""
         if isinstance(self._failure, HistoryCut):
             try:
                 durable.write_atomically(self._options.paths.superseded, f"{self._failure}\n".encode())

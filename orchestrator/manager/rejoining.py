@@ -27,7 +27,9 @@ from orchestrator.manager.pidfile import locked
 
 
 def rejoin(options: OfflineOptions, now: float) -> dict[str, Any]:
-    """The token is the last line of stdin. The result has the managers' addresses, if the swarm named them."""
+    """Renews this host's expired certificates, with a token or with the CA in its own log.
+
+    The token is the last line of stdin. The result has the managers' addresses, if the swarm named them."""
     paths, keys = options.paths, keys_of(options.paths)
     token = sys.stdin.read().rpartition("\n")[2]
     places: list[CertificateStore] = [keys, paths.certificates] if keys.locked_at else [paths.certificates]
@@ -53,6 +55,8 @@ def rejoin(options: OfflineOptions, now: float) -> dict[str, Any]:
 
 
 def _extend(files: CertificateStore, cluster: Cluster, now: float) -> None:
-    """The certificate keeps its date of issue. Managers trust a new one for a minute even if they do not know its node,
-    which would let a removed manager in. It is also past half of its life, so the leader replaces it at once."""
+    """Signs the certificate again with a later expiry.
+
+    The certificate keeps its date of issue. Managers trust a new one for a minute even if they do not know its node, which
+    would let a removed manager in. It is also past half of its life, so the leader replaces it at once."""
     sign_again(files, cluster, files.read().peer.issued_at, now + node_validity(cluster) / 2)

@@ -42,7 +42,9 @@ class Program(NamedTuple):
         return f"{MONITORING_STACK}_{self.name}"
 
     def chosen(self, image: str, domain: str, flag: str) -> Program:
-        """With the user's image and route. The route gets a login unless it has a password. Raises InvalidArgument."""
+        """The program with the user's image and route.
+
+        The route gets a login unless it has a password. Raises InvalidArgument."""
         if not domain:
             return self._replace(image=image)
         route = parse_route(domain, flag)

@@ -24,7 +24,7 @@ Ends = dict[str, Counter[types.TaskState.ValueType]]  # how often tasks ended in
 
 
 class TaskCounters:
-    """Changes from before `since` (wall clock) do not count."""
+    """Counts how tasks start and end, for the metrics. Changes from before `since` (wall clock) do not count."""
 
     def __init__(self, since: float = 0.0) -> None:
         self._since = since
@@ -34,7 +34,9 @@ class TaskCounters:
         self._ended: Ends = defaultdict(Counter)
 
     def ended_in(self, term: int) -> Ends:
-        """Each term of Raft starts at 0, so that a new leader does not report again what the previous one has."""
+        """The counts of the tasks that have ended in this term.
+
+        Each term of Raft starts at 0, so that a new leader does not report again what the previous one has."""
         if term != self._term:
             self._term, self._ended = term, defaultdict(Counter)
         return self._ended

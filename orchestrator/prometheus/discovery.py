@@ -131,7 +131,9 @@ def _direct_targets(host: str, scraping: Scraping, labels: Mapping[str, str]) ->
 
 
 def _address(snapshot: Snapshot, task: types.Task, wanted: str) -> str:
-    """A sidecar has its partner's address. A task in the host's network has its node's, which all networks reach."""
+    """The address at which to scrape the task, or "" if it has none.
+
+    A sidecar has its partner's address. A task in the host's network has its node's, which all networks reach."""
     partner = snapshot.tasks.get(task.partner_id or task.status.partner_id)
     if partner is not None and partner.node_id == task.node_id:
         task = partner

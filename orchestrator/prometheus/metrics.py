@@ -48,7 +48,9 @@ def manager_page(
     now: float = math.inf,
     with_reasons: bool = False,
 ) -> bytes:
-    """`sessions` is the number of agents with a session at this manager. Reasons may quote the output of containers."""
+    """The page with a manager's metrics.
+
+    `sessions` is the number of agents with a session at this manager. Reasons may quote the output of containers."""
     page = Page()
     if consensus.leadership().ready:
         _add_objects(page, snapshot)

@@ -57,7 +57,7 @@ async def read_targets(ask: Ask) -> tuple[list[Labels], Errors]:
 def unscraped_services(
     snapshot: Snapshot, rows: Sequence[Labels], errors: Errors, before: Mapping[str, Unscraped], now: float
 ) -> dict[str, Unscraped]:
-    """By service id. Pure."""
+    """The services that Prometheus fails to scrape, by id. It does no I/O."""
     by_name: dict[str, list[Labels]] = defaultdict(list)
     for row in rows:
         by_name[row.get("service", "")].append(row)

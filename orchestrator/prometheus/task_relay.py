@@ -38,7 +38,9 @@ class TaskRelay:
         self._slots = Slots(MAX_PER_SERVICE, MAX_TOGETHER)
 
     async def page(self, query: Mapping[str, str]) -> Document:
-        """Always has a valid content type, because Prometheus 3 refuses pages without one."""
+        """Scrapes the task that the query names, through its agent.
+
+        The page always has a valid content type, because Prometheus 3 refuses pages without one."""
         snapshot = self._store.snapshot()
         task = snapshot.tasks.get(query.get("task", ""))
         request = None if task is None else _request(snapshot, task, query.get("port", ""))
@@ -64,7 +66,7 @@ class TaskRelay:
 
 
 def _request(snapshot: Snapshot, task: Task, port: str) -> ScrapeTaskRequest | None:
-    """None unless the task is live, and the label of its service names the port."""
+    """The request that scrapes a task's port. None unless the task is live, and the label of its service names the port."""
     service = snapshot.services.get(task.service_id)
     if service is not None and is_live(task) and task.node_id in snapshot.nodes:
         with suppress(InvalidArgument):
@@ -74,6 +76,6 @@ def _request(snapshot: Snapshot, task: Task, port: str) -> ScrapeTaskRequest | N
 
 
 def _failure(reason: str) -> Document:
-    """Prometheus keeps only the status line of a failed scrape, so the reason is there."""
+    """The response for a failed scrape. Prometheus keeps only the status line of a failed scrape, so the reason is there."""
     line = re.sub("[^ -~]", "?", reason[:MAX_REASON]).strip()
     return plain(FAILED + line, line)

@@ -148,7 +148,7 @@ class Facts:
 
 
 def facts(server: Server) -> Facts:
-    """Changes nothing. Raises the errors of `Server.run`."""
+    """Reads the facts of a server, and changes nothing. Raises the errors of `Server.run`."""
     asked = time.time()
     text = server.run(f"login={shlex.quote(server.user)}{_FACTS}", timeout=120.0).out
     return parse_facts(text, asked, time.time())

@@ -199,7 +199,9 @@ def _network_refusals(stack: Stack, current: CurrentObjects, *, prune: bool) -> 
 
 
 def _without_reserved(spec: types.NetworkSpec) -> types.NetworkSpec:
-    """A service can also get a fixed address that its network did not reserve, if the address is free."""
+    """The network's spec without its reserved addresses.
+
+    A service can also get a fixed address that its network did not reserve, if the address is free."""
     made = deepcopy(spec)
     for name in spec.aux_addresses:
         if name.startswith(RESERVED):
@@ -228,7 +230,9 @@ def replaced_secrets(stack: Stack, current: CurrentObjects, changed: Collection[
 def _lost_mounts(
     stack: Stack, current: CurrentObjects, *, prune: bool
 ) -> Iterator[tuple[types.ServiceSpec, types.Mount]]:
-    """A new service follows a pruned one with the same image, because it may have been renamed together with its volume."""
+    """Yields the volume mounts that services lose in the deployment.
+
+    A new service follows a pruned one with the same image, because it may have been renamed together with its volume."""
     services = current.by_name("service")
     used = {mount.source for spec in stack.services for mount in _volume_mounts(spec)}
     pruned = [services[name].spec for name in left_over(stack, current)] if prune else []
@@ -262,7 +266,9 @@ def _lost_domains(stack: Stack, current: CurrentObjects) -> Iterator[str]:
 
 
 def _split_volumes(stack: Stack) -> Iterator[str]:
-    """The scheduler keeps the services of a volume together, unless their own settings forbid that."""
+    """Warns of services that share a volume, but may run on different nodes.
+
+    The scheduler keeps the services of a volume together, unless their own settings forbid that."""
     users: dict[str, dict[str, types.ServiceSpec]] = {}
     for spec in stack.services:
         for mount in _volume_mounts(spec):

@@ -23,7 +23,7 @@ from orchestrator.stacks.model import Build
 
 
 class _Copy(NamedTuple):
-    """Both paths are relative: to the context, and to the image's root."""
+    """One copy of a Dockerfile. Both paths are relative: to the context, and to the image's root."""
 
     source: PurePosixPath
     destination: PurePosixPath

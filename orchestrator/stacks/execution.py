@@ -27,10 +27,10 @@ class PlanTarget(Protocol):
         """Returns whether the object changed."""
 
     def edit_service(self, name: str, edit: Callable[[ServiceSpec], ServiceSpec]) -> None:
-        """Keeps the service's image. Does nothing if the service is gone."""
+        """Changes a service's spec, and keeps its image. Does nothing if the service is gone."""
 
     def remove(self, step: Remove) -> None:
-        """Does not wait for the tasks of a service to stop."""
+        """Removes an object, and does not wait for the tasks of a service to stop."""
 
 
 def execute(target: PlanTarget, steps: Iterable[Step]) -> Iterator[str]:

@@ -165,7 +165,9 @@ class Transition:
 
 
 def placeholder(current: ServiceSpec, prefix: Prefix, guarded: Route, *, lasts: bool = False) -> Route:
-    """A service goes on serving its own route. It must not get the requests of another. `lasts`: beyond the deployment."""
+    """The route that holds a guarded prefix in the meantime.
+
+    A service goes on serving its own route. It must not get the requests of another. `lasts`: beyond the deployment."""
     if prefix_of(guarded) == prefix and guarded in current.routes:
         made = deepcopy(guarded)
         made.port = guarded.port or default_port(current)  # the next image may expose none

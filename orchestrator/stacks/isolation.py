@@ -67,7 +67,7 @@ class Confinement:
         return start + own[len(own) - MAX_NAME + len(start) :]
 
     def apply(self, spec: types.ServiceSpec) -> list[str]:
-        """Changes a spec whose networks have names. Returns what it has lost."""
+        """Confines a spec whose networks have names. Returns what it has lost."""
         lost = [*self._entrances(spec), *self._networks(spec.task), *self._labels(spec)]
         if spec.schedule.cron:
             lost.append("its schedule")
@@ -89,7 +89,9 @@ class Confinement:
             spec.routes.remove(route)
 
     def _is_taken(self, domain: str) -> bool:
-        """Another path of a domain would get its cookies, and a subdomain the visitors of the original's wildcard."""
+        """Whether a service outside the clone has a claim to the domain.
+
+        Another path of a domain would get its cookies, and a subdomain the visitors of the original's wildcard."""
         wildcard = f"*.{domain.partition('.')[2]}"
         for other in (each.spec for each in self.services if not each.spec.name.startswith(f"{self.name}_")):
             domains = {route.domain for route in other.routes}
@@ -116,7 +118,9 @@ class Confinement:
                 each.network = self.fitted(each.network)
 
     def _mounts(self, container: types.ContainerSpec, service: str) -> Iterator[str]:
-        """Read-only paths of the host stay, because nodes mount only copies of them (`TaskLimits.copies_host_paths`)."""
+        """Confines the container's mounts, and yields what they lose.
+
+        Read-only paths of the host stay, because nodes mount only copies of them (`TaskLimits.copies_host_paths`)."""
         for mount in container.mounts:
             if mount.type == types.MOUNT_TYPE_TMPFS:
                 continue
@@ -198,7 +202,9 @@ def _take_forms(specs: Sequence[types.ServiceSpec]) -> None:
 def _rename_references(  # noqa: C901
     spec: types.ServiceSpec, stack: Stack, confinement: Confinement, current: CurrentObjects
 ) -> None:
-    """External secrets and configs keep their names: tasks only read them."""
+    """Makes the spec name the clone's own services, networks, secrets and configs.
+
+    External secrets and configs keep their names: tasks only read them."""
     own, services = confinement.own, {each.name for each in stack.services}
     secrets, configs = (
         {file.name: confinement.fitted(file.name) for file in files} for files in (stack.secrets, stack.configs)
@@ -255,7 +261,9 @@ def _settle(spec: types.ServiceSpec, name: str, original: str) -> None:
 
 
 def _networks(stack: Stack, confinement: Confinement) -> list[types.NetworkSpec]:
-    """Each outer network gets an empty stand-in. Fixed addresses go, because the original has them."""
+    """The networks of a clone.
+
+    Each outer network gets an empty stand-in. Fixed addresses go, because the original has them."""
     used = {each.network for spec in stack.services for each in spec.task.networks} - {NO_NETWORK}
     networks = {name: types.NetworkSpec(driver="overlay") for name in sorted(used)}
     networks |= {confinement.fitted(spec.name): spec for spec in stack.networks}

@@ -36,7 +36,7 @@ def size_problem(stack: Stack, current: CurrentObjects) -> str:
 
 
 def _stored_size(spec: Any) -> int:
-    """The data of a file is stored apart from the release."""
+    """About how many bytes a spec adds to a release. The data of a file is stored apart from the release."""
     size: int = spec.ByteSize()
     if isinstance(spec, ServiceSpec):
         return size
@@ -65,7 +65,7 @@ def as_contents(stack: Stack, store: Callable[[bytes], str]) -> StackContents:
 
 
 def from_contents(name: str, contents: StackContents, load: Callable[[str], bytes]) -> Stack:
-    """The specs are copies. `load` returns the data of the file with an id."""
+    """The stack of these contents, with copies of their specs. `load` returns the data of the file with an id."""
     contents = deepcopy(contents)
     for file in (*contents.secrets, *contents.configs):
         if file.file_id:
@@ -82,7 +82,7 @@ def from_contents(name: str, contents: StackContents, load: Callable[[str], byte
 
 
 def _unique(specs: Iterable[Any]) -> list[Any]:
-    """Several keys of a Compose file may name one object. The last one counts."""
+    """One spec for each name. Several keys of a Compose file may name one object. The last one counts."""
     return list({spec.name: spec for spec in specs}.values())
 
 

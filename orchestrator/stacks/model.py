@@ -87,7 +87,9 @@ class CurrentObjects:
         return objects
 
     def by_name(self, kind: Kind) -> dict[str, Any]:
-        """Leaves out services that are being removed, because their names and ports are free again."""
+        """The objects of a kind, by name.
+
+        It leaves out services that are being removed, because their names and ports are free again."""
         return {one.spec.name: one for one in self.objects(kind) if not (kind == "service" and one.removing)}
 
     def unused(self, stack: Stack, kind: Kind) -> list[Any]:

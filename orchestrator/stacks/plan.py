@@ -65,7 +65,9 @@ class Update:
 
     @property
     def is_change(self) -> bool:
-        """False for a service that is up to date. It is written anyway: that resolves its tag again, stores registry
+        """Whether the step changes anything.
+
+        False for a service that is up to date. It is written anyway: that resolves its tag again, stores registry
         credentials, and clears the status of a completed rollback."""
         return self.new_version or bool(self.result != self.stored.spec)
 
@@ -176,7 +178,7 @@ def removals(stack: Stack, current: CurrentObjects) -> list[Remove]:
 def _transition(
     current: CurrentObjects, wanted: Sequence[types.ServiceSpec], removed: Sequence[Remove]
 ) -> tuple[list[types.ServiceSpec], Transition]:
-    """Also returns `wanted` with its closed routes.
+    """`wanted` with its closed routes, and the transition of the routes.
 
     It leaves out the clones of the stack, because the managers take the domains from them."""
     own, names = {spec.labels.get(STACK_LABEL, "") for spec in wanted}, _service_names(removed)

@@ -11,7 +11,9 @@ from orchestrator.stacks.model import CurrentObjects, Stack
 
 
 def keep_replicas(stack: Stack, current: CurrentObjects) -> list[str]:
-    """Changes the stack. Returns a note for each service that keeps another count than a new one would get."""
+    """Gives the services whose files state no number of replicas the number that they have now.
+
+    Returns a note for each service that keeps another count than a new one would get."""
     stored = {name: each for name, each in current.by_name("service").items() if _has_count(each.spec)}
     specs = {
         spec.name: spec for spec in stack.services if spec.name in stack.uncounted and mode_name(spec) == "replicated"
@@ -33,12 +35,16 @@ def keep_replicas(stack: Stack, current: CurrentObjects) -> list[str]:
 
 
 def _has_count(spec: ServiceSpec) -> bool:
-    """An unfinished deployment leaves 0 replicas, which no user has asked for."""
+    """Whether the spec has a number of replicas that is worth keeping.
+
+    An unfinished deployment leaves 0 replicas, which no user has asked for."""
     return mode_name(spec) == "replicated" and UNFINISHED_DEPLOY not in spec.task.placement.constraints
 
 
 def _kept(stored: Service, spec: ServiceSpec) -> int:
-    """With autoscaling, the number in a spec is the minimum. The managers keep the count above it."""
+    """The number of replicas to keep in the new spec.
+
+    With autoscaling, the number in a spec is the minimum. The managers keep the count above it."""
     if not spec.autoscale.max_replicas:
         return current_replicas(stored)
     most = spec.autoscale.max_replicas if stored.spec.autoscale.max_replicas else 1

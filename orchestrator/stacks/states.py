@@ -71,6 +71,6 @@ def approval_advice(stack: str, request: int) -> str:
 
 
 def shrink(rehearsal: Release) -> None:
-    """A report keeps no secrets and no images."""
+    """Reduces a rehearsal to its report, which keeps no secrets and no images."""
     for field in ("contents", "images", "logins", "pruning", "policy", "uncounted"):
         rehearsal.ClearField(field)

@@ -19,7 +19,9 @@ def coverage(summary: types.EncryptionSummary) -> str:
 
 
 def connection_fields(node: types.Node, nodes: Sequence[types.Node] = ()) -> Iterator[tuple[str, str]]:
-    """Names and values. Only a node behind NAT needs `nodes`, the list of all nodes."""
+    """The names and values of the fields about a node's connection.
+
+    Only a node behind NAT needs `nodes`, the list of all nodes."""
     mesh = node.description.mesh
     if node.description.data_path_address:
         yield "Data path address", node.description.data_path_address

@@ -26,5 +26,5 @@ def effective_spec(summary: control.ServiceSummary) -> types.ServiceSpec:
 
 
 def sections_of(spec: types.ServiceSpec) -> list[Section]:
-    """Jobs have no updates."""
+    """The sections of settings that apply to the service. Jobs have no updates."""
     return [each for each in SECTIONS if not (is_job(spec) and each.title in ("Updates", "Rollbacks"))]

@@ -35,7 +35,9 @@ def queries(chart: model.Chart) -> Iterator[str]:
 
 
 def partial_times(chart: model.Chart, label: str, value: str, results: Results) -> set[int]:
-    """Of the line in which `label` has this value. Without a label, of a line that adds up all series."""
+    """The times at which the line in which `label` has this value lacks data.
+
+    Without a label, it is a line that adds up all series."""
     if not chart.source:
         return set()
     lost = (each for query in _of_losses(chart, label) for each in results.get(query, ()))
@@ -57,13 +59,17 @@ def _of_losses(chart: model.Chart, label: str) -> Iterator[str]:
 
 
 def _of_new_tasks(targets: str, containers: str, by: str) -> str:
-    """They run, but were not scraped yet. An older task that cannot be scraped is a finding instead."""
+    """A query for the groups in which too many tasks run, but were not scraped yet.
+
+    An older task that cannot be scraped is a finding instead."""
     new = f"{containers} unless {containers} offset {2 * UNSEEN}s"
     return f"count by ({by}) ({new} unless on (task_id) {targets} == 1) / count by ({by}) ({containers}) > 1 - {ENOUGH}"
 
 
 def _of_changing_tasks(targets: str, containers: str, by: str) -> str:
-    """Prometheus knows a task's container earlier than its target."""
+    """A query for the groups in which too many tasks have just started or stopped.
+
+    Prometheus knows a task's container earlier than its target."""
     seen = " or ".join(f"last_over_time({each}[$__rate_interval])" for each in (targets, containers))
     ran = f"group by (task, task_id) ({seen})"
     changing = f"{ran} unless on (task_id) ({targets} and {targets} offset $__rate_interval)"

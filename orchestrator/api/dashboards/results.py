@@ -55,7 +55,9 @@ def chart(panel: model.Chart, results: Results, times: range) -> Dashboard.Chart
 def tables(
     panels: Sequence[model.TablePanel], results: Results, exists: Callable[[str, str], bool]
 ) -> Iterator[Dashboard.Table]:
-    """Rows beyond their limits come first. `exists` gets the type and the name of a row."""
+    """Yields the table of each panel that has rows.
+
+    Rows beyond their limits come first. `exists` gets the type and the name of a row."""
     for panel in panels:
         columns = [
             {each["metric"].get(panel.label, ""): _number(each["value"][1]) for each in results.get(column.query, ())}
@@ -137,7 +139,7 @@ def _lines(panel: model.Chart, results: Results, times: range) -> Iterator[Dashb
 
 
 def _largest(lines: Sequence[Dashboard.Line]) -> list[Dashboard.Line]:
-    """In the order of their names, so that colours stay the same."""
+    """The lines with the highest peaks, in the order of their names, so that colours stay the same."""
     by_peak = sorted(lines, key=lambda line: (-_peak(line), line.name))
     return sorted(by_peak[:MAX_LINES], key=lambda line: line.name)
 

@@ -45,7 +45,9 @@ class Scope:
     ports: Sequence[int] = ()  # at which a service exports its own metrics
 
     def has_dashboard(self, type_: str, name: str) -> bool:
-        """Prometheus also knows removed services and nodes, and the console's route."""
+        """Whether the caller sees a node or service of this name.
+
+        Prometheus also knows removed services and nodes, and the console's route."""
         return bool((self.seen.nodes if type_ == "node" else self.seen.services).named(name))
 
     def includes(self, type_: str, name: str) -> bool:
@@ -60,7 +62,9 @@ class Scope:
 
 
 def scope_of(snapshot: Snapshot, caller: Peer, request: DashboardRequest, since: float) -> Scope:
-    """Its failures are those after the wall-clock time `since`. Raises InvalidArgument, NotFound or PermissionDenied."""
+    """What the requested dashboard covers for this caller.
+
+    Its failures are those after the wall-clock time `since`. Raises InvalidArgument, NotFound or PermissionDenied."""
     type_ = request.type or "swarm"
     if type_ not in definitions.BY_TYPE:
         raise InvalidArgument(f"there is no dashboard {type_!r}; choose one of {', '.join(definitions.BY_TYPE)}")
@@ -105,7 +109,9 @@ def _stacks(services: Iterable[types.Service]) -> list[str]:
 
 
 def _own_services(snapshot: Snapshot, caller: Peer) -> str:
-    """Names decide who owns a service, so this includes the removed ones."""
+    """A pattern for the names of the caller's services.
+
+    Names decide who owns a service, so this includes the removed ones."""
     if not is_team_member(caller):
         return model.ANY
     prefixes = (prefix for team in snapshot.teams.specs(caller.teams) for prefix in prefixes_of(team))

@@ -230,7 +230,7 @@ class TrackerService(ImageTrackerServicer):
 
 
 async def agent_has_image(agent_channel: AgentChannel, node: Node, digest: str) -> bool:
-    """False also if the agent does not answer."""
+    """Whether the node's agent says that it has the image. False if it does not answer."""
     try:
         request = messages.FindImageRequest(digest=digest)
         return (await ImagePeersStub(agent_channel(node)).Find(request, timeout=CALL_TIMEOUT)).found

@@ -24,7 +24,9 @@ from orchestrator.core.volumes.removed_nodes import remember_data
 def update_node(
     node: types_pb2.Node, spec: types_pb2.NodeSpec, version: int, status: ConsensusStatus, snapshot: Snapshot
 ) -> list[Change]:
-    """Expects a valid `spec`. Raises Conflict, FailedPrecondition (no quorum), AlreadyExists (name)."""
+    """The change that gives a node a new spec, which must be valid.
+
+    Raises Conflict, FailedPrecondition (no quorum), AlreadyExists (name)."""
     if version != node.meta.version:
         raise Conflict(
             f'node "{node_name(node)}" changed since it was read (it is at version {node.meta.version}, not {version}); '

@@ -115,7 +115,7 @@ class InsideService(InsideServicer):
                 yield _joined(part)
 
     async def _question(self, request: inside.LookRequest) -> NodeQuestion[inside.LookResponse]:
-        """For the nodes of the tasks. A node that does not answer gets a response with a notice."""
+        """Prepares the question for the nodes of the tasks. A node that does not answer gets a response with a notice."""
         request.hosts &= not is_team_member(current_peer())
         tasks = await self._running_tasks(request.references)
         if len(tasks) > MAX_INSPECTED and request.hosts:
@@ -159,7 +159,9 @@ class InsideService(InsideServicer):
         names: Mapping[str, str],
         found: Callable[[Answer[inside.LookResponse]], None],
     ) -> None:
-        """Also calls nodes that count as down, because this replica may be outdated. `names` has those of the tasks."""
+        """Asks each node in its session, and calls those that did not answer there.
+
+        That includes nodes that count as down, because this replica may be outdated. `names` has those of the tasks."""
         rest = dict(enumerate(asked))
 
         def take(number: int, result: list[inside.LookResponse] | SwarmError) -> None:

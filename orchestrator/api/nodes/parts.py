@@ -57,7 +57,7 @@ class NodeQuestion(Generic[ResponseT]):
         return AnswerBatch.of(answers)
 
     async def parts(self) -> AsyncGenerator[AnswerBatch[ResponseT], None]:
-        """There is only one part if all nodes answer quickly."""
+        """Yields the answers in parts, as they arrive. There is only one part if all nodes answer quickly."""
         waiting = {node.id: node_name(node) for node in sorted(self.nodes, key=node_name)}
         async with aclosing(in_parts(self.ask, PART_INTERVAL)) as parts:
             async for answers, is_last in parts:

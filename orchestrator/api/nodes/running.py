@@ -17,7 +17,9 @@ MAX_NODES = 100  # proxy nodes and managers come first
 
 
 async def ask_what_runs(snapshot: Snapshot, agent_channel: AgentChannel) -> Answers:
-    """Leaves out nodes that the store knows to be down or idle, and those that answer with an error."""
+    """Asks the nodes what they run.
+
+    It leaves out those that the store knows to be down or idle, and those that answer with an error."""
     proxies = {node.id for node in proxy_nodes(snapshot)}
     busy = (node for node in snapshot.nodes if node.id in proxies or any(snapshot.tasks.on_node(node.id)))
     nodes = sorted(

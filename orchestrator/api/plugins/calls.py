@@ -80,7 +80,7 @@ class PluginCalls(TrustCalls):
         return control.RemoveResponse(id=found.id)
 
     async def _volumes_of(self, plugin: plugins.PluginSpec) -> Sequence[control.VolumeSummary]:
-        """Only the nodes know their standalone containers."""
+        """Asks the nodes for the plugin's volumes, because only they know their standalone containers."""
         request = control.ListVolumesRequest(filters=[control.Filter(key="driver", value=plugin.name)])
         return (await self._volumes.listed(self.store.snapshot(), request, current_peer())).volumes
 

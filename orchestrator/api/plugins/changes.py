@@ -24,7 +24,7 @@ MAX_BYTES = 64 << 10
 
 
 def find_plugin(snapshot: Snapshot, reference: str) -> plugins.Plugin:
-    """A name may leave out `:latest`. Raises NotFound, InvalidArgument."""
+    """Finds a plugin by its id or name, which may leave out `:latest`. Raises NotFound, InvalidArgument."""
     with suppress(InvalidArgument):
         if (found := snapshot.table(kinds.PLUGIN).by_name(plugin_name(reference))) is not None:
             return found
@@ -118,7 +118,9 @@ def _users(snapshot: Snapshot, plugin: str, volumes: Sequence[VolumeSummary]) ->
 
 
 def _check_granted(resolved: plugins.PluginSpec, granted: Sequence[plugins.PluginPrivilege]) -> None:
-    """The tag may have moved since the user saw the privileges."""
+    """Raises FailedPrecondition if the plugin needs a privilege that was not granted.
+
+    The tag may have moved since the user saw the privileges."""
     for needed in privileges(resolved.config):
         if not any(each.name == needed.name and set(needed.value) <= set(each.value) for each in granted):
             raise FailedPrecondition(

@@ -91,8 +91,10 @@ def _used_volumes(snapshot: Snapshot, stack: str) -> list[str]:
 
 
 def _choose_nodes(snapshot: Snapshot, volumes: Sequence[Volume], wanted: str) -> dict[str, Node]:
-    """By volume. Those of one lost node go to one node, because a task may need several of them. But the members of a
-    cluster go to different nodes, if they can."""
+    """The node on which to restore each volume, by the volume's name.
+
+    The volumes of one lost node go to one node, because a task may need several of them. But the members of a cluster go to
+    different nodes, if they can."""
     chosen: dict[str, Node] = {}
     homeless: dict[tuple[str, MemberSlot | None], list[Volume]] = defaultdict(list)
     members = {each.spec.name: member_using(snapshot, each) for each in volumes}
@@ -125,7 +127,7 @@ def _candidates(snapshot: Snapshot, former: str, volumes: Sequence[Volume]) -> l
 
 
 def _first_fit(snapshot: Snapshot, nodes: Sequence[Node], volumes: Sequence[Volume]) -> Node:
-    """Raises FailedPrecondition."""
+    """The first of the nodes that can take the volumes and run their tasks. Raises FailedPrecondition."""
     demands = [demand for volume in volumes for demand in demands_on(snapshot, volume)]
     able, names = list(filter(can_receive, nodes)), some_of([each.spec.name for each in volumes])
     if fit := next((node for node in able if can_run(node, demands)), None):
@@ -144,7 +146,9 @@ def _split_quorums(snapshot: Snapshot, chosen: Mapping[str, Backup]) -> Iterator
 
 
 def _cut_off(snapshot: Snapshot, volumes: Sequence[Volume]) -> Iterator[str]:
-    """A node without a lease does not stop its tasks by itself."""
+    """Warns of nodes that are down and may still write to the volumes.
+
+    A node without a lease does not stop its tasks by itself."""
     pairs = ((node, volume) for volume in volumes for node in holders_of(snapshot, volume.spec.name))
     down = {
         node_name(node)
@@ -176,7 +180,7 @@ def _choose_release(snapshot: Snapshot, stack: str, label: BackupSet, restore: S
 
 
 def _later_secrets(snapshot: Snapshot, stack: str, label: BackupSet) -> Iterator[str]:
-    """No release has the earlier content of an external secret."""
+    """Warns of external secrets that are newer than the backups. No release has the earlier content of an external secret."""
     used = {each.id for service in services_of(snapshot, stack) for _, each in kinds.references(service.spec.task)}
     later = [
         secret.spec.name

@@ -28,7 +28,9 @@ Resolve = Callable[[str, str], Awaitable[ResolveImageResponse]]  # as `Calls.res
 async def start_warnings(
     snapshot: Snapshot, specs: Sequence[ServiceSpec], resolve: Resolve, channel: AgentChannel
 ) -> list[str]:
-    """Registries and nodes are asked only about the images and ports that the services do not have now."""
+    """Warnings about images and ports that may keep these specs from starting.
+
+    Registries and nodes are asked only about the images and ports that the services do not have now."""
     outside = [use for use in added_by_specs(snapshot, specs) if not use.in_swarm]
     asked = await asyncio.gather(
         _taken_port(snapshot, specs, channel), *(_unavailable(snapshot, use, resolve) for use in outside)

@@ -90,7 +90,9 @@ def are_promoted(snapshot: Snapshot, stack: Stack) -> bool:
 
 
 def primary_for(snapshot: Snapshot, entry: StackRestore.Volume, node_id: str) -> Volume:
-    """As in `VolumeTransfer.proceed`. Raises Conflict if the files were fetched to another node than the volume's."""
+    """The volume if it has a primary node, or else an empty one, as in `VolumeTransfer.proceed`.
+
+    Raises Conflict if the files were fetched to another node than the volume's."""
     if node_for(snapshot, entry) != node_id:
         raise Conflict(f"volume {entry.name} has changed its node")
     volume = volume_named(snapshot, entry.name)

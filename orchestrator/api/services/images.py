@@ -122,7 +122,9 @@ class ImageLookup:
         return warnings
 
     async def _find(self, container: ContainerSpec, given: str, old: _Pin, *, is_built: bool) -> _Pin:
-        """`given` is the digest that the request brings. `old` is empty if the service had another image."""
+        """Chooses the digest and platforms to which the container's image is pinned.
+
+        `given` is the digest that the request brings. `old` is empty if the service had another image."""
         image = container.image
         if given and given == old.digest:
             return old
@@ -136,7 +138,9 @@ class ImageLookup:
         return _Pin(given, await self._platforms_of(image, given)) if given else await self._newest(image, old)
 
     async def _platforms_of(self, image: str, digest: str) -> Sequence[Platform]:
-        """A failure is harmless, because all nodes will run the same version."""
+        """Asks the registry for the platforms of an image, and returns none if that fails.
+
+        A failure is harmless, because all nodes will run the same version."""
         with contextlib.suppress(SwarmError):
             return (await self._ask(image if "@" in image else f"{image}@{digest}")).platforms
         return ()

@@ -235,7 +235,9 @@ class StackCalls(ServiceCalls):
                 await watch.next()
 
     def _acting_team(self, stack: str) -> str:
-        """For `Release.team`."""
+        """The team for which the caller deploys the stack, as `Release.team` stores it.
+
+        Empty for other callers than members."""
         caller = current_peer()
         return owning_team(self.store.snapshot(), caller.deploys, "stack", stack).name if is_team_member(caller) else ""
 
@@ -285,7 +287,9 @@ class StackCalls(ServiceCalls):
         about: Message | None = None,
         unchanged: Callable[[Snapshot], Submitted] | None = None,
     ) -> control.ReleaseProgress:
-        """`unchanged` answers again if the request made no release, but a second decision would."""
+        """Decides and commits a request for a release, and returns its progress.
+
+        `unchanged` answers again if the request made no release, but a second decision would."""
         idle_id = f"{request_id} unchanged" if request_id and unchanged else ""
 
         async def attempt() -> Submitted:

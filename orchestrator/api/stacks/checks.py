@@ -87,7 +87,9 @@ def check_stack(  # noqa: C901
 
 
 def _is_deployed(snapshot: Snapshot, network: types_pb2.NetworkSpec) -> bool:
-    """Another deployment of the stack may have created it since the caller made its plan."""
+    """Whether the network exists and belongs to the same stack.
+
+    Another deployment of the stack may have created it since the caller made its plan."""
     stored, stack = snapshot.networks.by_name(network.name), network.labels.get(STACK_LABEL)
     return bool(stored and stack and stored.spec.labels.get(STACK_LABEL) == stack)
 

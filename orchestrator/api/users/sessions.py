@@ -37,7 +37,9 @@ LINKS = (1.0, 30)  # of one user: average per second, and burst
 
 @dataclass(eq=False)
 class UsersService(UsersServicer):
-    """Its requests have no ids, because repeating one does no harm: at worst it leaves a token that nobody knows."""
+    """Serves the calls about users and their credentials.
+
+    Its requests have no ids, because repeating one does no harm: at worst it leaves a token that nobody knows."""
 
     store: Store
     transactions: Transactions
@@ -84,7 +86,9 @@ class UsersService(UsersServicer):
         return await self._add(user, Credential.INVITATION, seconds_of(request.validity) or INVITATION_VALIDITY)
 
     async def CreateLink(self, request: users.CreateLinkRequest, context: object) -> users.TokenResponse:
-        """The new session cannot outlast the limit of the caller's. CI gets none, or it could outlast its token."""
+        """Creates a short-lived invitation with which the caller logs in elsewhere.
+
+        The new session cannot outlast the limit of the caller's. CI gets none, or it could outlast its token."""
         snapshot = await self._read()
         session = snapshot.table(kinds.CREDENTIAL).get(current_peer().session)
         user = credentials.owner(snapshot, session, self.clock.wall())
@@ -137,7 +141,7 @@ class UsersService(UsersServicer):
         return await self._end(is_meant)
 
     async def LogOut(self, request: users.LogOutRequest, context: object) -> users.LogOutResponse:
-        """A token for CI stays valid, because other jobs use it too."""
+        """Ends the caller's session. A token for CI stays valid, because other jobs use it too."""
         session = current_peer().session
         return await self._end(lambda each: each.id == session and each.type != Credential.TOKEN)
 

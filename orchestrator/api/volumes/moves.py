@@ -125,7 +125,9 @@ def _move_groups(
     ids: IdSource,
     rate: int,
 ) -> tuple[list[Change], list[types_pb2.Volume]]:
-    """`places`: the names of volumes, by the node that has them. Those that are on the target give up their moves."""
+    """The changes that move groups of volumes to the target, and the volumes that then move.
+
+    `places`: the names of volumes, by the node that has them. Those that are on the target give up their moves."""
     changes: list[Change] = []
     moving = []
     for node_id, names in places.items():

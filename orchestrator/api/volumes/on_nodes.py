@@ -132,13 +132,15 @@ class NodeVolumes:
         return result
 
     async def _may_have(self, nodes: Sequence[types_pb2.Node], name: str) -> list[types_pb2.Node]:
-        """Leaves out the nodes that say in their session that they have no trace of the volume."""
+        """These nodes, except those that say in their session that they have no trace of the volume."""
         request, absent = node_pb2.FindNodeVolumeRequest(name=name), [node_pb2.FindNodeVolumeResponse(found=False)]
         results = await self._agents.in_sessions(reads.FIND_VOLUME, [(node, request) for node in nodes], LIST_TIMEOUT)
         return [node for node, result in zip(nodes, results, strict=True) if result != absent]
 
     async def _check_unshared(self, snapshot: Snapshot, node: types_pb2.Node, name: str) -> None:
-        """A plugin may delete the data for all nodes. Raises InUse if a service uses the node's volume anywhere."""
+        """Raises InUse if the node's volume is a plugin's, and a service uses it anywhere.
+
+        A plugin may delete the data for all nodes."""
         if node.description.volume_drivers and (services := services_using(snapshot).get(name)):
             request = node_pb2.ListNodeVolumesRequest()
             listed = await call_agent(node, lambda node: self._agent(node).List(request, timeout=LIST_TIMEOUT))

@@ -129,7 +129,9 @@ def _to_promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -
 def _node_to_promote(
     snapshot: Snapshot, volume: types_pb2.Volume, request: control_pb2.PromoteVolumeRequest
 ) -> types_pb2.Node:
-    """Without a choice of the operator, it is the node with the newest copy, unless better contents are known."""
+    """The node that a promotion makes the primary.
+
+    Without a choice of the operator, it is the node with the newest copy, unless better contents are known."""
     if request.node:
         return find_node(snapshot, request.node)
     if request.own:
@@ -159,7 +161,9 @@ def _last_node(snapshot: Snapshot, volume: types_pb2.Volume) -> tuple[str, str]:
 
 
 def _check_can_be_primary(snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node, left: set[str]) -> None:
-    """From now on, all tasks that use the volume run on `node`. They wait for the nodes in `left`, and give these up.
+    """Checks that all tasks that use the volume can run on `node` from now on.
+
+    They wait for the nodes in `left`, and give these up.
 
     Raises FailedPrecondition, InUse."""
     name = volume.spec.name

@@ -44,7 +44,7 @@ def named_context(text: str) -> tuple[str, str]:
 
 
 def export(text: str) -> Export:
-    """The short form is a directory, or `-` for a tar archive on standard output."""
+    """Parses `--output`. The short form is a directory, or `-` for a tar archive on standard output."""
     if not re.search(r"(^|,)(type|dest)=", text):
         given = {"type": "tar" if text == "-" else "local", "dest": text}
     else:

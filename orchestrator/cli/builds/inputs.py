@@ -117,7 +117,9 @@ def _existing(directory: str) -> Path:
 
 
 def find_dockerfile(root: Path, named: str) -> Path:
-    """A `named` file is looked for in the current directory, then in the context. Raises InvalidArgument."""
+    """Finds the Dockerfile of a context.
+
+    A `named` file is looked for in the current directory, then in the context. Raises InvalidArgument."""
     for candidate in (Path(named), root / named) if named else (root / name for name in DOCKERFILES):
         if candidate.exists() and not candidate.is_dir():  # it may be a pipe, as of `<(…)`
             return candidate
@@ -152,7 +154,9 @@ def context_directory(root: Path, dockerfile: str) -> ContextDirectory:
 
 
 def _key(directory: ContextDirectory | None, dockerfile: str, project: str) -> str:
-    """Each Dockerfile of a directory gets its own copy on the node, because it uses other files.
+    """The key of the node's copy of a build context.
+
+    Each Dockerfile of a directory gets its own copy on the node, because it uses other files.
 
     Copies share files if their keys are equal up to the last colon."""
     if directory is None:
@@ -165,13 +169,15 @@ def _key(directory: ContextDirectory | None, dockerfile: str, project: str) -> s
 
 
 def _in_checkout(path: Path) -> Path:
-    """Relative to the top of its outermost Git checkout, if it is in one."""
+    """The path relative to the top of its outermost Git checkout, if it is in one."""
     tops = [each for each in (path, *path.parents) if os.path.lexists(each / ".git")]
     return path.relative_to(tops[-1]) if tops else path
 
 
 def _login(registry: str) -> LoginSpec | None:
-    """Many images need no credentials. So if they cannot be read, the build continues."""
+    """The user's own credentials for a registry, if there are any.
+
+    Many images need no credentials. So if they cannot be read, the build continues."""
     from swarm.specs.images.registries import registry_name
 
     from orchestrator.cli.images.credentials import own_login

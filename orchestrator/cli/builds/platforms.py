@@ -132,7 +132,7 @@ def build_parts(client: Session, build: ImageBuild, parts: Sequence[PlatformBuil
 
 
 def _build_all(client: Session, build: ImageBuild, parts: Sequence[PlatformBuild], progress: str) -> list[BuildResult]:
-    """The images have no names yet."""
+    """Builds the image of each platform on its node, all at once. The images have no names yet."""
     from concurrent.futures import ThreadPoolExecutor, as_completed
 
     def build_one(part: PlatformBuild, images: Caller[ImagesStub]) -> BuildResult:

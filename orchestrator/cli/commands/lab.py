@@ -47,7 +47,7 @@ def _chosen_name(context: typer.Context, name: str | None) -> str | None:
 
 
 def _host_names(context: typer.Context) -> list[str]:
-    """For the shell's completion."""
+    """The names of the lab's hosts, for the shell's completion."""
     try:
         layout = _layout(context.params.get("name"))
     except Exception:  # noqa: BLE001 – a message would garble the user's command line

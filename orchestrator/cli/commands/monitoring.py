@@ -83,7 +83,9 @@ class StackFlags:
         return bool(self.grafana or self.grafana_image or self.grafana_domain)
 
     def compose_file(self, deployed: _Specs) -> str:
-        """Keeps the deployed retention, because a shorter one would delete metrics. Raises InvalidArgument."""
+        """The Compose file of the monitoring stack.
+
+        It keeps the deployed retention, because a shorter one would delete metrics. Raises InvalidArgument."""
         grafana = GRAFANA.chosen(self.grafana_image or GRAFANA.image, self.grafana_domain, "--grafana-domain")
         prometheus = PROMETHEUS.chosen(self.image or PROMETHEUS.image, self.domain, "--domain")
         retention = retention_of(deployed.get(PROMETHEUS.service, types.ServiceSpec()).task.container.args)
@@ -269,7 +271,7 @@ def scrape_config(
 
 
 def _checked_address(text: str) -> str:
-    """HOST:PORT. Raises InvalidArgument."""
+    """Parses `--address` into HOST:PORT. Raises InvalidArgument."""
     with suppress(InvalidArgument, ValueError):
         host, port = split_address(with_default_port(text, MONITORING_PORT))
         return join_address(host if is_domain(host) else str(ipaddress.ip_address(host)), port)

@@ -155,7 +155,7 @@ def _set_quota(spec: TeamSpec, flags: QuotaFlags) -> None:
 
 
 def _limits(team: Team) -> str:
-    """Only those that an administrator has set."""
+    """Shows the limits that an administrator has set for the team."""
     given = ((LIMITS[field.name], amount) for field, amount in team.spec.limits.ListFields())
     return ", ".join(f"{limit.flag} {limit.show(amount) if amount else 'none'}" for limit, amount in given)
 

@@ -82,7 +82,9 @@ def add(
 
 
 def _source_repositories(options: RuleFlags) -> list[str]:
-    """Empty for any source. Raises InvalidArgument if the identity may be a CI job, and the user has not chosen."""
+    """The repositories from which signed builds may come; empty for any source.
+
+    Raises InvalidArgument if the identity may be a CI job, and the user has not chosen."""
     named = options.source_repository or []
     if not named and any("://" in each for each in options.identity or ()):
         raise InvalidArgument(
@@ -99,7 +101,7 @@ def _read(path: str, flag: str) -> str:
 
 
 def _public_key(path: str) -> str:
-    """A private key must not leave this machine."""
+    """Reads a public key, and refuses a private one, which must not leave this machine."""
     text = _read(path, "--key")
     if "PUBLIC KEY-----" not in text or "PRIVATE KEY" in text:
         raise InvalidArgument(f"--key {path}: this is not a public key; give a file like cosign.pub")

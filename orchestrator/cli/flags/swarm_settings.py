@@ -178,7 +178,9 @@ def edit_cluster(managers: Managers, edit: Callable[[types.ClusterSpec], None]) 
 
 
 def ask_for_key() -> str:
-    """From a prompt, or the first line of stdin: as an argument it would show in the list of processes."""
+    """Reads the unlock key from a prompt, or from the first line of stdin.
+
+    As an argument it would show in the list of processes."""
     if not sys.stdin.isatty():
         return read_line().strip()
     return str(typer.prompt("Please enter unlock key", hide_input=True, err=True)).strip()

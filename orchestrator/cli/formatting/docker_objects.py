@@ -40,7 +40,9 @@ def service(
     networks: swarm_objects.Networks,
     revisions: control.ListRevisionsResponse | None = None,
 ) -> TemplateRecord:
-    """With `revisions` it is the answer to `docker service inspect`, else an entry of the list."""
+    """A service as Docker's templates see it.
+
+    With `revisions` it is the answer to `docker service inspect`, else an entry of the list."""
     shown, ours = swarm_objects.service(summary, networks), as_json(summary)
     if revisions is not None:
         ours["service_status"] = shown.pop("ServiceStatus")
@@ -124,7 +126,9 @@ def event(each: types.Event) -> TemplateRecord:
 
 
 def volume(summary: control.VolumeSummary) -> TemplateRecord:
-    """Docker shows the volume of one host. Here that is its primary node, or else the first node that has it."""
+    """A volume as Docker's templates see it.
+
+    Docker shows the volume of one host. Here that is its primary node, or else the first node that has it."""
     from orchestrator.docker.volumes import shown_volume
 
     places = sorted(summary.nodes, key=lambda place: place.node_id != summary.home.node_id)

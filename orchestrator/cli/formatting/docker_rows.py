@@ -78,7 +78,7 @@ def _without_digest(image: str) -> str:
 
 
 def _ingress_ports(ports: Iterable[Json]) -> Iterator[str]:
-    """`*:8080->80/tcp`. Consecutive ports become a range."""
+    """Shows the ingress ports as `*:8080->80/tcp`. Consecutive ports become a range."""
     found = sorted(
         (port["Protocol"], port.get("PublishedPort", 0), port["TargetPort"])
         for port in ports
@@ -143,7 +143,7 @@ def volume(shown: Json, *, has_size: bool) -> TemplateRecord:
 
 
 def image(shown: Json, repository: str, ours: Json) -> TemplateRecord:
-    """An image has a row for each of its names."""
+    """The row of an image under one of its names."""
     digests = (each.partition("@") for each in shown["RepoDigests"])
     fields = {
         "Repository": repository,
@@ -188,7 +188,7 @@ def disk_usage(count: int, size: int, reclaimable: int) -> Json:
 
 
 def _size(count: float, base: int = 1000, units: Sequence[str] = ("B", "kB", "MB", "GB", "TB")) -> str:
-    """With four digits, where `words.size` has three."""
+    """Writes a size with four digits, where `words.size` has three."""
     power = sum(count >= base**each for each in range(1, len(units)))
     return f"{count / base**power:.4g}{units[power]}"
 

@@ -47,7 +47,7 @@ class Time(str):
 
 
 class Duration(int):
-    """Nanoseconds. They print as `1m30s` or `500ms`."""
+    """A number of nanoseconds that prints as `1m30s` or `500ms`."""
 
     def __str__(self) -> str:
         if self < _SECOND:
@@ -60,7 +60,7 @@ class Duration(int):
 
 
 class FileMode(int):
-    """Permissions. They print as `-r--r--r--`."""
+    """Permissions that print as `-r--r--r--`."""
 
     def __str__(self) -> str:
         return stat.filemode(stat.S_IFREG | self)

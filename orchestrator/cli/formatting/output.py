@@ -225,12 +225,12 @@ def _visible_texts(row: Sequence[str | Cell]) -> list[str]:
 
 
 def _visible(cell: Cell) -> Cell:
-    """A row stays one line."""
+    """The cell with its control characters made visible, so that a row stays one line."""
     return cell if cell.text.isprintable() else replace(cell, text=visible(cell.text.replace("\n", " ")), short=None)
 
 
 def _for_reader(text: str) -> str:
-    """Scripts get the exact values of templates. For a terminal, control characters are escaped."""
+    """Escapes control characters if the output is a terminal. Scripts get the exact values of templates."""
     return visible(text) if sys.stdout.isatty() else text
 
 

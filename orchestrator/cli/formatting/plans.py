@@ -18,7 +18,9 @@ def show(text: str, head: str = "") -> None:
 
 
 def is_confirmed(*, dry_run: bool, yes: bool) -> bool:
-    """False for a dry run. Raises FailedPrecondition, typer.Abort."""
+    """Whether to carry out the plan that was shown; asks the user unless `yes`.
+
+    False for a dry run. Raises FailedPrecondition, typer.Abort."""
     if dry_run:
         output.line("Dry run: nothing was changed.")
         return False

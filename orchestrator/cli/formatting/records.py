@@ -101,7 +101,7 @@ def _spelled(name: str) -> str:
 
 
 def _found(value: Any, name: str) -> Any:
-    """Ignores case and underscores, except in the keys that users chose."""
+    """Looks up a field. It ignores case and underscores, except in the keys that users chose."""
     if not isinstance(value, dict):
         return _MISSING
     if name in value or isinstance(value, UserKeys):

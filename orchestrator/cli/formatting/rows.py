@@ -49,7 +49,7 @@ def service_row(summary: control.ServiceSummary, whole: bool) -> list[str | Cell
 
 
 def _domains(spec: types.ServiceSpec) -> str:
-    """`https://shop.example.com (+2)`."""
+    """Shows the service's first URL and the number of its other routes: `https://shop.example.com (+2)`."""
     if not spec.routes:
         return ""
     first = min(spec.routes, key=lambda route: bool(route.redirect))
@@ -58,7 +58,9 @@ def _domains(spec: types.ServiceSpec) -> str:
 
 
 def _replicas(summary: control.ServiceSummary) -> str:
-    """`3/3`; `3/3 (2 healthy)` while a running task's health is not certain; `1/2 (3/5 completed)` for a job that runs two
+    """The text of the column REPLICAS.
+
+    `3/3`; `3/3 (2 healthy)` while a running task's health is not certain; `1/2 (3/5 completed)` for a job that runs two
     tasks at a time."""
     spec, desired = summary.service.spec, summary.desired
     if is_job(spec):
@@ -87,6 +89,8 @@ def _replicas(summary: control.ServiceSummary) -> str:
 
 
 def _ports(service: types.Service) -> list[types.PortConfig]:
-    """With the numbers that the swarm chose, once it has; ports in host mode are shown with the tasks."""
+    """The service's ingress ports, with the numbers that the swarm has chosen.
+
+    Ports in host mode are shown with the tasks."""
     found = service.published_ports or service.spec.ports
     return [port for port in found if port.mode != types.PUBLISH_MODE_HOST]

@@ -33,7 +33,7 @@ def shown_differences(
 
 
 def print_preview(old: types.ServiceSpec, response: control.UpdateServiceResponse, names: Mapping[str, str]) -> None:
-    """The response to a dry run."""
+    """Prints what a dry run of an update would change."""
     print_differences(old, response.service.spec, names)
     output.line()
     for text in effects(response.preview):

@@ -166,7 +166,7 @@ def _folded(row: Sequence[Cell], widths: Sequence[int]) -> Iterator[list[Cell]]:
 
 
 def _wrapped(text: str, width: int) -> list[str]:
-    """Words stay whole: a broken name cannot be copied."""
+    """Wraps the text, and keeps words whole, because a broken name cannot be copied."""
     return textwrap.wrap(text, max(width, 1), break_on_hyphens=False, break_long_words=False) or [""]
 
 

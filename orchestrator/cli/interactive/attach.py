@@ -57,7 +57,7 @@ class _ExitWatcher:
                 time.sleep(outage.retry_delay(error))
 
     def exit_code(self) -> int:
-        """Raises SwarmError if it is unknown."""
+        """Waits for the container's exit code. Raises SwarmError if it is unknown."""
         if not self._known.wait(WAIT_TIMEOUT):
             raise FailedPrecondition("the container closed its output, but has not exited")
         if isinstance(self._code, NotFound):

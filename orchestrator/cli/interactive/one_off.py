@@ -105,7 +105,7 @@ class _ExitWatcher:
                 continue  # `status` gives up
 
     def status(self) -> types.TaskStatus:
-        """Call it after the end of the output. Raises FailedPrecondition."""
+        """Waits for the task's final status. Call it after the end of the output. Raises FailedPrecondition."""
         self._is_due.set()
         self._thread.join(EXIT_TIMEOUT)
         if self._thread.is_alive():

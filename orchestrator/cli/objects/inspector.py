@@ -66,7 +66,9 @@ class Inspector:
                 output.print_records(self._form, found)
 
     def _of_any_kind(self, reference: str) -> TemplateRecord:
-        """If no kind has the object, raises the error of the first one that could not be searched, or else NotFound."""
+        """Finds the object in the first kind that has it.
+
+        If no kind has the object, raises the error of the first one that could not be searched, or else NotFound."""
         in_swarm = self._session.has_managers and not self._host.node
         failures: list[SwarmError] = []
         for kind in self._kinds if in_swarm else _OF_HOSTS:
@@ -155,7 +157,7 @@ class Inspector:
 
     @cached_property
     def _list_of_nodes(self) -> control.ListNodesResponse:
-        """Each page has the status of all managers."""
+        """The smallest page of nodes. Like each page, it has the status of all managers."""
         return self._managers.call(lambda stub: stub.ListNodes, control.ListRequest(page_size=1))
 
     def _plugin(self, reference: str) -> TemplateRecord:

@@ -17,7 +17,9 @@ from orchestrator.servers.upgrade.changes import Inventory, gains_read_back, gai
 
 
 def read_inventory(managers: Caller[ControlStub]) -> Inventory:
-    """Leaves out the lists that cannot matter, because they are long in a large swarm. Raises SwarmError."""
+    """Reads the swarm's settings and objects.
+
+    It leaves out the lists that cannot matter, because they are long in a large swarm. Raises SwarmError."""
     spec = managers.call(lambda stub: stub.GetCluster, GetClusterRequest()).cluster.spec
     pages = task_pages(managers, [Filter(key="desired-state", value="running")]) if gains_reserve(spec) else ()
     return Inventory(

@@ -94,7 +94,7 @@ def _specs(managers: Managers, options: TaskListOptions) -> Callable[[TaskLine],
 
 
 def _fields(line: TaskLine, spec: types.ServiceSpec, options: TaskListOptions) -> Mapping[str, Any]:
-    """As in Docker, only tables indent the tasks that were replaced."""
+    """Docker's fields for the row of a task. As in Docker, only tables indent the tasks that were replaced."""
     task = line.task
     name = f"{task.service_id if options.no_resolve else task.service_name}.{task.slot or task.node_id}"
     indent = " \\_ " if line.history and options.format.startswith("table ") else ""

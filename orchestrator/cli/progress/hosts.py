@@ -26,7 +26,7 @@ class HostProgress:
         self._reminders = Reminders(lambda text: output.note(textwrap.fill(text, WIDTH)))
 
     def say(self, name: str, text: str) -> None:
-        """Any thread may call it."""
+        """Prints a line about a host. Any thread may call it."""
         head = f"{name:{self._width}}  "
         lines = textwrap.fill(
             text, WIDTH, initial_indent=head, subsequent_indent=" " * (self._width + 2), break_on_hyphens=False,

@@ -28,8 +28,10 @@ MAX_LENGTH = 500  # characters of a line
 
 
 def of_failure(managers: Managers, service_name: str, since_index: int) -> None:
-    """For the service's newest failed task that was created at this Raft index or later. For a service that was
-    removed: its last task."""
+    """Shows the last log lines of the service's newest failed task.
+
+    The task must have been created at this Raft index or later. For a service that was removed, it shows those of its last
+    task."""
     with _noting_errors():
         pages = task_pages(managers, [control.Filter(key="service", value=service_name)])
         tasks = [task for page in pages for task in page.tasks]
@@ -40,13 +42,13 @@ def of_failure(managers: Managers, service_name: str, since_index: int) -> None:
 
 
 def of_task(managers: Managers, task_id: str) -> None:
-    """It may have been removed."""
+    """Shows the last log lines of a task, which may have been removed."""
     with _noting_errors():
         _show(managers, task_id)
 
 
 def _has_failed(task: types.Task) -> bool:
-    """Only the tasks of jobs are meant to complete."""
+    """Whether the task has failed or exited unexpectedly. Only the tasks of jobs are meant to complete."""
     state = task.status.state
     has_quit = state == types.TASK_STATE_COMPLETE and not task.run
     return state == types.TASK_STATE_FAILED or has_quit or bool(task.verdict.failure)

@@ -38,7 +38,7 @@ def names_of(images: Sequence[SavedImage], subject: str) -> list[str]:
 
 
 def _short(name: str) -> str:
-    """Docker may write the full name of `web`, and podman puts `localhost/` before it."""
+    """The image's name in its short form. Docker may write the full name of `web`, and podman puts `localhost/` before it."""
     with suppress(InvalidArgument):
         return swarm_name(name.removeprefix("docker.io/").removeprefix("localhost/")) or name
     return name

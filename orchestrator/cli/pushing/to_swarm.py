@@ -31,7 +31,9 @@ if TYPE_CHECKING:
 
 @dataclass
 class SwarmPush:
-    """Each method takes a name as NAME:TAG, and returns the digest under which the swarm has published the image.
+    """Pushes images to the swarm.
+
+    Each method takes a name as NAME:TAG, and returns the digest under which the swarm has published the image.
 
     `platforms`: those that the user asked for."""
 
@@ -40,7 +42,7 @@ class SwarmPush:
     quiet: bool
 
     def from_anywhere(self, name: str) -> str:
-        """From Docker. On a node's host also from the node, if Docker lacks the image or is the node itself.
+        """Pushes the image from Docker. On a node's host also from the node, if Docker lacks the image or is the node itself.
 
         Docker comes first, because an earlier push left its image on the node."""
         try:
@@ -66,7 +68,7 @@ class SwarmPush:
         return self._send(name, archive, named(archive.images(), name, archive.subject), archive.subject)
 
     def from_node(self, name: str, node: str) -> str:
-        """Nothing is sent: other nodes fetch the image from this one."""
+        """Publishes an image that a node has. Nothing is sent: other nodes fetch the image from this one."""
         try:
             found = self._inspect(name, node)
         except NotFound as error:

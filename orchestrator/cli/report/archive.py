@@ -108,7 +108,9 @@ class _Gathering:
         self._objects("events", lambda: self._first(stream(), "events"))
 
     def _of_nodes(self, names: Sequence[str]) -> bool:
-        """`names` begin with the nodes that have findings. Returns whether all answered."""
+        """Adds the reports of these nodes to the archive.
+
+        `names` begin with the nodes that have findings. Returns whether all answered."""
         if len(names) > MAX_NODES:
             self.missing.append(f"logs: a report has those of {MAX_NODES} nodes; name the nodes that you need")
 
@@ -168,5 +170,5 @@ class _Gathering:
 
 
 def _file_name(text: str) -> str:
-    """Nodes choose these names, so none may lead out of the archive's directory."""
+    """Makes a safe file name of a text. Nodes choose these names, so none may lead out of the archive's directory."""
     return re.sub(r"^\.|[^\w.-]", "_", text)

@@ -158,7 +158,7 @@ class WatchApp(App[None]):
         self._explain()
 
     def _arranged(self, rows: Sequence[WatchRow]) -> list[WatchRow]:
-        """Filtered and sorted as the user wants it."""
+        """The rows, filtered and sorted as the user wants them."""
         text = self._field.value.lower()
         found = [row for row in rows if any(text in cell.text.lower() for cell in row.cells)]
         column = self._sort.get(self._query.view)

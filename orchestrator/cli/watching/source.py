@@ -140,7 +140,7 @@ COLUMNS: Mapping[str, Sequence[str]] = {
 
 
 def summary(status: overview.GetStatusResponse) -> str:
-    """`5 nodes, 3 managers, 4 services, 12 running tasks`."""
+    """The swarm's size in one line: `5 nodes, 3 managers, 4 services, 12 running tasks`."""
     parts = [
         words.plural(status.nodes, "node"),
         words.plural(status.managers, "manager"),

@@ -31,14 +31,16 @@ class ContextDirectory:
     ignored: Ignored
 
     def entries(self, patterns: Sequence[str]) -> Iterator[tuple[str, os.stat_result]]:
-        """Leaves out sockets and devices, which mean nothing on another host."""
+        """Yields the selected entries, except sockets and devices, which mean nothing on another host."""
         for path, found in select(self.root, patterns, self.ignored):
             if stat.S_IFMT(found.st_mode) in (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK, stat.S_IFIFO):
                 yield path, found
 
 
 def stamp(found: os.stat_result, now_ns: int) -> bytes:
-    """Changes with every write, because programs cannot set the ctime. Empty if the last write is too recent to be sure."""
+    """A file's stamp, which changes with every write, because programs cannot set the ctime.
+
+    Empty if the last write is too recent to be sure."""
     tick = _TICK_NS if found.st_ctime_ns % _SECOND else _COARSE_TICK_NS
     return b"" if found.st_ctime_ns > now_ns - tick else _identity(found)
 

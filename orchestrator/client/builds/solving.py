@@ -89,7 +89,7 @@ class _Responder:
         self._room = threading.Semaphore(_QUEUED)
 
     def inputs(self, options: BuildOptions) -> Iterator[BuildInput]:
-        """gRPC reads this on a thread of its own."""
+        """Yields the messages for the node, the options first. gRPC reads this on a thread of its own."""
         yield BuildInput(options=options)
         for message in iter(self._outbox.get, None):
             self._room.release()

@@ -48,5 +48,7 @@ def parse_manager(text: str) -> str:
 
 
 def digest_of(ca_pem: bytes) -> bytes:
-    """During a rotation this names the former CA, because some managers still have their certificates from it."""
+    """The digest by which a login address names the swarm's CA.
+
+    During a rotation this names the former CA, because some managers still have their certificates from it."""
     return ca_digest(ders_of(ca_pem)[-1])

@@ -35,11 +35,11 @@ class StoredLogin:
         return self.directory / "session"
 
     def exists(self) -> bool:
-        """False for the directory of `swarmctl cert issue`."""
+        """Whether the directory has a login. That of `swarmctl cert issue` has none."""
         return os.access(self._session, os.F_OK)
 
     def address(self) -> LoginAddress:
-        """It has no token after a logout. Raises FailedPrecondition."""
+        """The stored login address, which has no token after a logout. Raises FailedPrecondition."""
         try:
             return parse_address(decoded(self._session.read_bytes(), str(self._session)))
         except (OSError, InvalidArgument) as error:
@@ -66,7 +66,7 @@ class StoredLogin:
 
     @contextmanager
     def _locked(self) -> Iterator[None]:
-        """Several commands may renew at once."""
+        """Locks the login's directory during the block, because several commands may renew at once."""
         try:
             durable.make_directory(self.directory, 0o700)
             with (self.directory / "lock").open("w") as lock:

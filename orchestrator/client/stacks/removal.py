@@ -26,7 +26,9 @@ def check_unshared(target: RemoteTarget, names: Collection[str]) -> None:
 
 
 def forget_releases(target: RemoteTarget, names: Sequence[str]) -> None:
-    """Comes first in the removal of whole stacks, so that no release restores anything."""
+    """Makes the managers forget the releases of these stacks.
+
+    This comes first in the removal of whole stacks, so that no release restores anything."""
     for name in names:
         target.managers.call(lambda stub: stub.ForgetStack, RemoveRequest(reference=name))
 

@@ -25,7 +25,9 @@ if TYPE_CHECKING:
 
 @dataclass
 class RemoteTarget:
-    """Its methods raise AlreadyExists or Conflict if another client wrote an object first."""
+    """Carries out the steps of a plan through calls to the managers.
+
+    Its methods raise AlreadyExists or Conflict if another client wrote an object first."""
 
     managers: Caller[ControlStub]
     warn: Callable[[Iterable[str]], object]  # gets the managers' warnings

@@ -110,7 +110,7 @@ class Login:
 
 
 def _attempt_cookies(request: Request) -> list[tuple[str, str]]:
-    """Browsers send the oldest first."""
+    """The cookies of login attempts. Browsers send the oldest first."""
     return [each for each in browsers.cookies_of(request) if re.fullmatch(f"{ATTEMPT_COOKIE}(-[0-9a-f]+)?", each[0])]
 
 

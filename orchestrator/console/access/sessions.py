@@ -59,7 +59,7 @@ class BrowserSession:
         return response if isinstance(response.body, bytes) else replace(response, body=self._parts(response.body))
 
     async def is_current(self) -> bool:
-        """It stays while no manager answers: the managers check each call anyway."""
+        """Whether the session may still be used. It stays while no manager answers: the managers check each call anyway."""
         is_idle = not self._streams and self._clock.monotonic() - self.used_at > IDLE
         expires = self._clock.wall() + CHECK_PERIOD + CHECK_TIMEOUT > self._expires_at
         if is_idle or expires or self._ca_pem != self._managers.settings.ca_pem:
@@ -90,7 +90,7 @@ class BrowserSession:
                 yield part
 
     async def _while_open(self, work: Awaitable[T]) -> T | None:
-        """`end_streams` cancels the work."""
+        """Awaits the work, or returns None if `end_streams` cancels it."""
         with suppress(TimeoutError):
             async with asyncio.timeout(0 if self._has_ended else None) as stream:
                 self._streams.add(stream)

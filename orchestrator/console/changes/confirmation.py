@@ -67,7 +67,9 @@ def ask(session: Session, rights: Rights, form: Form) -> Question | Stale:
 
 
 def _ask_once(session: Session, rights: Rights, form: Form) -> Question | Stale:
-    """Raises Conflict if the subject changes before the plan's dry run, as a service does while its update advances."""
+    """Plans the change and returns its question, or says that the page was stale.
+
+    Raises Conflict if the subject changes before the plan's dry run, as a service does while its update advances."""
     try:
         subject = _read(session, rights, form)
     except NotFound:

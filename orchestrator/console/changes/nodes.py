@@ -42,7 +42,9 @@ def _renew(session: Session, domain: str, _: Form) -> Plan:
 
 
 def _read(session: Session, reference: str) -> Subject[types.Node]:
-    """The version is no fact, because it also changes with the node's reports."""
+    """Reads the node and the facts that a confirmation compares.
+
+    They leave out its version, which also changes with its reports."""
     node = get_node(session.control(), reference)
     availability = next((word for word, each in AVAILABILITIES.items() if each == node.spec.availability), "active")
     return Subject("node", name_of(node), node, {"Availability": availability}, node_path(node.id))

@@ -33,7 +33,9 @@ if TYPE_CHECKING:
 
 
 def _read(session: Session, reference: str) -> Subject[Service]:
-    """The version is no fact, because it also changes while an update advances or a job runs."""
+    """Reads the service and the facts that a confirmation compares.
+
+    They leave out its version, which also changes while an update advances or a job runs."""
     service = get_service(session.control(), reference)
     edit = service.edits[-1] if service.edits else None
     facts = {

@@ -54,7 +54,9 @@ def _read(session: Session, name: str) -> Subject[Stored]:
 
 
 def _last_command(services: Iterable[Service]) -> str:
-    """The edits of releases do not count, so a release that is under way can be rolled back."""
+    """Describes the last command that changed one of the services.
+
+    The edits of releases do not count, so a release that is under way can be rolled back."""
     commands = [(edit.index, edit.user, each.spec.name) for each in services for edit in each.edits if not edit.release]
     if not commands:
         return ""
@@ -100,7 +102,9 @@ def _approve(session: Session, stack: Stored, form: Form) -> Plan:
 
 
 def _remove(session: Session, stack: Stored, _: Form) -> Plan:
-    """As `stack rm`. If the tasks take longer to stop than the browser waits, this still finishes."""
+    """Plans the removal of a stack, as `stack rm` does it.
+
+    If the tasks take longer to stop than the browser waits, this still finishes."""
     name, is_clone, said = stack.name, stack.history.stack.HasField("copy"), list[str]()
     named: dict[str, list[str]] = {}
     for step in stack.steps:

@@ -72,7 +72,7 @@ def _read(session: Session, reference: str) -> Subject[users.User]:
 
 
 def _read_invited(session: Session, text: str) -> Subject[users.User]:
-    """A new user has only a name."""
+    """Reads the user to invite. A new one has only a name."""
     check_user_name(name := text.strip())
     if known := find_user(session, name):
         return _subject(session, known)

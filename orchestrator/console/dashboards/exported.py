@@ -17,7 +17,9 @@ TITLE, ID = "Own metrics", "exported"
 def exported_parts(
     choice: DashboardChoice, found: Dashboard.Exported, timeline: Timeline
 ) -> Iterator[tuple[str, Markup]]:
-    """By the ids of the elements. The form is one of its own, so that no update discards what the user is typing."""
+    """The parts of the page with a service's own metrics, by the ids of their elements.
+
+    The form is a part of its own, so that no update discards what the user is typing."""
     if found.total:
         yield "metric-search", _search(choice)
     yield "metric-list", tag("div", _summary(choice, found), _prefixes(choice, found), id="metric-list")

@@ -63,13 +63,15 @@ def _title(title: str, whole: str, choice: DashboardChoice, found: Dashboard) ->
 
 
 def _spans(kept: int) -> list[str]:
-    """The last one is all that Prometheus keeps."""
+    """The time ranges to offer, of which the last is all that Prometheus keeps."""
     longest = f"{math.ceil(kept / DAY)}d" if kept > DAY else f"{math.ceil(kept / 3600)}h"
     return [*(span for span in SPANS if seconds_in(span) < seconds_in(longest)), longest]
 
 
 def _problems(choice: DashboardChoice, found: Dashboard, findings: Sequence[Finding] | None, rights: Rights) -> Content:
-    """Those of `status`. They appear a minute before their alerts, and also without Prometheus."""
+    """The problems of the dashboard's subject, as `status` reports them.
+
+    They appear a minute before their alerts, and also without Prometheus."""
     if findings is None:
         return tag("p", "The leader does not report the swarm's health.", class_="warning")
     subjects = {(choice.type, found.name), *(("service", name) for name in found.services)}
@@ -129,7 +131,7 @@ def _failures(found: Dashboard) -> Markup | None:
 
 
 def _charts(choice: DashboardChoice, found: Dashboard) -> Iterator[tuple[str, Markup]]:
-    """By the ids of the elements."""
+    """The sections and charts of a dashboard, by the ids of their elements."""
     has_own = found.HasField("exported")
     if not found.charts and not has_own:
         if not found.notices:

@@ -56,7 +56,9 @@ def seconds_in(span: str) -> int:
 
 
 class DashboardReader:
-    """Pages are rendered after each change of the swarm, but Prometheus has new data only after a scrape."""
+    """Reads dashboards from the managers, and caches them.
+
+    Pages are rendered after each change of the swarm, but Prometheus has new data only after a scrape."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

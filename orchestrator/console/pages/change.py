@@ -31,7 +31,9 @@ def question_page(asked: Question) -> Page:
 
 
 def stale_page(stale: Stale) -> Page:
-    """It has no button that changes something, which the second half of a double click could hit."""
+    """The page that says that nothing was done, because the user's view was outdated.
+
+    It has no button that changes something, which the second half of a double click could hit."""
     again = link_button("Start again", stale.again) if stale.again else None
     ways = tag("div", link_button("Show the current state", stale.back), again, class_="actions")
     return _dialog("Nothing was done this time", tag("p", _STALE), _list(stale.news), ways)

@@ -40,7 +40,7 @@ def charts(
     has_routes: bool = False,
     marks: Sequence[float] = (),
 ) -> tuple[Markup | Region, ...]:
-    """`path` is that of the page, and `dashboard` that of the longer history."""
+    """The section with the usage charts. `path` is that of the page, and `dashboard` that of the longer history."""
     span = span if span in SPANS else DEFAULT_SPAN
     links = (tag("a", each, href=f"{path}&span={each}#usage", aria_current=each == span and "true") for each in SPANS)
     notes = [] if history is None else list(history.missing)
@@ -67,7 +67,7 @@ def charts(
 
 
 def _charts(history: UsageHistory, times: range, has_routes: bool) -> dict[str, Dashboard.Chart]:
-    """By the ids of their elements."""
+    """The usage charts, by the ids of their elements."""
 
     def made(
         title: str, unit: str, partial: Collection[int], **lines: Callable[[UsagePoint], float | None]

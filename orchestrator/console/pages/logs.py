@@ -96,7 +96,9 @@ def _live_request(query: Mapping[str, str], after: int, now: float) -> control.S
 
 
 def with_positions(lines: Iterable[LogLine], after: int, now: float) -> Iterator[LiveItem]:
-    """A position is a time before which the browser lacks no line. It stops advancing when a node is missing."""
+    """Yields each line with the position at which the browser can resume.
+
+    A position is a time before which the browser lacks no line. It stops advancing when a node is missing."""
     position, limit = after or int(now * 1e9) - OVERLAP, sys.maxsize
     for line in lines:
         if line.source.missing:
@@ -107,7 +109,7 @@ def with_positions(lines: Iterable[LogLine], after: int, now: float) -> Iterator
 
 
 def log_line(line: LogLine) -> Markup:
-    """Many healthy servers write their request log to stderr, so it gets no alarming colour."""
+    """The markup of a log line. Many healthy servers write their request log to stderr, so that gets no alarming colour."""
     at, source, text = line
     if source.notice:
         return tag("li", source.notice, class_="warning" if source.missing else "note")

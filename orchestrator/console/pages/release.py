@@ -62,7 +62,9 @@ def _changes(release: Release, before: Release | None) -> Iterator[Markup]:
 
 
 def _between(old: StackContents, release: Release, own: Collection[str]) -> Iterator[Markup]:
-    """`own` names the objects to show, as `Release.changes` does."""
+    """The list items for the objects that a release has changed.
+
+    `own` names the objects to show, as `Release.changes` does."""
     for kind in ("service", "config", "secret", "network"):
         before, after = _by_name(old, kind), _by_name(release.contents, kind)
         for name in sorted({*before, *after}):

@@ -28,7 +28,9 @@ def source_parts(source: Source, now: float, *, may_change: bool) -> Iterator[Ma
 
 
 def source_log(source: Source) -> Markup | None:
-    """It needs a region of its own, or it would close whenever the commit's age changes."""
+    """The log of a source's last deployment, which the user can unfold.
+
+    It needs a region of its own, or it would close whenever the commit's age changes."""
     if not source.status.log:
         return None
     lines = tag("ol", (tag("li", line) for line in source.status.log.splitlines()))

@@ -56,7 +56,9 @@ def invitation_form(teams: Sequence[TeamSpec], *, admin: bool) -> Markup:
 
 
 def _choice_of_right(teams: Sequence[TeamSpec], *, admin: bool) -> Markup:
-    """Nothing is chosen at first, so that nobody grants a right by accident."""
+    """The list from which to choose a user's rights.
+
+    Nothing is chosen at first, so that nobody grants a right by accident."""
     options = {"": "Rights"}
     for team in teams:
         options |= {team.name: f"Deploy in {team.name}", f"{team.name}:view": f"View {team.name}"}

@@ -204,7 +204,7 @@ def _number(attributes: Mapping[str, str], key: str) -> int:
 
 
 def _limit(attributes: Mapping[str, str], key: str) -> int:
-    """-1 means unlimited."""
+    """Reads a limit, for which -1 means unlimited."""
     return -1 if attributes.get(key) == "-1" else _number(attributes, key)
 
 

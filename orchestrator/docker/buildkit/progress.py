@@ -53,5 +53,7 @@ class BuildProgress:
         return update
 
     def _id(self, number: int) -> str:
-        """Clients show steps with equal ids once, even if they belong to different builds."""
+        """An id for the step that is unique among builds.
+
+        Clients show steps with equal ids once, even if they belong to different builds."""
         return f"sha256:{sha256(f'{self._ref} {number}'.encode()).hexdigest()}"

@@ -78,7 +78,9 @@ class Listing:
             await self._call.write(Packet(type=Packet.REQ, ID=number))
 
     def _check_read(self, position: int, *, has_data: bool) -> None:
-        """Clients send a file that they cannot open as an empty one."""
+        """Raises FailedPrecondition if a file with a size came without data.
+
+        Clients send a file that they cannot open as an empty one."""
         _, path, size = self._files[position]
         if size and not has_data:
             raise FailedPrecondition(

@@ -105,7 +105,7 @@ class BuildKitConnection:
 
 
 async def _hide(update: control.StatusResponse) -> None:
-    """The client has seen these steps."""
+    """Drops an update, because the client has seen these steps."""
 
 
 async def _with_status(context: Context, work: Awaitable[T]) -> T:
@@ -225,7 +225,7 @@ class _Bridge(LLBBridgeServicer):
         return gateway.SolveResponse(result=gateway.Result(ref=result))
 
     async def Evaluate(self, request: gateway.EvaluateRequest, context: Any) -> gateway.EvaluateResponse:
-        """`Solve` has built the image already."""
+        """Does nothing, because `Solve` has built the image already."""
         return gateway.EvaluateResponse()
 
     async def Return(self, request: gateway.ReturnRequest, context: Any) -> gateway.ReturnResponse:

@@ -155,7 +155,9 @@ def _ending(call: Any) -> Iterator[Any]:
 
 
 def _metadata(values: Mapping[str, Sequence[str]]) -> tuple[tuple[str, str], ...]:
-    """Headers are printable ASCII. If a value is not, all of its key are encoded, and another header says so."""
+    """Turns the values into gRPC headers.
+
+    Headers are printable ASCII. If a value is not, all of its key are encoded, and another header says so."""
     found: list[tuple[str, str]] = []
     for key, texts in values.items():
         plain = all(text.isascii() and text.isprintable() for text in texts)

@@ -33,7 +33,7 @@ def _path(call: Call) -> str:
 
 
 def _no_file(call: Call) -> NotFound:
-    """Clients match these words."""
+    """The error for a missing file, in the words that clients match."""
     return NotFound(f"Could not find the file {_path(call)} in container {call.name}")
 
 

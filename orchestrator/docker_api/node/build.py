@@ -62,7 +62,7 @@ async def _has_any(call: Call, images: list[str]) -> bool:
 
 async def _built(call: Call, options: BuildOptions, logins: Sequence[LoginSpec]) -> AsyncGenerator[bytes, None]:
     async def serve(channel: Channel) -> None:
-        """These clients have no secrets and no SSH agents."""
+        """Answers one request of the build for the context or a login. These clients have no secrets and no SSH agents."""
         if channel.kind == "read_archive":
             await _send_body(call, channel)
         elif login := next((each for each in logins if each.name == channel.request.get_login), None):
@@ -116,4 +116,4 @@ async def prune(call: Call) -> Json:
 
 @routes.add("POST", "/build/cancel")
 async def cancel(call: Call) -> None:
-    """A build is cancelled when its client disconnects."""
+    """Does nothing, because a build is cancelled when its client disconnects."""

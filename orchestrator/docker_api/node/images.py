@@ -48,7 +48,7 @@ _PRUNED = ("dangling", "label", "label!", "until")
 
 @contextmanager
 def known(name: str) -> Iterator[None]:
-    """Clients recognise a missing image by these words."""
+    """Gives a NotFound of the block the words by which clients recognise a missing image."""
     try:
         yield
     except NotFound as error:
@@ -203,7 +203,7 @@ async def _published(call: Call, repository: str, names: list[str]) -> AsyncGene
 
 
 def _push_result(name: str, digest: str, size: int) -> Iterator[bytes]:
-    """`size` is that of the document with this digest."""
+    """The last lines of a push. `size` is that of the document with this digest."""
     tag = name.rpartition(":")[2]
     yield line_of({"status": f"{tag}: digest: {digest} size: {size}"})
     yield line_of({"progressDetail": {}, "aux": {"Tag": tag, "Digest": digest, "Size": size}})
@@ -239,12 +239,12 @@ def new_name(call: Call) -> str:
 
 
 def _check_size(call: Call) -> None:
-    """The node counts the bytes of a body without a length."""
+    """Refuses an archive whose announced length is too large. The node counts the bytes of a body without a length."""
     check_archive_size(int(call.request.headers.get("content-length") or 0))
 
 
 async def _in_messages(parts: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
-    """Clients send small parts, and each message costs time in both processes."""
+    """Joins the parts into larger messages. Clients send small parts, and each message costs time in both processes."""
     waiting = bytearray()
     async for part in parts:
         waiting += part

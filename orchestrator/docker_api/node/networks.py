@@ -64,7 +64,7 @@ async def inspect(call: Call) -> Json:
 
 
 async def _found(call: Call) -> Json:
-    """Of two networks with the same name, the node's own wins."""
+    """The network that the call names. Of two networks with the same name, the node's own wins."""
     if call.query.get("scope") != "swarm":
         try:
             found = await call.node.containers.GetNetwork(containers.LocalNetworkRequest(reference=call.name))
@@ -103,7 +103,9 @@ async def create(call: Call) -> Json:
 
 
 async def _names_in_swarm(call: Call) -> list[str]:
-    """Empty if no manager responds: a host can create its own networks without the swarm."""
+    """The names of the swarm's networks.
+
+    Empty if no manager responds: a host can create its own networks without the swarm."""
     try:
         return [each["Name"] for each in await networks.networks(call)]
     except SwarmError:

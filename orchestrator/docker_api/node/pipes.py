@@ -38,7 +38,9 @@ class Pipe:
         return os.read(self._reading.fileno(), PIECE)
 
     async def write_all(self, parts: AsyncIterable[bytes]) -> None:
-        """Then the other process sees the end. If it stops reading, this waits until it is cancelled."""
+        """Writes the parts and closes the pipe, so that the other process sees the end.
+
+        If it stops reading, this waits until it is cancelled."""
         loop = asyncio.get_running_loop()
         async for part in parts:
             left = memoryview(part)

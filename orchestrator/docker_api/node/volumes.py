@@ -22,7 +22,9 @@ CHANGE_TIMEOUT = 300.0  # seconds
 
 
 async def _list(call: Call, *, services: bool = False) -> node.ListNodeVolumesResponse:
-    """With `services`, the node asks the managers which services use the volumes. If no manager responds, the volumes that
+    """The node's volumes, sorted by name.
+
+    With `services`, the node asks the managers which services use the volumes. If no manager responds, the volumes that
     tasks have used are `unconfirmed`: they may still be in use."""
     found = await call.node.volumes.List(node.ListNodeVolumesRequest(services=services))
     found.volumes.sort(key=lambda each: each.spec.name)
@@ -60,7 +62,9 @@ async def create(call: Call) -> Json:
 
 @routes.add("DELETE", "/volumes/{name}", status=204)
 async def remove(call: Call) -> None:
-    """The node would wait for tasks that are stopping, but Docker's clients expect an immediate response."""
+    """Removes a volume, or refuses at once if it is in use.
+
+    The node would wait for tasks that are stopping, but Docker's clients expect an immediate response."""
     found = await _list(call, services=True)
     for each in found.volumes:
         if each.spec.name == call.name and not is_dangling(each, found.unconfirmed):

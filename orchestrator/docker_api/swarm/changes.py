@@ -28,7 +28,7 @@ def index(call: Call) -> int:
 
 
 async def in_sequence(change: Awaitable[T]) -> T:
-    """Clients recognise a conflict by these words."""
+    """Awaits the change, and gives a Conflict the words by which clients recognise it."""
     try:
         return await change
     except Conflict as error:

@@ -81,7 +81,7 @@ def _shown_as(service: types.Service, *, timestamps: bool, details: bool) -> Cal
 
 
 async def _lines(managers: RemoteManagers, request: control.ServiceLogsRequest) -> AsyncIterator[list[Line]]:
-    """After a lost connection, it resumes after the last line."""
+    """Yields the log's lines in batches. After a lost connection, it resumes after the last line."""
     last = 0
     async for record in resumed(managers.control.ServiceLogs, request):
         lines = lines_of(record)

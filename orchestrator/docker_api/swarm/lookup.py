@@ -80,14 +80,14 @@ async def node(managers: RemoteManagers, reference: str) -> types.Node:
 
 
 async def _get_node(managers: RemoteManagers, reference: str) -> control.GetNodeResponse:
-    """`self` is the node of the manager that responds."""
+    """Gets a node with its related objects. `self` is the node of the manager that responds."""
     if reference == "self":
         reference = (await managers.control.GetInfo(control.GetInfoRequest())).node_id
     return await managers.control.GetNode(control.GetRequest(reference=reference, with_related=True))
 
 
 async def networks(managers: RemoteManagers, filters: Filters | None = None) -> list[types.Network]:
-    """With `host` and `none`, unless the filters exclude them."""
+    """The swarm's networks that pass the filters, including `host` and `none`."""
     filters = dict(filters or {})
     scopes, kinds = filters.pop("scope", ["swarm"]), filters.pop("type", ["builtin", "custom"])
     if "swarm" not in scopes:
@@ -151,7 +151,7 @@ async def service(managers: RemoteManagers, reference: str) -> Service:
 
 
 async def service_with_previous(managers: RemoteManagers, reference: str) -> tuple[Service, types.ServiceSpec | None]:
-    """With the spec to which `docker service update --rollback` returns. Raises NotFound."""
+    """A service, and the spec to which `docker service update --rollback` returns. Raises NotFound."""
     found = await _get_service(managers, reference)
     own = found.summary.service
     specs = await _specs_of(managers, found, [own.id])
@@ -185,7 +185,7 @@ async def is_removing(managers: RemoteManagers, name: str) -> bool:
 
 
 async def tasks(managers: RemoteManagers, filters: Filters) -> AsyncIterator[Task]:
-    """The labels of tasks are those of their service."""
+    """Yields the tasks that pass the filters. The labels of tasks are those of their service."""
     filters = dict(filters)
     only_current = filters.pop("_up-to-date", ["false"]) == ["true"]  # Docker's client waits until enough of these run
     labels = list(filters.pop("label", ()))
@@ -208,7 +208,9 @@ async def tasks(managers: RemoteManagers, filters: Filters) -> AsyncIterator[Tas
 async def _services_of(
     managers: RemoteManagers, page: control.ListTasksResponse, labels: list[str]
 ) -> dict[str, types.Service]:
-    """By id. The page may have tasks of services without the `labels`, which this leaves out."""
+    """The services of a page of tasks, by id.
+
+    The page may have tasks of services without the `labels`, which this leaves out."""
     if page.HasField("related"):
         return {each.id: each for each in page.related.services if not each.removing}
     return {each.summary.service.id: each.summary.service for each in await services(managers, {"label": labels})}

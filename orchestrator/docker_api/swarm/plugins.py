@@ -117,7 +117,9 @@ async def _update(call: Call, request: plugins.UpdatePluginRequest) -> plugins.C
 
 
 def _has_none(error: SwarmError) -> bool:
-    """Tools ask every engine for its plugins, so reads must not fail where no manager can know any."""
+    """Whether the error counts as an empty list of plugins.
+
+    Tools ask every engine for its plugins, so reads must not fail where no manager can know any."""
     return isinstance(error, NotManager | ManagerLocked)
 
 

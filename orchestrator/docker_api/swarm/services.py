@@ -99,7 +99,9 @@ async def update(call: Call) -> Json:
 
 
 async def _closed_while_moving(call: Call, old: types.ServiceSpec, new: types.ServiceSpec) -> list[Route]:
-    """`docker stack deploy` updates services one by one, so a guarded route that leaves one may be on its way to another."""
+    """The closed routes that protect the guarded ones which leave this service.
+
+    `docker stack deploy` updates services one by one, so a guarded route that leaves one may be on its way to another."""
     leaving = {prefix_of(route) for route in old.routes if guards_of(route)} - set(map(prefix_of, new.routes))
     if not leaving or STACK_LABEL not in old.labels:
         return []
@@ -123,7 +125,9 @@ async def _warnings(call: Call, spec: types.ServiceSpec, body: Loose, known: Ite
 async def _allowing_local_image(
     method: Any, request: control.CreateServiceRequest | control.UpdateServiceRequest
 ) -> Any:
-    """As in Docker, an image that no registry has is only worth a warning: it may have been built on the nodes."""
+    """Creates or updates a service, even if no registry has its image.
+
+    As in Docker, an image that no registry has is only worth a warning: it may have been built on the nodes."""
     try:
         return await method(request, timeout=RESOLVE_TIMEOUT)
     except NotFound as error:  # if something else is missing, the second call fails too
@@ -157,7 +161,7 @@ async def task(call: Call) -> Json:
 
 
 def _task(call: Call, each: lookup.Task) -> Json:
-    """With the id that its container has in this API's list of containers."""
+    """Docker's document for a task, with the id that its container has in this API's list of containers."""
     found = swarm_objects.task(*each)
     container = found["Status"].get("ContainerStatus", {})
     if call.host is not None and container.get("ContainerID"):
@@ -167,7 +171,9 @@ def _task(call: Call, each: lookup.Task) -> Json:
 
 @routes.add("GET", "/distribution/{image}/json")
 async def distribution(call: Call) -> Json:
-    """Clients write the digest and the platforms into the spec. If a registry does not respond, both are empty here, so that
+    """Answers Docker's question about an image's digest and platforms.
+
+    Clients write the digest and the platforms into the spec. If a registry does not respond, both are empty here, so that
     the managers ask again and warn."""
     request = control.CheckImagesRequest(images=[call.name])
     try:

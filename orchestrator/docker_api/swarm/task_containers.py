@@ -100,7 +100,7 @@ async def _stats(call: Call) -> AsyncGenerator[bytes, None]:
 
 
 async def _sample(call: Call, container: LocalContainer, *, processes: bool = False) -> inside.LookResponse:
-    """Raises FailedPrecondition if the container has exited."""
+    """Measures the usage of a task's container. Raises FailedPrecondition if the container has exited."""
     sample = await call.managers.inside.Look(inside.LookRequest(references=[container.id], processes=processes))
     if not sample.tasks:
         raise FailedPrecondition(" ".join(sample.notices) or f"container {container.name} is not running")
@@ -108,7 +108,7 @@ async def _sample(call: Call, container: LocalContainer, *, processes: bool = Fa
 
 
 async def _find_running(call: Call) -> LocalContainer:
-    """Raises NotFound, and FailedPrecondition if the container does not run."""
+    """Finds the container that the call names. Raises NotFound, and FailedPrecondition if the container does not run."""
     found = await _find(call)
     if not is_up(found):
         raise FailedPrecondition(f"container {found.name} is not running")

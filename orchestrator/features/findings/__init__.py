@@ -76,7 +76,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
 
 
 def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Callable[[], Iterable[Finding]]]:
-    """By their subjects, which users see if one raises."""
+    """All checks by their subjects, which users see if one raises."""
     return {
         "unfit nodes": lambda: fitness_findings(snapshot),
         "managers": lambda: manager_findings(snapshot, observed, now),

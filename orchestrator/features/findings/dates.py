@@ -21,7 +21,9 @@ log = logging.getLogger(__name__)
 
 
 class Dates:
-    """All times are wall-clock times. `file` has the dates of the previous process."""
+    """Remembers when each finding first appeared.
+
+    All times are wall-clock times. `file` has the dates of the previous process."""
 
     def __init__(self, file: Path | None = None) -> None:
         self._file = file
@@ -41,7 +43,7 @@ class Dates:
         self._dates = {key: self._dates[key] for key in map(key_of, findings) if key in self._dates}
 
     def save(self) -> None:
-        """Blocks. It may run in another thread."""
+        """Writes the dates to the file if they have changed. Blocks. It may run in another thread."""
         dates = dict(self._dates)
         if self._file is not None and dates != self._written:
             try:

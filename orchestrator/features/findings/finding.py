@@ -139,7 +139,7 @@ def key_of(found: Finding | Notice) -> Key:
 
 
 def most_urgent_first(findings: Iterable[Finding]) -> list[Finding]:
-    """Keeps the order within each severity."""
+    """Sorts the findings by severity, and keeps the order within each."""
     return sorted(findings, key=lambda each: SEVERITIES.index(each.severity))
 
 
@@ -153,7 +153,9 @@ def finding(
     severity: str = WARNING,
     since: float = 0.0,
 ) -> Finding:
-    """`problem` completes a sentence that begins with type and name. `swarm.text.advice` makes the commands in `advice`.
+    """Makes a finding.
+
+    `problem` completes a sentence that begins with type and name. `swarm.text.advice` makes the commands in `advice`.
 
     `kind` never changes: it identifies the finding in alerts and notifications. `since` is a wall-clock time. If
     the state does not hold it, leave it out: `dates` adds it."""

@@ -173,7 +173,9 @@ class Observer:
                 self._silences[id_] = found
 
     def _silent_nodes(self) -> dict[str, str]:
-        """Their addresses by their ids. None on a follower, because its leader answers `status`."""
+        """The addresses of the nodes that are silent, by their ids.
+
+        Empty on a follower, because its leader answers `status`."""
         snapshot, leadership = self._store.snapshot(), self._consensus.leadership()
         if leadership.leader_id and not leadership.is_leader:
             return {}

@@ -46,7 +46,9 @@ def with_teams(snapshot: Snapshot, findings: list[Finding]) -> list[Finding]:
 
 
 def seen_findings(snapshot: Snapshot, findings: Sequence[Finding], caller: Peer, now: float) -> list[Finding]:
-    """A member gets those of the own teams, and those of the nodes that hold their tasks.
+    """The findings that the caller may see.
+
+    A member gets those of the own teams, and those of the nodes that hold their tasks.
 
     A member also learns what the managers do not know, because that may hide problems of the team."""
     if not is_team_member(caller):

@@ -61,7 +61,9 @@ def _is_up(snapshot: Snapshot, node_id: str) -> bool:
 
 
 class _SameHolders(ImageHolders):
-    """No agent fetches an image here, so new holders would change nothing. And each image's timer would cost a round."""
+    """A stand-in that never changes the holders of images.
+
+    No agent fetches an image here, so new holders would change nothing. And each image's timer would cost a round."""
 
     def step(self, snapshot: Snapshot, now: float) -> list[Change]:
         return []
@@ -83,7 +85,7 @@ class Play:
         self._changed = {task.id for node_id in node_ids for task in before.tasks.on_node(node_id)}
 
     def is_lost(self, node_id: str) -> bool:
-        """False for a drained node."""
+        """Whether the scenario takes the node down. False for a drained node."""
         return node_id in self.node_ids and not _is_up(self.after, node_id)
 
     def run(self, changes: Sequence[Change]) -> None:
@@ -178,7 +180,9 @@ class Play:
         return []
 
     def _expired_leases(self) -> Iterator[Change]:
-        """Without a leader, agents stop singletons, and the tasks whose volumes could fail over."""
+        """Fails the tasks whose leases expire.
+
+        Without a leader, agents stop singletons, and the tasks whose volumes could fail over."""
         for service in self.after.services:
             for task in filter(is_serving, self.after.tasks.of_service(service.id)):
                 volumes = volumes_with_primary(self.after, service.spec.task, service.spec.name, task.slot)

@@ -43,7 +43,7 @@ def loss_of(nodes: Sequence[types.Node], consensus: ConsensusStatus, now: float)
 
 
 def reboot_of(node: types.Node, consensus: ConsensusStatus, now: float) -> Scenario:
-    """Until the host is back."""
+    """The scenario of a reboot, until the host is back."""
     marked = copy_of(node)
     marked.description.shutting_down = True
     return loss_of([node], consensus, now)._replace(changes=[Update(marked)], shuts_down=True)

@@ -76,7 +76,7 @@ def _judge(play: Play, service: types.Service, effect: Effect, volumes: Sequence
 
 
 def _judge_survivor(play: Play, service: types.Service, effect: Effect, volumes: Sequence[Effect]) -> None:
-    """Some task of the service was ready all the time."""
+    """Completes the effect on a service that had a ready task all the time."""
     if effect.ready_after < effect.ready_before:
         effect.reason = f"it keeps {effect.ready_after} of {effect.ready_before} tasks"
     if volumes:
@@ -110,7 +110,7 @@ def _obstacle(play: Play, service: types.Service, problem: str) -> tuple[str, st
 
 
 def _follow_dependencies(snapshot: Snapshot, services: Sequence[types.Service], effects: Mapping[str, Effect]) -> None:
-    """It ends, because effects only get worse."""
+    """Passes the effects on services on to their clients. The loop ends, because effects only get worse."""
     affected = [each for each in services if effects[each.spec.name].outcome != UNAFFECTED]
     dependents: dict[str, list[types.Service]] = {}
     for service in services:
@@ -133,7 +133,7 @@ def _follow_dependencies(snapshot: Snapshot, services: Sequence[types.Service], 
 def _clients(
     snapshot: Snapshot, dependents: Mapping[str, Sequence[types.Service]], needed: types.Service
 ) -> list[types.Service]:
-    """Those that name its address or depend on it, also through a job such as a migration."""
+    """The services that name this one's address or depend on it, also through a job such as a migration."""
     direct = [*dependents.get(needed.spec.name, ()), *clients_of(snapshot, needed)]
     return [*direct, *(other for each in direct if is_job(each.spec) for other in dependents.get(each.spec.name, ()))]
 

@@ -74,7 +74,7 @@ def _new_key() -> ec.EllipticCurvePrivateKey:
 
 
 def _thumbprint(key: ec.EllipticCurvePublicKey) -> str:
-    """As RFC 7638 defines it."""
+    """The key's JWK thumbprint, as RFC 7638 defines it."""
     point = key.public_numbers()
     members = {"crv": "P-256", "kty": "EC", "x": _base64(point.x.to_bytes(32)), "y": _base64(point.y.to_bytes(32))}
     return _base64(hashlib.sha256(json.dumps(members, separators=(",", ":")).encode()).digest())

@@ -48,7 +48,7 @@ async def run_client(job: AcmeJob) -> Mapping[str, AcmeResult]:
 
 
 def new_job(snapshot: Snapshot, directory: str, *, order: bool) -> AcmeJob:
-    """With the swarm's settings and account, and without domains."""
+    """A job with the swarm's settings and account, and without domains."""
     keys, secret = require_cluster(snapshot).site_keys, dns_secret(snapshot)
     job = AcmeJob(spec=acme_spec(snapshot), order=order, account_key_pem=keys.acme_key_pem)
     job.spec.directory, job.thumbprint = directory, keys.acme_thumbprint
@@ -122,7 +122,9 @@ class CertificateKeeper:
         return upkeep(snapshot, self._directory(snapshot), now, sign=sign, ids=self.ids)
 
     def _job(self, domains: Iterable[str], *, order: bool) -> AcmeJob:
-        """Leaves out the domains that no longer want the swarm's authority, so a job never calls another one."""
+        """A job for these domains.
+
+        It leaves out those that no longer want the swarm's authority, so it never calls another one."""
         snapshot = self.store.snapshot()
         job = new_job(snapshot, self._directory(snapshot), order=order)
         for each in map(snapshot.table(kinds.SITE_CERTIFICATE).by_name, domains):

@@ -166,7 +166,7 @@ def _held_until(snapshot: Snapshot, certificate: SiteCertificate, order: SiteOrd
 
 
 def after_order(certificate: SiteCertificate, result: AcmeResult, now: float) -> None:
-    """A failure keeps the current chain."""
+    """Writes the result of an order into the certificate. A failure keeps the current chain."""
     if result.HasField("issued"):
         install(certificate, result.issued, certificate.wanted_issuer, now)
         certificate.ClearField("failure")

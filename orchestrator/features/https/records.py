@@ -64,7 +64,7 @@ async def is_healthy(address: str, port: int = PROXY_PORTS[0]) -> bool:
 
 @dataclass(eq=False)
 class RecordKeeper:
-    """It writes to `problems` why the last update of a name failed."""
+    """Keeps the DNS records of `--proxy-dns` up to date. It writes to `problems` why the last update of a name failed."""
 
     store: Store
     clock: Clock

@@ -66,7 +66,9 @@ def _sentence(found: Finding | Notice) -> str:
 
 
 def _without_markup(text: str) -> str:
-    """Errors come from containers. In a chat they must not become links or pictures, or mention users."""
+    """Makes a text harmless for a chat.
+
+    Errors come from containers. In a chat they must not become links or pictures, or mention users."""
     printable = "".join(character if character.isprintable() else " " for character in text)
     return _MARKUP.sub("\\g<0>\u200b", printable.replace("<", "‹").replace(">", "›"))
 

@@ -202,12 +202,12 @@ class Notifier:
 
 
 def _owner(snapshot: Snapshot, team: str) -> Owner:
-    """Raises NotFound."""
+    """The team of this name, or the cluster for an empty name. Raises NotFound."""
     return find(snapshot, kinds.TEAM, team) if team else require_cluster(snapshot)
 
 
 def _with_webhooks(snapshot: Snapshot) -> dict[str, Owner]:
-    """By the name of the team, which is empty for the swarm."""
+    """The teams that have a webhook, by name. The swarm has the empty name."""
     if snapshot.cluster is None or is_on_standby(snapshot.cluster):
         return {}
     owners: dict[str, Owner] = {"": snapshot.cluster, **{team.spec.name: team for team in snapshot.teams}}

@@ -39,7 +39,7 @@ _LAB_RULES = """
 
 
 async def start(layout: LabLayout) -> None:
-    """Can be repeated."""
+    """Lets this machine forward the lab's packets to the outside. It can be repeated."""
     if not _BEFORE.exists():
         _BEFORE.write_text(FORWARDING.read_text())
     if not is_on():

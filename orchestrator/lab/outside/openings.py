@@ -63,7 +63,9 @@ def _own_conditions(layout: LabLayout) -> tuple[str, str]:
 
 
 async def open_firewalls(layout: LabLayout, machine: Machine) -> None:
-    """Can be repeated. A firewall that cannot be opened is no error, because `checks` reports it."""
+    """Opens this machine's firewalls for the lab.
+
+    It can be repeated. A firewall that cannot be opened is no error, because `checks` reports it."""
     openings = list(needed(layout, machine))
     with suppress(SwarmError):
         for chain in await foreign_chains():

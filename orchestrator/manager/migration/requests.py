@@ -102,7 +102,9 @@ def _take_over(snapshot: Snapshot, source: Source, index: int, request: Request,
 
 
 def _add_base(snapshot: Snapshot, name: str, request: Request, now: float, ids: IdSource) -> None:
-    """For an image update that is being rehearsed. If another release has served meanwhile, all services count as changed."""
+    """Gives the request its base if it is an image update that is being rehearsed.
+
+    If another release has served meanwhile, all services count as changed."""
     rehearsal = next((each for each in open_rehearsals(snapshot, name) if each.id == request.rehearsal_id), None)
     if rehearsal is None:
         return

@@ -31,7 +31,9 @@ def exported_rate(series: str, up: str, by: str) -> str:
 
 
 class Counter(NamedTuple):
-    """`from_zero` has further labels, which select the series that begin at 0."""
+    """Builds the queries for a counter of Prometheus.
+
+    `from_zero` has further labels, which select the series that begin at 0."""
 
     name: str
     labels: str

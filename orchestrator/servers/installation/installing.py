@@ -47,7 +47,7 @@ def own_directory() -> Path:
 
 
 def has_systemd() -> bool:
-    """False in a chroot, or while an image is built."""
+    """Whether systemd runs. It does not in a chroot, or while an image is built."""
     return Path("/run/systemd/system").is_dir()
 
 
@@ -169,14 +169,18 @@ def _switch(directory: Path) -> None:
 
 
 def _link_command() -> None:
-    """The package has its link in /usr/bin. An older link here would hide it, and open shells remember this path."""
+    """Points the command's link at the current version.
+
+    The package has its link in /usr/bin. An older link here would hide it, and open shells remember this path."""
     if layout.COMMAND.is_symlink() or not (layout.COMMAND.exists() or layout.PACKAGED.exists()):
         layout.COMMAND.parent.mkdir(parents=True, exist_ok=True)
         durable.link_atomically(layout.COMMAND, layout.CURRENT / "bin" / "swarmctl")
 
 
 def _remove_unused_versions() -> None:
-    """A directory is in use if the command line of a process names it."""
+    """Removes the directories of the versions that are neither kept nor in use.
+
+    A directory is in use if the command line of a process names it."""
     kept = {layout.CURRENT.resolve(), layout.PREVIOUS.resolve(), layout.ROOT / _read(layout.PACKAGED_VERSION)}
     commands = b""
     for path in Path("/proc").glob("[0-9]*/cmdline"):

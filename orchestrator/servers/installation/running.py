@@ -37,7 +37,9 @@ def obstacle(swarmctl: str, run_dir: str, oldest: int) -> str:
 
 
 def _ask(command: list[str]) -> dict[str, Any]:
-    """The environment is empty, so that no variable names another swarm."""
+    """Runs a command and returns its JSON, or nothing if that fails.
+
+    The environment is empty, so that no variable names another swarm."""
     try:
         done = subprocess.run([*command, "--format", "json"], capture_output=True, timeout=TIMEOUT, env={}, check=False)
         return dict(json.loads(done.stdout))

@@ -24,7 +24,9 @@ from orchestrator.servers.upgrade.plan import ListedNode
 
 
 def in_order(nodes: Sequence[ListedNode], found: Mapping[str, Boot], *, if_required: bool) -> list[ListedNode]:
-    """Hosts that an interrupted command has rebooted come first, to wait for them. The leader is last."""
+    """The nodes to reboot, in their order.
+
+    Hosts that an interrupted command has rebooted come first, to wait for them. The leader is last."""
     wanted = {id_ for id_, boot in found.items() if boot.is_required or boot.is_fresh or not if_required}
     chosen = [node for node in nodes if node.id in wanted]
     return sorted(chosen, key=lambda node: (not is_done(found[node.id]), node.is_up, node.is_leader, node.name))
@@ -59,7 +61,7 @@ def downtime(forecast: Forecast) -> Iterator[str]:
 
 @dataclass(frozen=True)
 class Reboots:
-    """The mappings and functions take a node's id."""
+    """Reboots hosts one at a time. The mappings and functions take a node's id."""
 
     servers: Mapping[str, Server]
     found: Mapping[str, Boot]  # at the start

@@ -38,7 +38,9 @@ _SSH_DESTINATION = re.compile(r"[@:,]|^\d+(\.\d+){3}$")  # never a node's name, 
 
 @dataclass(frozen=True)
 class ReplacementStep:
-    """With `node`, it merges `change` into that node's spec, or removes the node. Otherwise it only waits."""
+    """One step of a node's replacement.
+
+    With `node`, it merges `change` into that node's spec, or removes the node. Otherwise it only waits."""
 
     text: str
     node: Node | None = None
@@ -46,7 +48,7 @@ class ReplacementStep:
 
 
 def is_down(node: Node) -> bool:
-    """An unfit node is not: it still has its data, and may run tasks."""
+    """Whether the node is really down. An unfit node is not: it still has its data, and may run tasks."""
     return node.status.state == NODE_STATE_DOWN and not is_out_of_service(node)
 
 

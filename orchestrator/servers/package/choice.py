@@ -26,7 +26,9 @@ class Packages:
         self._builds = {build_of(one.version) for one in described.values()}
 
     def exact_version(self) -> str:
-        """RELEASE+DIGEST. Only RELEASE if the files' digests differ, as those of releases without a lock do."""
+        """The packages' version as RELEASE+DIGEST.
+
+        Only RELEASE if the files' digests differ, as those of releases without a lock do."""
         first, *others = self._builds or {own_build()}
         return self.version if others else first
 

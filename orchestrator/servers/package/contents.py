@@ -31,7 +31,9 @@ def own_files() -> dict[str, bytes]:
 
 
 def dependencies(target: PackageTarget) -> dict[str, bytes]:
-    """Their code, metadata and licences, by their paths below site-packages. Raises SwarmError and OSError."""
+    """The code, metadata and licences of our dependencies, by their paths below site-packages.
+
+    Raises SwarmError and OSError."""
     top = Path(__file__).parents[3]
     own_kind = (sysconfig.get_python_version(), platform.machine())
     if top.is_relative_to(layout.ROOT) and own_kind == (target.python, MACHINES[target.architecture]):

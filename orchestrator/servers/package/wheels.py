@@ -102,7 +102,7 @@ def _download(wanted: Sequence[Pin], target: PackageTarget, scratch: Path) -> No
 
 
 def _build(sources: Sequence[Pin], target: PackageTarget, scratch: Path, *, keep_builder: bool) -> None:
-    """With the locked setuptools. pip's build isolation would fetch the newest, without a hash."""
+    """Builds wheels from the sources, with the locked setuptools."""
     builder = next(scratch.glob("wheels/setuptools-*.whl"))
     with zipfile.ZipFile(builder) as archive:
         archive.extractall(scratch / "builder")

@@ -44,7 +44,9 @@ class JoinedSwarm:
 
 
 def problems(host: Facts, wish: Wish, swarm: JoinedSwarm) -> Iterator[str]:
-    """Each problem is a sentence with advice. One problem may cause the later ones, so the first counts."""
+    """Yields what keeps the host from joining, each as a sentence with advice.
+
+    One problem may cause the later ones, so the first counts."""
     if host.has_record and not host.state:
         yield "it is a member of a swarm, but swarmd does not answer; run `systemctl start swarmd` there"
     elif host.cluster_id and host.cluster_id != swarm.id:

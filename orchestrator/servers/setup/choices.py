@@ -44,7 +44,9 @@ def address_choices(hosts: _Offers, fixed: Sequence[IpAddress]) -> list[dict[str
 
 
 def _shared_networks(hosts: _Offers, fixed: Sequence[IpAddress]) -> Iterator[dict[str, IpAddress]]:
-    """A private network comes before a public one."""
+    """Yields, for each network that contains all `fixed` addresses, the hosts' addresses in it.
+
+    A private network comes before a public one."""
     offers = [one for own in hosts.values() for one in own if not _is_vpn(one)]
     # Providers add the private network as a second interface. A private address on the first one may lead nowhere.
     offers.sort(key=lambda one: (is_public(one.ip), one.default))

@@ -100,7 +100,9 @@ def plan(
 
 
 def _offered(host: Facts, *, public: bool) -> Sequence[Address]:
-    """With `public`, only the addresses that hosts behind NAT can reach, if it has any."""
+    """The addresses that the host could advertise.
+
+    With `public`, only the addresses that hosts behind NAT can reach, if it has any."""
     addresses = list(host.addresses)
     if translated := translated_address(host, host.login_address):
         addresses.append(Address(ip_address(translated), "", ()))

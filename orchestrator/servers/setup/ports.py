@@ -113,7 +113,9 @@ def blocked(sender: Server, receiver: Server, ports: Mapping[str, str]) -> list[
 
 
 def stops_setup(silent: Sequence[str]) -> bool:
-    """The other ports may be closed on purpose, or be opened later. The hosts can join without them."""
+    """Whether the setup must stop, because the cluster port is silent.
+
+    The other ports may be closed on purpose, or be opened later. The hosts can join without them."""
     return f"{CLUSTER_PORT}/tcp" in silent
 
 

@@ -17,7 +17,7 @@ _WORDS = {
 
 
 class Wish(NamedTuple):
-    """An empty field leaves the choice to us."""
+    """What the user asks for one host. An empty field leaves the choice to us."""
 
     destination: str = ""
     role: str = ""

@@ -84,5 +84,5 @@ def go_back(server: Server, directory: str) -> None:
 
 
 def unlock(server: Server, key: str) -> None:
-    """Does nothing if the manager is not locked, or not running yet."""
+    """Unlocks the server's manager. Does nothing if it is not locked, or not running yet."""
     server.run(f"{hosts.SWARMCTL} swarm unlock", stdin=f"{key}\n".encode(), timeout=TIMEOUT, check=False)

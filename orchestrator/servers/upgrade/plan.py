@@ -101,7 +101,9 @@ def plan_upgrade(
     parallelism: int,
     force: bool,
 ) -> UpgradePlan:
-    """`hosts` are by node id, and lack the nodes that are left out. `problems` are those of `status`.
+    """Plans which hosts get the version, and in which batches.
+
+    `hosts` are by node id, and lack the nodes that are left out. `problems` are those of `status`.
 
     Raises FailedPrecondition."""
     check_levels(swarm)
@@ -174,7 +176,9 @@ def check_may_roll_back(swarm: ListedSwarm) -> None:
 
 
 def check_may_finish(swarm: ListedSwarm) -> None:
-    """Workers that are down do not count: a later `swarm upgrade` takes them."""
+    """Raises FailedPrecondition if a node is not upgraded yet, or a manager is down.
+
+    Workers that are down do not count: a later `swarm upgrade` takes them."""
     behind = [node for node in swarm.nodes if _is_older(node.version, swarm.unfinished)]
     if names := [node.name for node in behind if node.is_up or node.is_manager]:
         raise FailedPrecondition(
@@ -201,7 +205,9 @@ def check_quorum(swarm: ListedSwarm, restarting: ListedNode, repaired: Sequence[
 def _batches(
     swarm: ListedSwarm, steps: Sequence[UpgradeStep], parallelism: int, *, force: bool
 ) -> list[list[UpgradeStep]]:
-    """Managers that are down come first, because they cost no quorum. The leader is the last manager, which saves elections."""
+    """Groups the steps: each manager alone, and then the workers.
+
+    Managers that are down come first, because they cost no quorum. The leader is the last manager, which saves elections."""
     ordered = sorted(steps, key=lambda step: (step.node.is_up, step.node.is_leader, step.node.name))
     managers = [step for step in ordered if step.node.is_manager]
     workers = [step for step in ordered if not step.node.is_manager]

@@ -42,7 +42,7 @@ class UpgradeManagers(Protocol):
 
 @dataclass(frozen=True)
 class Reached:
-    """By node id."""
+    """The servers that were reached, and what was found on them, by node id."""
 
     servers: Mapping[str, Server]
     hosts: Mapping[str, InspectedHost]

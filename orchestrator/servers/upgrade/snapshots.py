@@ -20,7 +20,9 @@ _NO_IMAGES = "$({swarmctl} swarm snapshot save --help </dev/null | grep -o -m 1 
 
 
 def save(server: Server, label: str, unlock_key: str) -> Path:
-    """Earlier encrypted snapshots are removed, because their key may have been rotated for a reason."""
+    """Saves a snapshot on the server, encrypted if there is an unlock key.
+
+    Earlier encrypted snapshots are removed, because their key may have been rotated for a reason."""
     server.run(f"install -d -m 700 {layout.SNAPSHOTS}")
     path = layout.SNAPSHOTS / f"before-{label}{ENCRYPTED if unlock_key else '.snapshot'}"
     command = f"{hosts.SWARMCTL} swarm snapshot save {_NO_IMAGES.format(swarmctl=hosts.SWARMCTL)}"

@@ -121,7 +121,9 @@ def _context(source: str, project: Project) -> str:
 def _secrets(
     node: Node, project: Project, environment: Mapping[str, str], problems: Problems
 ) -> dict[str, str | bytes]:
-    """Files are read later, so a deployment without a build does not need them."""
+    """The secrets of a build, each as a path or as its content.
+
+    Files are read later, so a deployment without a build does not need them."""
     found: dict[str, str | bytes] = {}
     for reference in node.value.get("secrets", Node([])).value:
         source = reference.get("source")

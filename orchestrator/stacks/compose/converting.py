@@ -72,7 +72,9 @@ def converted(  # noqa: C901
     deployed: Callable[[], Deployed] = Deployed,
     data_key: DataKey = lambda file, with_own_keys: None,
 ) -> Stack:
-    """Raises InvalidArgument, which lists everything that the swarm cannot do. Without `builds`, it does not warn of them."""
+    """Converts a Compose project into a stack.
+
+    Raises InvalidArgument, which lists everything that the swarm cannot do. Without `builds`, it does not warn of them."""
     model, stack = project.model, Stack(project.name, project.directory, has_manifests=project.has_manifests)
     environment = {**project.variables, **environment}
     _check_keys(model, problems)
@@ -137,7 +139,9 @@ def converted(  # noqa: C901
 
 
 def _check_keys(model: Node, problems: Problems) -> None:
-    """Raises InvalidArgument if the files could not be read."""
+    """Reports the keys that are unsupported, misspelled or leave a gap.
+
+    Raises InvalidArgument if the files could not be read."""
     is_valid = not problems.errors
     _report_unsupported(model, MODEL, problems)
     if not is_valid:
@@ -179,7 +183,7 @@ def _report_unsupported(node: Node, shape: Shape, problems: Problems) -> None:
 
 
 def _check_ports(services: Mapping[str, Node], problems: Problems) -> None:
-    """Two services cannot publish one port of every host."""
+    """Reports a port of every host that two services publish."""
     holders: dict[tuple[str, str], str] = {}
     for key, service in services.items():
         for port in service.value.get("ports", Node([])).value:
@@ -273,7 +277,9 @@ def _mode(key: str, services: Mapping[str, Node]) -> str:
 
 
 def _with_decrypted(build: Build, model: Node, files: FileAccess, decrypter: Decrypter, problems: Problems) -> Build:
-    """Files are read only if they have `x-sops: true`, because other commands than a build do not need them."""
+    """The build with its encrypted secrets decrypted.
+
+    Files are read only if they have `x-sops: true`, because other commands than a build do not need them."""
     entries = model.value.get("secrets", Node({})).value.values()
     marked = {entry.get("file"): entry for entry in entries if entry.get("x-sops")}
     secrets = dict(build.secrets)
@@ -289,7 +295,7 @@ def _with_decrypted(build: Build, model: Node, files: FileAccess, decrypter: Dec
 def _file(
     entry: Node, stack: str, environment: Mapping[str, str], files: FileAccess, decrypter: Decrypter | None
 ) -> types.FileSpec:
-    """Configs have no `decrypter`, because viewers can read them."""
+    """The spec of a secret or config, with its content. Configs have no `decrypter`, because viewers can read them."""
     if entry.get("x-sops") and not (decrypter and "file" in entry.value):
         raise InvalidArgument("x-sops is only for secrets with `file`; leave it out")
     if "file" in entry.value:
@@ -311,7 +317,9 @@ def _file(
 
 
 def _unless_blank(kind: Kind, spec: types.FileSpec, entry: Node, problems: Problems) -> list[types.FileSpec]:
-    """An empty file or variable counts as a missing one if the caller needs no inputs. Otherwise the plan refuses it."""
+    """The spec as a list, or none after a warning if it is a blank secret.
+
+    An empty file or variable counts as a missing one if the caller needs no inputs. Otherwise the plan refuses it."""
     if kind != "secret" or spec.data or "content" in entry.value or problems.needs_inputs:
         return [spec]
     problems.warn(entry, "the secret is empty on this machine, and `deploy` needs at least one byte")
@@ -330,7 +338,7 @@ class _Service:
         self._given: dict[str, tuple[Node, Any]] = {}  # by flag
 
     def spec(self) -> types.ServiceSpec | None:  # noqa: C901
-        """None if it has problems."""
+        """The service's spec, or None if it has problems."""
         node, before = self._node, len(self._problems.errors)
         mode = _mode(self._key, self._project.model.value["services"].value)
         image = image_of(self._key, node, self._project)
@@ -463,7 +471,7 @@ class _Service:
         yield from chosen.items()
 
     def _memswap_limit(self, node: Node) -> Iterator[tuple[str, Any]]:
-        """Compose limits memory and swap together, and the flag limits only swap."""
+        """Converts `memswap_limit` into its flag. Compose limits memory and swap together, and the flag limits only swap."""
         if node.value == "-1":
             if "limit-memory" in self._given:  # otherwise swap is unlimited anyway
                 yield "memory-swap", "-1"
@@ -538,7 +546,7 @@ class _Service:
         return iter(())
 
     def _restart(self, node: Node) -> Iterator[tuple[str, Any]]:
-        """`restart_policy` has priority. Without a condition it already restarts always."""
+        """Converts `restart` into flags. `restart_policy` has priority. Without a condition it already restarts always."""
         policy = (self._node.get("deploy") or {}).get("restart_policy") or {}
         if "condition" in policy or (policy and _RESTARTS.get(node.value) == "any"):
             return

@@ -45,7 +45,9 @@ class StackFiles:
 
 
 def stacks_of(swarm: DockerSwarm) -> dict[str, StackFiles]:
-    """By name. `shared` comes first, because it has what others need."""
+    """The Compose files for what a Docker Swarm runs, by the stack's name.
+
+    `shared` comes first, because it has what others need."""
     found = {SHARED: StackFiles()}
     writer = _Writer(swarm, found)
     for kind, objects in (("networks", swarm.networks), ("secrets", swarm.secrets), ("configs", swarm.configs)):
@@ -253,7 +255,7 @@ def _network(network: Spec) -> Spec:
 
 
 def _image(image: str) -> str:
-    """Without the digest that Docker adds to a tag. A new deployment asks the registry again."""
+    """The image's name without the digest that Docker adds to a tag. A new deployment asks the registry again."""
     name, _, digest = image.partition("@")
     return name if ":" in name.rpartition("/")[2] or not digest else image
 

@@ -130,7 +130,9 @@ def _marked(node: Node, path: KeyPath = ()) -> Iterator[tuple[KeyPath, Node]]:
 
 
 def _opened(document: Node) -> Node:
-    """A Secret gets all encrypted values as `stringData`, because they are not base64 yet."""
+    """The document without the metadata and comments of SOPS.
+
+    A Secret gets all encrypted values as `stringData`, because they are not base64 yet."""
     fields = {key: _without_comments(child) for key, child in document.value.items() if key != METADATA}
     if not is_manifest(document):
         return document.with_value(fields)
@@ -169,7 +171,7 @@ def _raw_variable(value: Any) -> bytes:
 
 
 def _variable(value: Any) -> bytes:
-    """Without its quotes and its comment. `$` is an ordinary character."""
+    """The value of a variable, without its quotes and its comment. `$` is an ordinary character."""
     return as_bytes(_parsed(value).text)
 
 

@@ -98,7 +98,7 @@ def _examined(model: Node) -> Iterator[_ForeignKey]:
 def _foreign_keys(
     node: Node, shape: Shape, path: tuple[str, ...]
 ) -> Iterator[tuple[tuple[str, ...], Record, Node, str]]:
-    """Each with the path, shape and node of its mapping."""
+    """Yields the keys that the shape does not know, each with the path, shape and node of its mapping."""
     children = node.value.items() if isinstance(node.value, dict) else ()
     if isinstance(shape, Table | Items):
         for name, child in children or (("", child) for child in node.value or ()):
@@ -124,7 +124,7 @@ def _narrowed(gap: Gap, path: tuple[str, ...], model: Node) -> Gap:
 
 
 def _near(name: str, node: Node, record: Record) -> list[_Key]:
-    """Empty unless it is a near miss."""
+    """The keys for which this name is a near miss, if there are any."""
     here = [key for key in _own() if key.record is record]
     stem = name.removeprefix("x-")
     fields = [] if stem in _compose_names() else [key for key in _fields() if key.name not in _compose_names()]
@@ -176,7 +176,7 @@ def _keys() -> list[_Key]:
 
 
 def _keys_of(shape: Shape, path: tuple[str, ...]) -> Iterator[_Key]:
-    """Those that users write."""
+    """Yields the keys of a shape that users write."""
     if isinstance(shape, Table | Items):
         yield from _keys_of(shape.item, path)
     elif isinstance(shape, Record):
@@ -194,5 +194,5 @@ def _fields() -> list[_Key]:
 
 @cache
 def _compose_names() -> set[str]:
-    """Users name their own keys after these, as in `x-environment`."""
+    """The names of Compose's own keys. Users name their own keys after these, as in `x-environment`."""
     return {key.name for key in _keys() if key not in _fields()}

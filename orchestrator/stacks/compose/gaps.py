@@ -90,7 +90,7 @@ def _exists(gap: Gap, concerned: list[ServiceSpec], deployed: Deployed) -> bool:
 
 
 def _name(gap: Gap) -> str:
-    """Without positions in lists, because these change with other entries."""
+    """The key of a gap, without positions in lists, because these change with other entries."""
     return re.sub(r"\[\d+\]|[^ -~]|;", "", gap.node.key)[:MAX_NAME]
 
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Installed:
-    """The functions take full names, and may ask the swarm. The default is an empty swarm."""
+    """Says what a swarm has already. The functions take full names, and may ask the swarm. The default is an empty swarm."""
 
     has_secret: Callable[[str], bool] = lambda name: False
     config: Callable[[str], bytes | None] = lambda name: None

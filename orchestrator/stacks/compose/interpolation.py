@@ -91,7 +91,9 @@ def _expression(text: str, variables: Mapping[str, str], unset: Unset, depth: in
 
 
 def interpolated_tree(tree: Node, variables: Mapping[str, str], problems: Problems) -> Node:
-    """The same for every value of a tree; keys stay as they are. Raises ResourceExhausted if the values become too long."""
+    """Fills the variables into every value of a tree; keys stay as they are.
+
+    Raises ResourceExhausted if the values become too long."""
     length = 0
 
     def filled(node: Node) -> Node:

@@ -71,7 +71,7 @@ def _policy(kind: str) -> Record:
 
 
 def _files(kind: str) -> Items:
-    """`kind`: "secret" or "config"."""
+    """The shape of a service's list of secrets or configs. `kind` is "secret" or "config"."""
     reference = Record(
         {"source": Text(), "target": Text(), "uid": Text(), "gid": Text(), "mode": Text(syntaxes.file_mode)},
         "source",

@@ -25,7 +25,9 @@ _DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
 
 
 class ComposeMounts:
-    """Each public method takes the key of a service that has its name, and yields flags with their values."""
+    """Converts the mounts of one service.
+
+    Each public method takes the key of a service that has its name, and yields flags with their values."""
 
     def __init__(self, key: str, service: Node, project: Project, files: ProjectFiles, problems: Problems) -> None:
         self._key, self._service = key, service
@@ -105,7 +107,9 @@ class ComposeMounts:
         return ",".join(words)
 
     def _check_already_mounted(self, mount: Node, service: str) -> None:
-        """The node may lack the project's path, and would give the service an empty directory."""
+        """Refuses a node's path in place of the project's files, unless the service mounts it already.
+
+        The node may lack the project's path, and would give the service an empty directory."""
         source = mount.get("source")
         tasks = (spec.task for spec in self._files.deployed().services if spec.name == service)
         if any(source in _sources_in(task, source) for task in tasks):

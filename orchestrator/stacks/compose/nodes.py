@@ -137,7 +137,7 @@ class Problems:
             raise InvalidArgument("\n".join(self.errors))
 
     def _add(self, messages: list[str], node: Node, message: str) -> bool:
-        """A file may be read several times, but each message is reported once. Returns whether it is new."""
+        """Adds a message unless it is known, and returns whether it is new. A file may be read several times."""
         text = f"{node.place}: {message.strip()}"
         if is_new := (id(messages), text) not in self._known:
             self._known.add((id(messages), text))
@@ -230,7 +230,9 @@ class _Builder:
         return Node(value, self._file, line, key, tag, has_anchor and source.start_mark.line + 1 >= line)
 
     def _is_anchor(self, source: yaml.Node) -> bool:
-        """The parser keeps no anchors, but a value begins at its anchor. So does an alias, on an earlier line."""
+        """Whether the value has a YAML anchor.
+
+        The parser keeps no anchors, but a value begins at its anchor. So does an alias, on an earlier line."""
         mark = source.start_mark
         return mark.line < len(self._lines) and self._lines[mark.line][mark.column :].startswith("&")
 

@@ -15,7 +15,9 @@ from orchestrator.validation.rehearsals import check_destinations, check_schedul
 
 class _Policy(Record):
     def read(self, node: Node, context: ReadContext) -> Node:
-        """Files for Docker may use this name for a YAML anchor."""
+        """Reads the policy, or ignores with a warning a value that has none of its keys.
+
+        Files for Docker may use this name for a YAML anchor."""
         keys = node.value if isinstance(node.value, dict) else ()
         if node.value and not any(difflib.get_close_matches(key, self.fields, cutoff=0.8) for key in keys):
             context.problems.warn(node, f"ignored: it has none of {', '.join(self.fields)}")

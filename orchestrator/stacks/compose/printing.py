@@ -50,7 +50,7 @@ def printed(project: Project, workspace: Workspace, load: Load, problems: Proble
 
 
 def escaped(value: Any) -> Any:
-    """With `$$` for each dollar sign, so that the value can be read from a Compose file again."""
+    """Writes `$$` for each dollar sign, so that the value can be read from a Compose file again."""
     if isinstance(value, dict):
         return {key: escaped(child) for key, child in value.items()}
     if isinstance(value, list):
@@ -105,20 +105,22 @@ def _without(node: Node, left_out: set[int]) -> Any:
 
 
 def _keep_blank_addresses(service: dict[str, Any], source: Node) -> None:
-    """Without its variable, the port would seem to be meant for all addresses."""
+    """Puts a blank variable back into the address of a port.
+
+    Without its variable, the port would seem to be meant for all addresses."""
     for port, node in zip(service.get("ports", ()), source.child("ports").value or (), strict=True):
         if variable := blank_variable(node):
             port["host_ip"] = _Template(f"${{{variable}}}")
 
 
 def _variable_tables(service: dict[str, Any]) -> Iterator[dict[str, str | None]]:
-    """Those in which a name without a value still stands for a variable of the user."""
+    """The service's mappings in which a name without a value still stands for a variable of the user."""
     yield service.get("build", {}).get("args", {})
     yield from (each.get("environment", {}) for each in (service.get("x-clone", {}), *service.get("pre_start", ())))
 
 
 def _uses_directory(document: dict[str, Any]) -> bool:
-    """For a build's context, a volume's device, or the variables of `.env`."""
+    """Whether the document needs its directory: for a build's context, a volume's device, or the variables of `.env`."""
     declared = [entry for kind in NAMED for entry in document.get(kind, {}).values()]
     return any("build" in service for service in document["services"].values()) or any(
         "environment" in entry or "bind" in entry.get("driver_opts", {}).get("o", "") for entry in declared

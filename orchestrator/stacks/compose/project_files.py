@@ -86,7 +86,9 @@ class Deployed:
         return next((mount for mount in mounts if Path(mount.target) == Path(target)), types.Mount())
 
     def has_data(self, volume: str, copies: Collection[str]) -> bool:
-        """An unused volume counts only if the secrets and configs `copies` have not taken its place already."""
+        """Whether the volume may have data to keep.
+
+        An unused volume counts only if the secrets and configs `copies` have not taken its place already."""
         if volume in _volumes(self.services):
             return True
         return volume in self.filled_volumes and _copies(self.services).isdisjoint(copies)
@@ -189,7 +191,7 @@ class ProjectFiles:
         yield from self._copy(mount, found, contents, is_compressed=is_compressed)
 
     def _name(self, path: str) -> str:
-        """Readable, and different for each stack and path."""
+        """The name for a path of the project. It is readable, and different for each stack and path."""
         relative = os.path.relpath(path, self.project.directory)
         readable = re.sub(r"[^a-zA-Z0-9.]+", "-", relative)[-30:].strip("-.")
         by_path, by_stack = (
@@ -209,7 +211,9 @@ class ProjectFiles:
         return any(mount.get("source") == source and not mount.get("read_only") for mount in mounts)
 
     def _check_data_stays(self, mount: Node, service: MountingService) -> None:
-        """The same line can mean other data: without its node constraint, or in a checkout at another place."""
+        """Raises InvalidArgument if the service would lose the data that it has at the mount's target.
+
+        The same line can mean other data: without its node constraint, or in a checkout at another place."""
         source, target = mount.get("source"), mount.get("target")
         old = self.deployed().mount(service.name, target)
         if old.type == types.MOUNT_TYPE_BIND and old.source == source and not old.read_only:
@@ -271,7 +275,7 @@ class ProjectFiles:
         self.dropped.setdefault(service.name, set()).add(target)
 
     def _advice(self, mount: Node, build: Build | None, *, is_context: bool) -> str:
-        """For files that do not fit into a copy."""
+        """The advice for files that do not fit into a copy."""
         source, target = mount.get("source"), mount.get("target")
         if build is not None and self.files.left_out(build, source, target) is not None:
             return "the image has these files, so remove the mount, or name a volume if the service writes there"

@@ -152,7 +152,7 @@ class Boolean(Text):
 
 
 class Command(Shape):
-    """Words. A text is split, but no shell runs it. The later file replaces all, also with null."""
+    """A command, as a list of words. A text is split, but no shell runs it. The later file replaces all, also with null."""
 
     keeps_null = True
 
@@ -190,7 +190,7 @@ class LineOrWords(Shape):
 
 
 class HealthTest(Command):
-    """A text is for the shell of the container."""
+    """The test of a health check. A text is for the shell of the container."""
 
     def read(self, node: Node, context: ReadContext) -> Node:
         if isinstance(node.value, str):

@@ -112,7 +112,7 @@ class Volume(Record):
 
 
 def target_key(node: Node) -> Any:
-    """By the path in the container; files may have none."""
+    """The key by which mounts and files are merged: the path in the container, or the source of a file without one."""
     return str(node.get("target") or node.get("source")).rstrip("/")
 
 
@@ -138,7 +138,7 @@ class Retention(Text):
 
 
 class Ulimit(Record):
-    """A number is both limits. The later file replaces both."""
+    """A soft and a hard limit. A single number gives both. The later file replaces both."""
 
     def __init__(self) -> None:
         super().__init__({"soft": Text(), "hard": Text()}, lambda text: {"soft": text, "hard": text}, ("soft", "hard"))
@@ -148,7 +148,7 @@ class Ulimit(Record):
 
 
 class Logging(Record):
-    """Options belong to a driver: another driver begins without any."""
+    """A log driver with its options. Options belong to a driver: another driver begins without any."""
 
     def merged(self, old: Node, new: Node) -> Node:
         return (
@@ -226,7 +226,7 @@ def file_words(kind: str, value: Sequence[Mapping[str, Any]], names: Names) -> l
 
 
 def filled_words(value: Sequence[str], names: Names) -> list[str]:
-    """Leaves out the entries that blank variables have made empty."""
+    """The entries, without those that blank variables have made empty."""
     return list(filter(None, value))
 
 
@@ -255,7 +255,9 @@ def preference_words(value: Sequence[Mapping[str, str]], names: Names) -> list[s
 
 
 def gpu_words(value: Sequence[Mapping[str, Any]], names: Names) -> list[str]:
-    """Capabilities such as `compute` choose among NVIDIA's libraries. With CDI, a container gets all of them."""
+    """Turns requests for devices into the values of their flag.
+
+    Capabilities such as `compute` choose among NVIDIA's libraries. With CDI, a container gets all of them."""
     words = []
     for request in value:
         driver, ids, count = request.get("driver"), request.get("device_ids"), request.get("count", "all")

@@ -45,7 +45,7 @@ def is_encrypted(value: Any) -> bool:
 
 
 def is_comment(value: Any) -> bool:
-    """SOPS turns a comment in a list into an item."""
+    """Whether the value is an encrypted comment. SOPS turns a comment in a list into an item."""
     return is_encrypted(value) and value.endswith(",type:comment]")
 
 
@@ -110,7 +110,7 @@ def _files(documents: Sequence[Any], name: str, format_: Any) -> list[SopsFile]:
 
 
 def _modified(metadata: dict[str, Any]) -> str:
-    """As SOPS wrote it. Programs that rewrite YAML spell a time in other ways."""
+    """The time of the last change, as SOPS wrote it. Programs that rewrite YAML spell a time in other ways."""
     return datetime.fromisoformat(metadata["lastmodified"]).isoformat().replace("+00:00", "Z")
 
 
@@ -129,7 +129,9 @@ def _dotenv(text: str, name: str) -> SopsFile:
 
 
 def _of_yaml(node: yaml.Node, seen: set[int]) -> Any:
-    """Keys stay text, and values get the types that SOPS gives them: `on` and `1:30` are text."""
+    """Converts a YAML node into plain values.
+
+    Keys stay text, and values get the types that SOPS gives them: `on` and `1:30` are text."""
     if id(node) in seen:
         raise ValueError("SOPS writes no aliases")
     seen.add(id(node))
@@ -148,7 +150,7 @@ def _of_yaml(node: yaml.Node, seen: set[int]) -> Any:
 
 
 class _Dumper(yaml.SafeDumper):
-    """Also quotes the texts that only other parsers take for numbers or booleans, such as `1e3` and `y`."""
+    """Writes YAML, and also quotes the texts that only other parsers take for numbers or booleans, such as `1e3` and `y`."""
 
     def represent_mapping(self, tag: str, mapping: Any, flow_style: bool | None = None) -> yaml.MappingNode:
         node = super().represent_mapping(tag, mapping, flow_style)
@@ -159,7 +161,7 @@ class _Dumper(yaml.SafeDumper):
 
 
 def _yaml_float(dumper: _Dumper, number: float) -> yaml.ScalarNode:
-    """As Go writes it: 1, 0.5, 1e+06."""
+    """Represents a float as Go writes it: 1, 0.5, 1e+06."""
     exact = Decimal(repr(number)).normalize()
     if not exact.is_finite():
         return dumper.represent_float(number)
@@ -169,7 +171,7 @@ def _yaml_float(dumper: _Dumper, number: float) -> yaml.ScalarNode:
 
 
 def _json_number(text: str) -> int | float:
-    """SOPS stores all numbers of JSON as floats, and Go writes the whole ones without a fraction."""
+    """Parses a number of JSON. SOPS stores all numbers of JSON as floats, and Go writes the whole ones without a fraction."""
     number = float(text)
     return int(Decimal(text)) if number.is_integer() and abs(number) < 1e21 else number
 
@@ -180,7 +182,7 @@ _Dumper.add_representer(Time, lambda dumper, time: dumper.represent_scalar("tag:
 
 
 def as_bytes(text: str) -> bytes:
-    """Decrypted values need not be UTF-8."""
+    """Encodes a text, and restores the bytes that were not UTF-8, which decrypted values may have."""
     return text.encode(errors="surrogateescape")
 
 

@@ -57,7 +57,9 @@ class Metric(NamedTuple):
 
 
 def metrics_in(names: Collection[str], metadata: Metadata) -> dict[str, Metric]:
-    """By name. The `_count` of a histogram or a summary is a counter of its own."""
+    """The metrics that these names of series make up, by name.
+
+    The `_count` of a histogram or a summary is a counter of its own."""
     names = {name for name in names if len(name) <= MAX_NAME and not _OF_PROMETHEUS.fullmatch(name)}
     found = {each.name: each for each in _distributions(names, metadata)}
     parts = {f"{name}_{part}" for name in found for part in ("bucket", "sum")}

@@ -65,7 +65,7 @@ def selector(service: str, *names: str) -> str:
 
 
 def measure_of(name: str) -> Measure:
-    """By the last word of the name that is a unit."""
+    """What a metric measures, judged by the last word of its name that is a unit."""
     found = next((_MEASURES[word] for word in reversed(_words(name)) if word in _MEASURES), Measure())
     return found._replace(unit=found.rate) if name.endswith("_per_second") else found
 
@@ -115,7 +115,9 @@ def _usual_split(metric: Metric, values: dict[str, set[str]], tasks: set[str]) -
 
 
 class _Lines:
-    """Each kind of chart returns its unit, its queries by the names of their lines, and what they show."""
+    """Chooses the queries for the chart of a metric.
+
+    Each kind of chart returns its unit, its queries by the names of their lines, and what they show."""
 
     def __init__(self, service: str, metric: Metric, split: str) -> None:
         self._service, self._metric, self._split = service, metric, split

@@ -60,7 +60,9 @@ def _target(service: str, port: str) -> str:
 
 
 async def _metadata(queries: Queries, requests: Iterable[Mapping[str, str]]) -> dict[str, Description]:
-    """Each request reads one target. `/api/v1/metadata` would mix the texts of all teams."""
+    """Reads the types and help texts of metrics from Prometheus.
+
+    Each request reads one target. `/api/v1/metadata` would mix the texts of all teams."""
     asked = list(requests)
     found = await asyncio.gather(*(queries.data("targets/metadata", limit=1, **each) for each in asked))
     return {
@@ -99,7 +101,9 @@ async def _charts(
 
 
 def _left_out(metrics: Sequence[Metric], counts: Mapping[str, int], seconds: int) -> dict[str, str]:
-    """Why, by name. The first metrics have the first claim, so a search for a name gives that one the whole budget."""
+    """The metrics that are too costly to draw, each with the reason, by name.
+
+    The first metrics have the first claim, so a search for a name gives that one the whole budget."""
     budget = left = min(MAX_SERIES, MAX_SAMPLES * model.SCRAPE // seconds)
     reasons = {}
     for metric in metrics:

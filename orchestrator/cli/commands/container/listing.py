@@ -144,7 +144,7 @@ def _name(each: dict[str, Any]) -> str:
 
 
 def ports_text(ports: Iterable[dict[str, Any]]) -> str:
-    """`0.0.0.0:8080->80/tcp, 443/tcp`. Consecutive ports become a range."""
+    """Shows ports as Docker does: `0.0.0.0:8080->80/tcp, 443/tcp`. Consecutive ports become a range."""
     rows: list[list[tuple[str, str, int, int]]] = []  # of (address, protocol, port of the host, port of the container)
     for port in sorted(ports, key=lambda port: (port.get("IP", ""), port["Type"], port["PrivatePort"])):
         one = (port.get("IP", ""), port["Type"], port.get("PublicPort", 0), port["PrivatePort"])

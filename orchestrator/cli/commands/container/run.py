@@ -50,7 +50,7 @@ class CreateFlags:
 
 @dataclass
 class RunFlags(CreateFlags):
-    """The same for `run`."""
+    """The flags of `run`: those of `create`, and a few more."""
 
     detach: Annotated[bool, typer.Option("--detach", "-d", help="Run it in the background and print its id")] = False
     detach_keys: DetachKeys = DETACH_KEYS

@@ -191,7 +191,7 @@ class UsageReader:
 
 
 def rows(before: Iterable[inside.TaskUsage], now: Iterable[inside.TaskUsage]) -> list[tuple[str, ...]]:
-    """By name. CPU usage is measured between the two samples; 100 % is one CPU."""
+    """The table's row for each task, sorted by name. CPU usage is measured between the two samples; 100 % is one CPU."""
     earlier = {task.task_id: task for task in before}
     found: list[tuple[str, ...]] = []
     for task in sorted(now, key=lambda task: task.task_name):

@@ -128,7 +128,7 @@ def _report(image_id: str, iidfile: str) -> None:
 
 
 def _wanted(source: str, given: BuildFlags) -> ImageBuild:
-    """Raises InvalidArgument."""
+    """The build that the flags ask for. Raises InvalidArgument."""
     if given.progress not in _PROGRESS:
         raise InvalidArgument(f"--progress {given.progress!r} is not one of {', '.join(_PROGRESS)}")
     if given.push and not given.tag:

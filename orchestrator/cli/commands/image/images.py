@@ -103,7 +103,9 @@ def pinned(reference: str, digest: str) -> str:
 
 
 def with_password(creds: str | None) -> str | None:
-    """USER:PASSWORD. Asks for a missing password, because all users of the host can read command lines."""
+    """Completes credentials to USER:PASSWORD.
+
+    It asks for a missing password, because all users of the host can read command lines."""
     if creds is None or ":" in creds:
         return creds
     if sys.stdin.isatty():
@@ -167,7 +169,7 @@ def image_rows(image: node.ImageInfo, whole: bool) -> Iterator[list[str | Cell]]
 
 
 def split_name(name: str) -> tuple[str, str]:
-    """Repository and tag."""
+    """Splits an image's name into its repository and its tag."""
     bare = name.partition("@")[0]
     repository, colon, tag = bare.rpartition(":")
     if not colon or "/" in tag:

@@ -110,7 +110,9 @@ def push(
 
 @contextmanager
 def _hint_if_file(reference: str, options: PushFlags) -> Iterator[None]:
-    """Only after a failure, because a project often has a file with the name of its image."""
+    """Adds a hint to the block's error if the reference is a file.
+
+    It comes only after a failure, because a project often has a file with the name of its image."""
     try:
         yield
     except (InvalidArgument, NotFound) as error:
@@ -126,7 +128,9 @@ def _open_input(path: str, stack: ExitStack) -> Archive:
 
 
 def _is_for_swarm(client: Session, reference: str, options: PushFlags) -> bool:
-    """Raises InvalidArgument or FailedPrecondition if the image can go to neither place."""
+    """Whether the push goes to the swarm, and not to a registry.
+
+    Raises InvalidArgument or FailedPrecondition if the image can go to neither place."""
     name = swarm_name(reference)
     if not name:
         if options.swarm_flag:

@@ -103,7 +103,7 @@ def _open_requests(stack: control.GetStackResponse) -> Iterator[str]:
 
 
 def _fingerprints(known_hosts: str) -> Iterator[str]:
-    """As `ssh-keygen -l` shows them."""
+    """The fingerprints of the host keys, as `ssh-keygen -l` shows them."""
     for line in known_hosts.splitlines():
         with suppress(ValueError):
             _, kind, key, *_ = line.split()
@@ -199,7 +199,9 @@ def show_deployment(managers: Managers, source: Source) -> None:  # noqa: C901
 
 
 def _kind_of_failure(managers: Managers, source: Source) -> type[SwarmError]:
-    """As `stack deploy`, the command exits with code 7 if the release fails. The reason of a waiting request has its own."""
+    """The type of error, and so the exit code, for a failed deployment.
+
+    As `stack deploy`, the command exits with code 7 if the release fails. The reason of a waiting request has its own."""
     newest = newest_of(source)
     for held in _stack_of(managers, source).rehearsals if newest.waiting_request else ():
         if held.id == newest.rehearsal_id and is_waiting(held):

@@ -50,7 +50,7 @@ class DataKeys:
 
 
 def _unarmored(text: str) -> bytes:
-    """Empty if it is damaged."""
+    """The bytes of an armored age file, or none if it is damaged."""
     try:
         return b64decode(re.sub("-----[A-Z ]+-----", "", text))
     except ValueError:
@@ -58,7 +58,7 @@ def _unarmored(text: str) -> bytes:
 
 
 def _with_own_keys(encrypted: dict[str, bytes]) -> bytes:
-    """Empty if none fits."""
+    """Decrypts the data key with the user's own age keys. Empty if none fits."""
     import pyrage
 
     for source, text in _key_files():

@@ -77,7 +77,7 @@ def _row(stack: str, found: Found) -> list[str | Cell]:
 
 
 def _volumes(managers: Managers, name: str) -> Sequence[Volume]:
-    """Raises SwarmError if the stack has none with backups."""
+    """The stack's volumes that have backups. Raises SwarmError if there are none."""
     if volumes := _stack(managers, name).backed_up:
         return volumes
     raise FailedPrecondition(f'no volume of stack "{name}" has backups; give its volumes `x-backups`')
@@ -227,7 +227,9 @@ def _wait_for_services(managers: Managers, name: str, deadline: Deadline, *, qui
 
 
 def _wait_while_isolated(managers: Managers, name: str, deadline: Deadline, *, quiet: bool) -> None:
-    """A service may need the outside to start. So the wait is short, and its outcome is no error."""
+    """Waits for the stack's services to start in an isolated swarm.
+
+    A service may need the outside to start. So the wait is short, and its outcome is no error."""
     until = time.monotonic() + min(ISOLATED_WAIT, deadline.left("its services") or ISOLATED_WAIT)
     late = []
     for service in _starting(managers, name):

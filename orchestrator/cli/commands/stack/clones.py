@@ -149,7 +149,10 @@ def stored_stack(managers: Managers, name: str) -> stacks.Stack:
 
 
 def tag_builds(stack: Stack, current: CurrentObjects, *, builds: bool = True) -> None:
-    """The images of a preview get its name as their tag. So it moves no tag of production, and they can go with it.
+    """Gives the images of a preview its name as their tag.
+
+    So it moves no tag of production, and they can go with it. If it `builds` nothing, it keeps those that it has built
+    before.
 
     If it `builds` nothing, it keeps those that it has built before."""
 

@@ -105,7 +105,7 @@ def deploy_stack(
     *,
     needs_registry: bool = False,
 ) -> None:
-    """All steps after the files were read. `needs_registry` is as in `DeployStackRequest`."""
+    """Deploys a stack whose files have been read. `needs_registry` is as in `DeployStackRequest`."""
     attempt = attempt or DeploymentAttempt()
     attempt.failure = "it was refused"
     asked, made = clone_request(options, stack), session(context)
@@ -228,7 +228,9 @@ def _check_first(
 def _show_notes(
     stack: Stack, notes: list[str], current: CurrentObjects, roles: Iterable[tuple[str, str]] = (), *, quiet: bool
 ) -> None:
-    """A service's role is news only if it has written no data so far."""
+    """Prints the notes, the roles of services and their routes.
+
+    A service's role is news only if it has written no data so far."""
     writers = {name for name, service in current.by_name("service").items() if written_data(service.spec)}
     news = {name: f"{name} counts as {role}" for name, role in roles if name not in writers}
     labelled = {spec.name for spec in stack.services if DATABASE_LABEL in (*spec.labels, *spec.task.container.labels)}

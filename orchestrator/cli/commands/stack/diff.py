@@ -82,7 +82,7 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
 
 
 def _policy_lines(stored: stacks.Stack, new: stacks.ReleasePolicy) -> Iterator[str]:
-    """Without values, because a check may have a password."""
+    """The lines about a changed release policy. They have no values, because a check may have a password."""
     if new != stored.policy:
         yield f"{'Changed' if new.ByteSize() else 'Removed'} release policy"
         for field in changed_fields(stored.policy, new):
@@ -102,7 +102,9 @@ def _checked(managers: Managers, stack: Stack, planned: StackPlan) -> control.Ch
 def _same_content(
     managers: Managers, stack: Stack, current: CurrentObjects, checked: control.CheckStackResponse
 ) -> Iterator[tuple[Kind, str]]:
-    """Only the managers can compare secrets. Configs are compared here, so that this also works for viewers."""
+    """Yields the secrets and configs whose content is unchanged.
+
+    Only the managers can compare secrets. Configs are compared here, so that this also works for viewers."""
     yield from (("secret", spec.name) for spec in stack.secrets if f"secret {spec.name}" not in checked.changed)
     configs = current.by_name("config")
     for spec in stack.configs:
@@ -114,7 +116,7 @@ def _same_content(
 
 
 def _lines(step: Step, stack: Stack, names: Mapping[str, str], *, prune: bool) -> Iterator[str]:
-    """`names`: of networks, by id."""
+    """The lines that show one step of the plan. `names` has those of networks, by id."""
     match step:
         case Create():
             yield f"New {step.kind} {step.spec.name}"

@@ -129,7 +129,9 @@ def _checked(options: FileFlags, name: str, workspace: Workspace, problems: Prob
 
 
 def _workspace(installed: Callable[[str], Installed]) -> Workspace:
-    """It reads each file only once, because a pipe would be empty the second time."""
+    """The user's directory, variables and files, as the Compose reader sees them.
+
+    It reads each file only once, because a pipe would be empty the second time."""
     return Workspace(Path.cwd(), os.environ, cache(read_text_if_there), list_directory, installed)
 
 
@@ -154,7 +156,7 @@ def stack_of_text(text: str) -> Stack:
 
 
 def _check_context(project: Project, target: Target, problems: Problems) -> None:
-    """`x-context` names the only contexts in which the stack may be deployed."""
+    """Reports an error if `x-context` does not name the context to which this command deploys."""
     node, value = project.model.value.get("x-context"), project.model.get("x-context")
     if node is None or target.unattended:  # the swarm does not know what its users call it
         return

@@ -37,7 +37,7 @@ class Deadline:
         self._at = None if self._seconds is None else time.monotonic() + self._seconds
 
     def left(self, awaited: str) -> float | None:
-        """Seconds. Raises DeadlineExceeded."""
+        """The seconds that are left, or None without a timeout. Raises DeadlineExceeded."""
         left = None if self._at is None else math.ceil(self._at - time.monotonic())
         if left is not None and left <= 0:
             raise DeadlineExceeded(
@@ -48,7 +48,7 @@ class Deadline:
 
 
 class Follower:
-    """Its methods raise a SwarmError or exit if the release fails."""
+    """Follows a release, and shows its progress. Its methods raise a SwarmError or exit if the release fails."""
 
     def __init__(self, managers: Managers, begun: control.ReleaseProgress, flags: WaitFlags) -> None:
         self._managers, self._begun, self._flags, self._deadline = managers, begun, flags, Deadline(flags)
@@ -66,7 +66,9 @@ class Follower:
         return [(each.name, each.role) for each in self._release.services if each.role]
 
     def until_finished(self) -> None:
-        """With --detach it waits only for what the release removes at once."""
+        """Waits until the release has finished, and reports its outcome.
+
+        With --detach it waits only for what the release removes at once."""
         if self._flags.detach:
             self._until(
                 lambda release: release.pruning != stacks.PRUNING_WHEN_WRITTEN or self._is_left_waiting(release)
@@ -87,7 +89,9 @@ class Follower:
             raise
 
     def _is_left_waiting(self, release: stacks.Release) -> bool:
-        """With --detach the command does not wait for a job, which may take hours."""
+        """Whether to stop following a release that waits for a job.
+
+        With --detach the command does not wait for one, because it may take hours."""
         return self._flags.detach and bool(release.awaited)
 
     def _is_replaced(self) -> bool:
@@ -154,7 +158,7 @@ class Follower:
             output.note(f"Nothing rolls back, because the release did not change {some_of(broken)}.")
 
     def _follow_rollback(self) -> None:
-        """Also follows the next one, if the rollback breaks a service."""
+        """Follows the rollback of a failed release, and the next one if it breaks a service."""
         name, is_own_rollback = self._release.stack, bool(self._release.restores)
         if not is_own_rollback:
             output.note(f"Release {self._release.number} failed, so stack {name} rolls back.")

@@ -54,7 +54,9 @@ def undone_changes(
 
 
 def _may_undo(stack: Stack, planned: StackPlan, current: CurrentObjects) -> bool:
-    """False saves a round trip: the stack is new, or runs as its files say."""
+    """Whether the deployment may undo a manual change.
+
+    False saves a round trip: the stack is new, or runs as its files say."""
 
     def differs(step: Step) -> bool:
         if not isinstance(step, Update):
@@ -91,7 +93,7 @@ def _deployments(history: control.GetStackResponse, service: str = "") -> Iterat
 
 
 def _changed_files(history: control.GetStackResponse) -> set[str]:
-    """As in `Release.changes`."""
+    """The secrets and configs that were changed by hand since the last deployment, named as in `Release.changes`."""
     since = next((each.number for each in _deployments(history)), 0)
     adopted = (
         each for each in history.releases if each.source == stacks.RELEASE_SOURCE_ADOPTED and each.number > since
@@ -124,7 +126,7 @@ def _of_services(
 
 
 def _was_removed(history: control.GetStackResponse, key: str) -> bool:
-    """By another command, and not by a release that pruned it."""
+    """Whether another command has removed the object, and not a release that pruned it."""
     last = next((each for each in history.releases if f"-{key}" in each.changes), stacks.Release())
     return f"-{key}" in history.drift or last.source == stacks.RELEASE_SOURCE_ADOPTED
 
@@ -173,7 +175,9 @@ def _values(difference: Difference) -> set[str]:
 
 
 def _unpinned(spec: types.ServiceSpec) -> types.ServiceSpec:
-    """Without what the managers add: closed routes, what they know of images, and the versions of secrets and configs."""
+    """The spec without what the managers add.
+
+    They add closed routes, what they know of images, and the versions of secrets and configs."""
     made = with_routes(spec, open_routes(spec))
     for container in image_users(made.task):
         container.image_digest, container.image_in_swarm = "", False

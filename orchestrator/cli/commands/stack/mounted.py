@@ -60,7 +60,9 @@ def find_files(path: str, hidden: Collection[str] = ()) -> dict[str, int]:
 
 
 def _files_below(top: Path, hidden: Collection[Path]) -> Iterator[tuple[str, int]]:
-    """Path and permissions. Other users can read a file only if they can also enter its directories."""
+    """Yields the path and the permissions of each file below `top`.
+
+    Other users can read a file only if they can also enter its directories."""
     closed: set[Path] = set()
     for text, below, names in os.walk(top, onerror=_raised, followlinks=True):
         directory = Path(text)

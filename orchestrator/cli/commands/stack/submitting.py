@@ -37,7 +37,9 @@ class DeploymentAttempt:
 
 @contextmanager
 def recording_failure(context: typer.Context, attempt: DeploymentAttempt, *, is_request: bool) -> Iterator[None]:
-    """So `deploy || stack rollback` keeps the good release. The leader records the failures of pushes itself."""
+    """Tells the managers if the deployment in the block fails, so that `deploy || stack rollback` keeps the good release.
+
+    The leader records the failures of pushes itself."""
     try:
         yield
     except OutcomeUnknown:

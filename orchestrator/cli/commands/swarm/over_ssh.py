@@ -182,7 +182,9 @@ class Setup:
             yield
 
     def keep_workers(self, swarm: JoinedSwarm, context_name: str) -> None:
-        """A worker's host must not get the managers' token by reporting that it is new, unless the user names that role."""
+        """Gives the hosts of known workers that role again.
+
+        A worker's host must not get the managers' token by reporting that it is new, unless the user names that role."""
         known = contexts.read(context_name).nodes if context_name in contexts.names() else {}
         workers = {destination for node_id, destination in known.items() if swarm.role_of(node_id) == WORKER}
         for server, wish in self.wishes.items():
@@ -255,7 +257,9 @@ class Setup:
             output.note(f"Warning: {server.name}: {problem}")
 
     def try_managers(self, managers: Managers, keep: Sequence[str] = ()) -> None:
-        """Before an installation for a running swarm. `keep` is as for `_admitting`."""
+        """Checks that new hosts reach a manager of the running swarm, before anything is installed.
+
+        `keep` is as for `_admitting`."""
         if not any(one.installs for one in self.plans.values()):
             return
         with self._admitting(managers, keep) as tokens:
@@ -399,7 +403,7 @@ def read_swarm(managers: Managers) -> JoinedSwarm:
 
 
 def _check_unchangeable(wanted: types.ClusterSpec, actual: types.ClusterSpec) -> None:
-    """For the flags that only a new swarm takes. Raises FailedPrecondition."""
+    """Raises FailedPrecondition if a flag that only a new swarm takes differs from the existing swarm's setting."""
     for flag, given, has in (
         ("--default-addr-pool", list(wanted.address_pools), list(actual.address_pools)),
         ("--default-addr-pool-mask-length", wanted.subnet_prefix_length, actual.subnet_prefix_length),

@@ -68,7 +68,7 @@ def rejoin(
 
 
 def _all_hosts(target: Target, known: Context) -> _Hosts | None:
-    """None if the command is for one host."""
+    """All hosts of the context or the lab, or None if the command is for one host."""
     if known.nodes and not (target.host or target.lab or target.node):
         hosts = {name: Target(host=f"ssh://{name}") for name in known.nodes.values()}
         managers = {each.removeprefix("ssh://"): Target(each, known.tls) for each in known.host.split(",")}
@@ -86,7 +86,9 @@ class _Answer(NamedTuple):
 
 @dataclass
 class _Hosts:
-    """The mappings are by the hosts' names. A host's own report decides only whether it first tries without a secret.
+    """The hosts that rejoin together.
+
+    The mappings are by the hosts' names. A host's own report decides only whether it first tries without a secret.
 
     Roles and the token come from the `trusted` hosts, to which the context sends every command."""
 
@@ -105,7 +107,7 @@ class _Hosts:
         self._addresses: Sequence[str] = ()
 
     def rejoin(self, managers: Sequence[str]) -> dict[str, SwarmError]:
-        """The managers go first, because they have the workers' token. Returns the failures."""
+        """Lets all hosts rejoin, and returns the failures. The managers go first, because they have the workers' token."""
         with ExitStack() as sessions:
             self._each(self.hosts, partial(self._begin, sessions, managers))
             if self._locked:
@@ -150,7 +152,9 @@ class _Hosts:
             self._renewed.append(name)
 
     def _ask(self) -> None:
-        """Raises FailedPrecondition if the answers differ, because the context may still have a former manager."""
+        """Asks the trusted hosts for the roles and the workers' token.
+
+        Raises FailedPrecondition if the answers differ, because the context may still have a former manager."""
         answers: dict[str, _Answer] = {}
         for name, target in self.trusted.items():
             if name in self._failures or name in self._workers:

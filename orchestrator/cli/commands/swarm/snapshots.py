@@ -272,7 +272,9 @@ def _images_of(file: Path) -> Path:
 
 
 def _load_images(client: Session, file: Path) -> None:
-    """The images keep their ids. The snapshot has their names, and the leader finds them on this node."""
+    """Loads the images of an archive into this node.
+
+    They keep their ids. The snapshot has their names, and the leader finds them on this node."""
     from orchestrator.cli.commands.image.images import opened
     from orchestrator.cli.pushing.archive import open_archive
     from orchestrator.cli.pushing.upload import upload

@@ -124,7 +124,7 @@ def upgrade(context: typer.Context, *, options: UpgradeFlags) -> None:
 
 @dataclass(frozen=True)
 class ManagerCalls:
-    """Each call has its own session, because it may run on any thread."""
+    """The calls that an upgrade makes to the managers. Each call has its own session, because it may run on any thread."""
 
     context: typer.Context
     spare: Sequence[str] = ()  # ssh addresses of the managers, in case the context's own does not return
@@ -164,7 +164,9 @@ class ManagerCalls:
         raise errors[0]
 
     def problems(self, except_nodes: Collection[str] = ()) -> list[str]:
-        """An interrupted run may have just restarted the managers, so it waits a little until they know the state."""
+        """The swarm's problems as sentences, except those of `except_nodes`.
+
+        An interrupted run may have just restarted the managers, so it waits a little until they know the state."""
         for _ in range(START_POLLS):
             status = session(self.context).overview().call(lambda stub: stub.GetStatus, GetStatusRequest())
             if all(one.note or one.kind != "just-started" for one in status.findings):
@@ -282,7 +284,7 @@ def _show_changes(changes: Sequence[str]) -> None:
 
 
 def _in_lab(managers: ManagerCalls, swarm: plan.ListedSwarm, options: UpgradeFlags) -> None:
-    """A dry run names the changes. Raises FailedPrecondition for any other."""
+    """Handles an upgrade of a lab: a dry run names the changes, and any other run raises FailedPrecondition."""
     way = "run `swarmctl lab kill HOST` and `swarmctl lab start HOST` for one host at a time, which restarts its tasks"
     if options.rollback or not options.dry_run:
         raise FailedPrecondition(f"a lab has no ssh, and each host runs the swarmctl that started it; {way}")
@@ -292,7 +294,9 @@ def _in_lab(managers: ManagerCalls, swarm: plan.ListedSwarm, options: UpgradeFla
 
 
 def _warn_of_readable_snapshots(servers: Sequence[Server]) -> None:
-    """Workers are searched too, because they may have been managers."""
+    """Warns of unencrypted snapshots that earlier upgrades have left.
+
+    Workers are searched too, because they may have been managers."""
     found, _ = each(servers, snapshots.readable)
     if files := "".join(f"  {server.name}: {path}\n" for server, paths in found.items() for path in paths):
         output.note(

@@ -137,7 +137,7 @@ def _with_lab_findings(parts: Iterable[system.DiagnoseResponse]) -> Iterator[sys
 
 
 def _lab_findings() -> list[Finding]:
-    """In a lab, its broken ways to the outside. Its hosts cannot see those."""
+    """Findings about a lab's broken ways to the outside. Its hosts cannot see those."""
     if not labs.in_use.get():
         return []
     if os.geteuid() != 0:
@@ -177,7 +177,9 @@ def _run_full(context: typer.Context, request: system.DiagnoseRequest, options: 
 
 
 def _print_findings(parts: Iterable[system.DiagnoseResponse]) -> system.DiagnoseResponse:
-    """The summary comes first, unless findings were printed before it was known. Returns all parts as one."""
+    """Prints the findings as they arrive, and a summary.
+
+    The summary comes first, unless findings were printed before it was known. Returns all parts as one."""
     total, has_printed = system.DiagnoseResponse(), False
     for part in parts:
         total.MergeFrom(part)

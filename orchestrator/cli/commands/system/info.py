@@ -107,7 +107,9 @@ def _named(node_id: str, names: dict[str, str]) -> str:
 
 
 def _host_lines(state: LocalState, member: Mapping[str, Any], names: dict[str, str]) -> None:
-    """`member` is Docker's `Swarm`. Its lines are those of `docker info`, for which scripts search."""
+    """Prints the lines about this host.
+
+    `member` is Docker's `Swarm`. Its lines are those of `docker info`, for which scripts search."""
     name = names.get(state.node_id) or state.hostname
     title = f"{name} ({state.node_id})" if name and state.node_id else name or state.node_id or "none"
     output.line(f"Node: {title}")
@@ -174,7 +176,7 @@ def version(context: typer.Context, output_format: Format = "table") -> None:
 
 
 def _swarm_level(context: typer.Context) -> int | None:
-    """None if the managers do not say, for example without a leader."""
+    """The swarm's feature level, or None if the managers do not say it, for example without a leader."""
     try:
         response = (
             session(context).control().call(lambda stub: stub.GetCluster, control.GetClusterRequest(), timeout=2.0)

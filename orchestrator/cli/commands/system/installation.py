@@ -76,7 +76,9 @@ def uninstall(
 
 
 def _only_here(context: typer.Context) -> None:
-    """The user must not believe that the command acts on another host."""
+    """Refuses the options that name another host, and systems other than Linux.
+
+    The user must not believe that the command acts on another host."""
     if sys.platform != "linux":
         raise FailedPrecondition(f"`system {context.info_name}` needs Linux; run it on the server")
     target = context.obj

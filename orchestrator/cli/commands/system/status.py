@@ -97,7 +97,7 @@ def _backups(ages: Sequence[overview.BackupAge]) -> str:
 
 
 def _shortened(findings: Sequence[overview.Finding]) -> Iterator[overview.Finding]:
-    """If many volumes have a finding of one kind, it explains only the first ones. One node may have hundreds."""
+    """The findings, with one summary for the rest if many volumes have a finding of one kind. One node may have hundreds."""
     alike = defaultdict[tuple[str, str], list[overview.Finding]](list)
     for each in findings:
         if each.type == "volume":

@@ -130,7 +130,7 @@ def _holder(name: str) -> tuple[str, str]:
 
 
 def _context_name(cluster_id: str, user: str) -> str:
-    """That of the user's earlier login, or a free one."""
+    """The name of a login's context: that of the user's earlier login, or a free one."""
     taken, short = contexts.names(), user.partition("@")[0][:56]
     earlier = [name for name in (contexts.current(), *taken) if _holder(name) == (cluster_id, user)]
     numbered = (f"{short}-{number}" for number in range(2, len(taken) + 2))

@@ -89,7 +89,7 @@ class ProviderFlags:
 
     @cached_property
     def _secrets(self) -> IdentityProviderSpec:
-        """Standard input can be read only once."""
+        """The client secrets from their files. Standard input can be read only once."""
         return IdentityProviderSpec(
             client_secret=_secret("--client-secret-file", self.client_secret_file),
             device_client_secret=_secret("--device-client-secret-file", self.device_client_secret_file),

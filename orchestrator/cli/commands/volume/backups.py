@@ -260,7 +260,9 @@ def restore(  # noqa: C901
 
 
 def _warn_of_others(managers: Managers, restored: control.VolumeSummary, *, asks: bool) -> None:
-    """Rows in one volume may name files in another. So the other volumes of its stack, or of its services, matter."""
+    """Warns if a restore leaves related volumes ahead of this one.
+
+    Rows in one volume may name files in another. So the other volumes of its stack, or of its services, matter."""
     stacks = {get_service(managers, name).spec.labels.get(STACK_LABEL, "") for name in restored.services} - {""}
     services = {
         *restored.services,
@@ -318,7 +320,7 @@ def _resting(managers: Managers, summary: control.VolumeSummary) -> types.Volume
 
 
 def _is_lost(managers: Managers, volume: types.Volume) -> bool:
-    """Also true if the primary node's contents conflict with others."""
+    """Whether the volume's primary node has lost it, or has contents that conflict with others."""
     try:
         return volume.home.conflict or has_lost(get_node(managers, volume.home.node_id), volume)
     except NotFound:

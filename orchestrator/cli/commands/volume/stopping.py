@@ -57,7 +57,9 @@ class VolumeUsers:
 
     @contextmanager
     def during_promotion(self) -> Iterator[None]:
-        """Afterwards only a complete restore starts them, because they would find an empty or outdated volume."""
+        """Stops the services for the promotion in the block.
+
+        Afterwards only a complete restore starts them, because they would find an empty or outdated volume."""
         was_promoted = any(_awaits_contents(get_service(self.managers, name)) for name in self.names)
         for name in self.names:
             self._stop(name, 0)

@@ -128,7 +128,7 @@ def _scope(address: str) -> _Scope:
 
 
 def _allowed(snapshot: Snapshot, team: TeamSpec | None, addresses: list[str], port: int) -> list[str]:
-    """Raises PermissionDenied if the team may connect to none of them."""
+    """The addresses to which the team may connect. Raises PermissionDenied if there is none."""
     if team is None:
         return addresses
     if allowed := [each for each in addresses if may_connect(snapshot, team, each, port, is_own=_is_own(each))]:

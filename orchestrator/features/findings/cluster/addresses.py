@@ -59,7 +59,7 @@ def _has_moved_since(node: Node, time: float) -> bool:
 
 
 def _private_subnets(node: Node) -> Iterator[IPv4Network]:
-    """Those of its host around its last address. DHCP takes the next one from the same subnet."""
+    """The private subnets of the node's host that contain its last address. DHCP takes the next one from the same subnet."""
     address = ipv4(node.description.address)
     if address is not None and not address.is_global:
         subnets = (each for each in networks_of([node]) if address in each)

@@ -38,7 +38,7 @@ def future_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 
 
 def _skips_until(service: Service, now: float) -> float:
-    """0 if its next planned time gets a run."""
+    """Until when a scheduled job skips its planned times, or 0 if the next one gets a run."""
     planned = next_firing(service.spec.schedule.cron, service.spec.schedule.time_zone, now) or 0.0
     decided = seconds_of(service.schedule_status.decided_until)
     return max(decided if planned <= decided else 0.0, ran_until(service, planned))

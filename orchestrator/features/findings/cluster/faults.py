@@ -68,7 +68,9 @@ def _set_aside(snapshot: Snapshot, fault: Fault) -> Finding:
 
 
 def state_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
-    """The state of a majority counts as right. Without one, that of the leader does, because it is in force."""
+    """Reports the managers whose state differs or was not compared.
+
+    The state of a majority counts as right. Without one, that of the leader does, because it is in force."""
     voters = [each for each in observed.consensus.members if not each.learner]
     differences: dict[str, Difference] = {observed.consensus.leader_id: frozenset()}
     for each in voters:
@@ -94,7 +96,9 @@ def state_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
 
 
 def _not_compared(name: str, compared: Compared) -> Finding:
-    """Different versions are normal during an upgrade, however long it takes."""
+    """The finding for a manager whose state was not compared.
+
+    Different versions are normal during an upgrade, however long it takes."""
     problem = f"has a state that was not compared with the leader's: {compared.why}"
     if compared.is_other_version:
         advice = "the leader compares it when both run the same version"

@@ -181,7 +181,9 @@ def _too_few(snapshot: Snapshot, consensus: ConsensusStatus) -> Iterator[Finding
 
 
 def _to_add_managers(missing: int, *, workers: int) -> str:
-    """A single manager needs two more. With only one more, the failure of either would stop the swarm."""
+    """The commands that add the missing managers.
+
+    A single manager needs two more. With only one more, the failure of either would stop the swarm."""
     if workers >= missing:
         return swarmctl("node promote NODE") if missing == 1 else swarmctl("node promote NODE1 NODE2")
     hosts = "a host as a manager" if missing - workers == 1 else "two hosts as managers"

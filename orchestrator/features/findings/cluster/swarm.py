@@ -155,7 +155,7 @@ def _upgrade(cluster: types.Cluster) -> Iterator[Finding]:
 
 
 def _versions(snapshot: Snapshot) -> Iterator[Finding]:
-    """Only a note, because this is normal during an upgrade."""
+    """Reports nodes with different versions. It is only a note, because this is normal during an upgrade."""
     is_unfinished = snapshot.cluster is not None and UPGRADE_LABEL in snapshot.cluster.spec.labels
     hosts: dict[str, list[str]] = {}
     for node in sorted(snapshot.nodes, key=node_name):

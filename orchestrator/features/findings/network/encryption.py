@@ -96,14 +96,16 @@ def _relay(ready: list[types.Node], mesh: types.Mesh) -> Iterator[Finding]:
 
 
 def _userspace(ready: Iterable[types.Node]) -> Iterator[Finding]:
-    """Only a note, because everything works."""
+    """Reports the nodes that use wireguard-go. It is only a note, because everything works."""
     if names := _listed(node for node in ready if node.description.mesh.userspace and not node.description.mesh.error):
         problem = f"Encryption is slow on {names}: the kernel lacks WireGuard, so wireguard-go is in use"
         yield finding("swarm", "", "wireguard-go", problem, "use a kernel with the module wireguard", severity=NOTE)
 
 
 def _plain_ingress(snapshot: Snapshot) -> Iterator[Finding]:
-    """Only a note, because the clients of these services may use TLS."""
+    """Reports services of encrypted networks whose ingress traffic is not encrypted.
+
+    It is only a note, because their clients may use TLS."""
     ingress = snapshot.networks.ingress()
     if ingress is None or ingress.encrypted:
         return

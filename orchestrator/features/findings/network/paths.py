@@ -115,7 +115,9 @@ def path_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Findi
 
 
 def _mesh_findings(snapshot: Snapshot, use: str, paths: Iterable[Path]) -> Iterator[Finding]:
-    """A handshake needs both directions, so these paths have no direction."""
+    """Reports the closed paths of the mesh, and blames for each the node with more failures.
+
+    A handshake needs both directions, so these paths have no direction."""
     pairs = {frozenset((path.sender, path.target)) for path in paths}
     failures = Counter(id_ for pair in pairs for id_ in pair)
     others: dict[str, list[str]] = defaultdict(list)

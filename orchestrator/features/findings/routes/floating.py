@@ -54,7 +54,9 @@ def floating_findings(snapshot: Snapshot) -> Iterator[Finding]:
 
 
 def _holder_findings(snapshot: Snapshot, addresses: str, holders: Sequence[Node]) -> Iterator[Finding]:
-    """`holders` include nodes that are down. Their last report may be outdated."""
+    """Reports floating addresses that several nodes hold, or none.
+
+    `holders` include nodes that are down. Their last report may be outdated."""
     alive = sorted(node_name(node) for node in holders if node.status.state != NODE_STATE_DOWN)
     if len(alive) > 1:
         problem = f"several nodes hold {addresses}: {some_of(alive)}"

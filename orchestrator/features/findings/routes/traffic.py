@@ -65,7 +65,7 @@ def failing_services(
 
 
 def _requests(tasks: Sequence[Task], counted: ServiceTraffic | None, now: float) -> Requests:
-    """Those of the revisions that these serving tasks have."""
+    """The counted requests of the revisions that these serving tasks have."""
     counted, revisions = counted or ServiceTraffic(), {task.revision_id for task in tasks}
     answers = {id_: counted.revisions[id_] for id_ in revisions if id_ in counted.revisions}
     responses, closed = total(answers.values()), counted.closed if tasks else 0

@@ -41,7 +41,9 @@ def clone_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 
 
 def _to_repeat(stack: Stack) -> str:
-    """Without the schedule's egress a restore could fail, and without its check a broken backup could pass."""
+    """The command that repeats a scheduled rehearsal by hand.
+
+    Without the schedule's egress a restore could fail, and without its check a broken backup could pass."""
     spec = stack.scheduled.spec
     check = f"{spec.check_service}={shlex.join(spec.check_command)}" if spec.check_service else None
     return swarmctl(

@@ -44,7 +44,7 @@ def release_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 
 
 def _began_before(job: Service, release: stacks.Release) -> bool:
-    """False for the job's run that the release itself has started."""
+    """Whether the job's run began before the release, so that the release has not started it."""
     return all(entry.id != job.id for entry in release.services)
 
 

@@ -85,7 +85,9 @@ def _image_findings(snapshot: Snapshot, source: Source) -> Iterator[Finding]:
 
 
 def _still_holds(snapshot: Snapshot, source: Source, image: FollowedImage) -> bool:
-    """The last poll may be old, because none runs during a release. Users may have changed services, or asked for a retry."""
+    """Whether the state of a followed image is still true.
+
+    The last poll may be old, because none runs during a release. Users may have changed services, or asked for a retry."""
     if image.state == FollowedImage.UNREACHABLE:
         return image.name in followed(snapshot, source.spec)
     is_retried = (
@@ -101,7 +103,9 @@ def _behind(snapshot: Snapshot, source: Source, image: FollowedImage) -> list[st
 
 
 def _to_update(snapshot: Snapshot, source: Source, images: list[FollowedImage]) -> str:
-    """A deployment from a repository keeps the digests of followed images. So neither a push nor a sync would help."""
+    """The advice or the commands that bring services to the new images.
+
+    A deployment from a repository keeps the digests of followed images. So neither a push nor a sync would help."""
     if not source.spec.url:
         return "deploy its files again: " + swarmctl("stack deploy {}", source.spec.name)
     updates = ((image.name, service) for image in images for service in _behind(snapshot, source, image))

@@ -100,7 +100,7 @@ def lost_and_replaced(snapshot: Snapshot, volume: Volume) -> list[Finding] | Non
 
 
 def _is_needed(snapshot: Snapshot, name: str, tasks: tuple[Task, ...]) -> bool:
-    """`tasks` are those of the volume's slot."""
+    """Whether a task or a service still needs the anonymous volume. `tasks` are those of the volume's slot."""
     users = (holder_of(tasks) or Task(), *filter(is_live, tasks))
     is_used = any(each.name == name and not each.is_unused for task in users for each in written_by(task))
     return is_used or any(mounts_volume(each.spec.task, name) for each in snapshot.services)

@@ -56,7 +56,7 @@ def has_only_differing_files(snapshot: Snapshot, used: UsedVolume) -> bool:
 
 
 def _results(snapshot: Snapshot, volume: Volume) -> Iterator[_Result]:
-    """Those of all copies, and that of the copy which has become the volume."""
+    """The results of comparisons: those of all copies, and that of the copy which has become the volume."""
     name, holders = volume.spec.name, {copy.node.id for copy in copies_of(snapshot, volume)}
     ignored = ignored_nodes(snapshot, name)
     nodes = {

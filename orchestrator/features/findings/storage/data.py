@@ -69,7 +69,7 @@ def _restore(kept: str, volume: str) -> str:
 
 
 def _restore_commands(snapshot: Snapshot, service: Service, after: int) -> list[str]:
-    """For the snapshots that still exist, of the upgrades after this revision."""
+    """The commands that restore the remaining snapshots of the upgrades after this revision."""
     commands = {}
     for task in sorted(snapshot.tasks.of_service(service.id), key=lambda task: task.meta.created_index):
         revision, node = snapshot.revisions.get(task.revision_id), snapshot.nodes.get(task.node_id) or Node()

@@ -20,7 +20,7 @@ MAX_NAMED = 5  # nodes
 
 
 def leftover_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    """Each team gets its own, because its members see only that."""
+    """Reports the leftovers of volumes. Each team gets a note of its own, because its members see only that."""
     by_team: defaultdict[str, list[Leftover]] = defaultdict(list)
     for name in sorted(volume.spec.name for volume in snapshot.table(kinds.VOLUME)):
         team = snapshot.teams.owner_of(name)

@@ -47,7 +47,7 @@ def majority_findings(snapshot: Snapshot) -> Iterator[Finding]:
 
 
 def _is_down(members: Sequence[QuorumMember]) -> bool:
-    """False for a quorum that starts for the first time, or that is stopped as a whole."""
+    """Whether the quorum has lost its majority. False if it starts for the first time, or is stopped as a whole."""
     if len(members) == 1 or has_majority(members) or all(each.service.stopped for each in members):
         return False
     return sum(any(map(has_run, each.tasks)) or _waits_for_data(each) for each in members) >= majority_of(len(members))
@@ -90,7 +90,9 @@ def _waits_for_data(member: QuorumMember) -> bool:
 
 
 def _is_on_lost_node(snapshot: Snapshot, member: QuorumMember) -> bool:
-    """If several nodes fall silent together, their tasks have no successors yet that could wait for data."""
+    """Whether the member's node is down.
+
+    If several nodes fall silent together, their tasks have no successors yet that could wait for data."""
     node = snapshot.nodes.get(member.node_id)
     return node is not None and node.status.state == NODE_STATE_DOWN
 

@@ -48,7 +48,9 @@ def _about(subject: Subject, kind: Kind, problem: str, advice: str) -> Finding:
 
 
 def _change_target(snapshot: Snapshot, subject: Subject) -> str:
-    """A new repository is the only remedy that every version of restic has, and that deletes nothing."""
+    """The command that moves the backups to a new repository.
+
+    A new repository is the only remedy that every version of restic has, and that deletes nothing."""
     if isinstance(subject, Volume):
         command = swarmctl("volume update --backup-to TARGET {}", subject.spec.name)
         return origin_of(snapshot, subject.spec.labels).lasting(command)

@@ -24,7 +24,9 @@ from orchestrator.features.findings.finding import finding
 
 
 def split_replicas(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
-    """Nothing for a service that asks for a volume on each node, or that is known to be a database."""
+    """Reports a service whose replicas see different files, because each node has its own volume.
+
+    It spares a service that asks for that, or that is known to be a database."""
     spec = service.spec
     written = written_volumes(spec).intersection(local_volumes(snapshot, spec.task, with_fresh=False))
     names = sorted(name for name in written if "{{" not in name and not has_primary(volume_named(snapshot, name)))

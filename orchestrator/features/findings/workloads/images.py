@@ -30,7 +30,7 @@ def image_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 
 
 def _need(snapshot: Snapshot, image: Image, running: list[str]) -> str:
-    """For example `service web needs`. Empty if nothing needs the image."""
+    """Says what needs the image, for example `service web needs`. Empty if nothing needs the image."""
     if running:
         return f"services {some_of(running)} need" if len(running) > 1 else f"service {running[0]} needs"
     if services := catalog.services_of(snapshot, image):

@@ -203,7 +203,7 @@ def _maintenance(snapshot: Snapshot, spec: types.ServiceSpec, routes: Sequence[s
 
 
 def _canary(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Finding:
-    """A canary waits for a decision, so it is always worth a note."""
+    """The finding for a service with a canary. A canary waits for a decision, so it is always worth a note."""
     name, canary = service.spec.name, service.canary
     what, since = f"has a canary of revision {canary.revision}", seconds_of(canary.started_at)
     running, end = len(counts.canary_tasks(service)), swarmctl("service rollback {}", name)

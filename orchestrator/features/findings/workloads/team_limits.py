@@ -67,14 +67,16 @@ def _unlimited(cluster: types.Cluster | None) -> Iterator[Finding]:
 
 
 def _destination(snapshot: Snapshot, report: types.LimitReport) -> str:
-    """As a value of the allowance."""
+    """The refused destination, written as a value of the allowance."""
     address, _, port = report.refused.partition(":")
     is_gateway = any(address == network.gateway.partition("/")[0] for network in snapshot.networks)
     return f"{HOST}:{port}" if is_gateway else report.refused
 
 
 def _refused(team: TeamSpec, service: types.Service, destinations: list[str]) -> Finding:
-    """Only a note, because the service may work without the connection."""
+    """The finding for a service whose connections were refused.
+
+    It is only a note, because the service may work without them."""
     allow = swarmctl("team update --allow-add egress={} {}", destinations[:NAMED], team.name)
     return finding(
         "service",
@@ -106,7 +108,9 @@ def _large_volume(team: TeamSpec, service: types.Service, node: types.Node, repo
 
 
 def _misplaced(snapshot: Snapshot, team: TeamSpec, service: types.Service) -> Iterator[Finding]:
-    """As with its own constraints, a running task stays where it is."""
+    """Reports tasks that run against their team's constraints.
+
+    As with the service's own constraints, a running task stays where it is."""
     constraints = list(map(parse_constraint, team.constraints))
     if not constraints:
         return

@@ -67,7 +67,9 @@ def _addresses(job: AcmeJob, name: str) -> list[str]:
 
 
 def _usable(job: AcmeJob, addresses: list[str]) -> list[str]:
-    """Another authority may be in a private network, even if its name is public."""
+    """The addresses that the authority can reach: Let's Encrypt reaches no private ones.
+
+    Another authority may be in a private network, even if its name is public."""
     is_public = host_of(job.spec.directory).endswith(".letsencrypt.org")
     return [address for address in addresses if not (is_public and is_private(address))]
 
@@ -143,7 +145,7 @@ def _ports(job: AcmeJob) -> dict[str, int]:
 
 
 def _get(job: AcmeJob, url: str, address: str) -> _Response:
-    """The status is 0 if the server does not speak HTTP. Raises OSError."""
+    """Gets the URL from this address. The status is 0 if the server does not speak HTTP. Raises OSError."""
     target = urlsplit(url)
     port, path = target.port or _ports(job)[target.scheme], target._replace(scheme="", netloc="", fragment="").geturl()
     with contextlib.closing(http.client.HTTPConnection(address, port, TIMEOUT)) as connection:

@@ -37,7 +37,7 @@ Record = Mapping[str, Any]  # as lexicon lists it
 
 
 def check_settings(job: AcmeJob, domain: str) -> None:
-    """Does not call the provider. Raises Problem."""
+    """Checks the provider's settings without calling it. Raises Problem."""
     _client(job, _record_name(job, domain))
 
 
@@ -60,7 +60,7 @@ def _record_name(job: AcmeJob, domain: str) -> str:
 
 
 def _client(job: AcmeJob, name: str, default_ttl: int | None = None, like: Record | None = None) -> Client:
-    """For the zone of this record. New records get the TTL of `like`, if it has one. Raises Problem."""
+    """Lexicon's client for the zone of this record. New records get the TTL of `like`, if it has one. Raises Problem."""
     settings = _settings(job)
     provider, delegated = settings.pop("provider"), settings.pop("delegated", "").lower().strip(".")
     is_below = f".{name}".endswith((f".{delegated}", f".{delegated}.{lookups.registered_domain(name)}"))
@@ -84,7 +84,9 @@ def _client(job: AcmeJob, name: str, default_ttl: int | None = None, like: Recor
 
 
 def _options(job: AcmeJob, client: Client, settings: dict[str, str]) -> dict[str, object]:
-    """Providers expect the types and defaults that lexicon's command gives to their flags."""
+    """Converts the settings into the provider's options.
+
+    Providers expect the types and defaults that lexicon's command gives to their flags."""
     parser = argparse.ArgumentParser(add_help=False)
     parser.add_argument("--ttl", type=int)
     client.provider_class.configure_parser(parser)
@@ -105,7 +107,9 @@ def _options(job: AcmeJob, client: Client, settings: dict[str, str]) -> dict[str
 
 
 def _refuse_zone_with_mail(job: AcmeJob, zone: str) -> None:
-    """At Namecheap, lexicon replaces all records of the zone, and leaves out its mail setting."""
+    """Raises Problem if the zone has MX records, or may have them.
+
+    At Namecheap, lexicon replaces all records of the zone, and leaves out its mail setting."""
     with contextlib.suppress(DNSException):
         if not lookups.fresh(job, zone, "MX"):
             return
@@ -206,14 +210,16 @@ def _addresses_of(job: AcmeJob, name: str, like: Record | None = None) -> Iterat
 
 
 def _listed(job: AcmeJob, name: str, type_: str) -> dict[str, Record]:
-    """By address."""
+    """The name's records of this type, by address."""
     with _addresses_of(job, name) as (provider, label):
         found = provider.list_records(type_, label)
         return {str(ip_address(each["content"])): each for each in found if each["type"] == type_}
 
 
 def _create(provider: Provider, type_: str, name: str, address: str) -> None:
-    """Lexicon neither reads nor writes whether a record is behind Cloudflare's proxy."""
+    """Creates an address record, behind Cloudflare's proxy if the name's other records are.
+
+    Lexicon neither reads nor writes whether a record is behind Cloudflare's proxy."""
     if provider.provider_name == "cloudflare":
         url = f"/zones/{provider.domain_id}/dns_records"
         if any(each.get("proxied") for each in provider._get(url, {"name": name})["result"]):
@@ -235,7 +241,9 @@ def _calling(job: AcmeJob, failure: str) -> Iterator[None]:
 
 
 def _without_credentials(job: AcmeJob, text: str) -> str:
-    """Viewers see the text. Some providers have their token in the URL, where it may be encoded."""
+    """Removes URLs and the provider's settings from a text that viewers see.
+
+    Some providers have their token in the URL, where it may be encoded."""
     text = re.sub(r"(url: |\w+://)\S+", "URL", text)
     for value in sorted(filter(None, _settings(job).values()), key=len, reverse=True):
         text = text.replace(value, "***")

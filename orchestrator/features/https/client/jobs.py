@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 def results_of(job: AcmeJob) -> dict[str, AcmeResult]:
-    """By domain."""
+    """Carries out the job, and returns the results by domain."""
     if job.HasField("records"):
         return {name: _update_addresses(job, name) for name in job.records.names}
     if job.order:
@@ -73,7 +73,9 @@ def _order(job: AcmeJob, domain: str) -> AcmeResult:
 
 
 def _issued(job: AcmeJob, domain: str) -> Issued:
-    """The authority decides whether HTTP-01 works. Our check can be wrong in both directions."""
+    """Orders a certificate: by HTTP-01 unless it is a wildcard, and by DNS-01 if that fails.
+
+    The authority decides whether HTTP-01 works. Our check can be wrong in both directions."""
     try:
         return authority.order(job, domain, by_dns=domain.startswith(WILDCARD))
     except authority.HttpChallengeFailed as problem:
@@ -81,7 +83,9 @@ def _issued(job: AcmeJob, domain: str) -> Issued:
 
 
 def _by_dns_after(job: AcmeJob, first: Problem, attempt: Callable[[], T]) -> T:
-    """`first` is the problem of HTTP-01. It remains the main one if the provider refuses, which may not have this zone."""
+    """Makes the attempt by DNS after HTTP-01 has failed.
+
+    `first` is the problem of HTTP-01. It remains the main one if the provider refuses, which may not have this zone."""
     if not job.dns_settings:
         raise first
     try:

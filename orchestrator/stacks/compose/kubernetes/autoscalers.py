@@ -43,7 +43,7 @@ def autoscaling(pod: Pod) -> Keys:
 
 
 def _cpu_targets(spec: Field, pod: Pod) -> Iterator[float]:
-    """In CPUs of the main container. Leaves the other metrics unread."""
+    """Yields the autoscaler's CPU targets, in CPUs of the main container. Leaves the other metrics unread."""
     resources = pod.containers[0]["resources"]
     requested = (resources["requests"]["cpu"] or resources["limits"]["cpu"]).quantity(MILLI)
 

@@ -19,7 +19,7 @@ def specs_of(policy: Object) -> list[Field]:
 
 
 def labels_of(pod: Pod) -> dict[str, str]:
-    """With each spelling that a selector may use."""
+    """The pod's labels, in each spelling that a selector may use."""
     labels = {**pod.labels, "io.kubernetes.pod.namespace": pod.objects.namespace_of(pod.workload)}
     return {f"{source}{key}": value for key, value in labels.items() for source in ("", "k8s:", "any:")}
 
@@ -45,13 +45,15 @@ def denied_ports(spec: Field) -> Iterator[list[Field]]:
 
 
 def _is_for_the_outside(rule: Field) -> bool:
-    """A rule with ports and no source applies to all sources. An empty rule applies to none."""
+    """Whether the rule applies to clients outside the cluster.
+
+    A rule with ports and no source applies to all sources. An empty rule applies to none."""
     has_source = any(name.startswith("from") for name in rule.pairs())
     return not _OUTSIDE.isdisjoint(rule["fromEntities"].texts()) if has_source else bool(rule["toPorts"])
 
 
 def _port_lists(rule: Field) -> list[list[Field]]:
-    """Leaves out the ports at which the rule covers only some requests."""
+    """The lists of ports that a rule covers. It leaves out the ports at which the rule covers only some requests."""
     if not (rule["toPorts"] or rule["icmps"]):
         return [[]]
     return [each["ports"].entries() for each in rule["toPorts"].entries() if not each["rules"]]

@@ -79,7 +79,7 @@ def literal(text: str) -> str:
 
 
 def _as_node(value: Any, place: Node) -> Node:
-    """As the YAML parser would return it: all scalars are text."""
+    """Turns a value into the nodes that the YAML parser would return: all scalars are text."""
     if isinstance(value, Node):
         return _as_node(value.value, value if value.file else place)
     if isinstance(value, dict):

@@ -177,7 +177,7 @@ def _as_text(parts: Iterable[Value]) -> str:
 
 
 def _as_template(parts: Iterable[Value]) -> str:
-    """A brace at the end of one part must not open a placeholder with the next."""
+    """Joins the parts into one template. A brace at the end of one part must not open a placeholder with the next."""
     return "".join(re.sub(r"\{\Z", '{{"{"}}', template_of(part)) for part in parts)
 
 

@@ -140,14 +140,14 @@ class Field:
         return TRUTHS.get(text.lower(), default)
 
     def choice(self, meanings: Mapping[str, T]) -> T:
-        """The first one is the default."""
+        """The meaning of the field's text. The first one is the default."""
         first = next(iter(meanings))
         if (text := self.text(first)) not in meanings:
             self.refuse(f"{text[:80]!r} is not possible; write {' or '.join(meanings)}")
         return meanings.get(text, meanings[first])
 
     def word(self, *words: str) -> str:
-        """The first one is the default."""
+        """The field's text, which must be one of these words. The first one is the default."""
         return self.choice({word: word for word in words})
 
     def decoded(self) -> bytes:
@@ -160,7 +160,9 @@ class Field:
     # ------------------------------------------------------------------------------------------------------- verdicts
 
     def accept(self, *values: Any) -> None:
-        """The field needs no translation. With `values`: only if it has one of them, because the swarm behaves so anyway."""
+        """Marks the field as read, because it needs no translation.
+
+        With `values`: only if it has one of them, because the swarm behaves so anyway."""
         self._is_read |= self.exists and (not values or self.peek() in values)
 
     def warn(self, message: str) -> None:
@@ -179,7 +181,7 @@ class Field:
         self._problems.gaps.append(Gap(self.put(None), message, services, opens))
 
     def pass_over(self, name: str) -> None:
-        """The field has no effect, and that does no harm. `name` stands for all such fields in one line."""
+        """Marks the field as one that has no effect, which does no harm. `name` stands for all such fields in one line."""
         self.accept()
         self._problems.harmless.add(name)
 

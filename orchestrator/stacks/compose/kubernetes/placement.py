@@ -61,7 +61,7 @@ def _constraints(spec: Field) -> Iterator[Node]:
 
 
 def affinity_constraints(required: Field) -> Iterator[Node]:
-    """Leaves unread what constraints cannot say."""
+    """Turns a required node affinity into constraints, and leaves unread what they cannot say."""
     terms = required["nodeSelectorTerms"].entries()
     if len(terms) != 1:  # constraints know no "or"
         return

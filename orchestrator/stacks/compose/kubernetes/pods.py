@@ -50,7 +50,7 @@ class Pod:
 
     @property
     def name(self) -> str:
-        """With placeholders."""
+        """The pod's name, with placeholders for what differs among its tasks."""
         suffixes = {"Pod": "", "StatefulSet": "-{{.Task.Index}}"}
         return self.workload.name + suffixes.get(self.workload.kind, "-{{.Task.ID}}")
 

@@ -23,7 +23,9 @@ def check_ignored(objects: Objects, pods: Sequence[Pod]) -> None:
 
 
 def _check_network_policies(objects: Objects, pod: Pod) -> None:
-    """Policies add up, so one rule that admits all sources is enough. Only Cilium's can also deny."""
+    """Reports a gap for each policy that would close an entrance of the pod.
+
+    Policies add up, so one rule that admits all sources is enough. Only Cilium's can also deny."""
     isolating = [each for each in objects.ignored("NetworkPolicy") if _isolates(each, pod)]
     rules = (rule for each in isolating for rule in each.spec["ingress"].entries())
     admitted = [rule["ports"].entries() for rule in rules if _has_any_source(rule)]
@@ -56,7 +58,7 @@ def _selects(policy: Object, selector: Field, pod: Pod) -> bool:
 
 
 def _cilium_selects(policy: Object, selector: Field, pod: Pod) -> bool:
-    """A policy without this selector is about nodes."""
+    """Whether a policy of Cilium selects the pod. A policy without this selector is about nodes."""
     is_in_scope = policy.kind == cilium.CLUSTERWIDE or _shares_namespace(policy, pod)
     return selector.exists and is_in_scope and _matches(selector, cilium.labels_of(pod))
 

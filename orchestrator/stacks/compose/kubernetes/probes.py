@@ -18,7 +18,9 @@ PERIOD, TIMEOUT, FAILURES, PROGRESS_DEADLINE = 10, 1, 3, 600
 
 
 def checks(container: Field, pod: Pod, environment: Environment) -> Keys:
-    """A startup probe gives the others its time. Without a readiness probe, it takes the place of that."""
+    """Translates a container's probes into its health check and its readiness check.
+
+    A startup probe gives the others its time. Without a readiness probe, it takes the place of that."""
     startup, liveness = container["startupProbe"], container["livenessProbe"]
     starting = _delay(startup) + _period(startup) * _failures(startup) if startup else 0
     keys: Keys = {"healthcheck": {"disable": True}}  # Kubernetes ignores the image's
@@ -103,7 +105,7 @@ def _port(action: Field, pod: Pod) -> int:
 
 
 def _has_headers(http: Field) -> bool:
-    """Other than Host."""
+    """Whether the probe sends other headers than Host."""
     return any(str(each["name"].peek()).lower() != "host" for each in http["httpHeaders"].entries())
 
 

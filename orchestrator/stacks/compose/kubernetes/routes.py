@@ -109,7 +109,7 @@ class RouteTranslator:
                 )
 
     def _close(self, first: int, marks: Sequence[Field]) -> None:
-        """`marks` say that the rules from this position on are not for everybody."""
+        """Notes that the rules from this position on must be closed, because `marks` say that they are not for everybody."""
         for rule, mark in product(self._rules[first:], marks):
             rule.must_be_closed(mark, _PUBLIC)
 
@@ -181,7 +181,7 @@ def _stripping(rewrite: Field, path: str) -> list[str]:
 
 
 def _certificate(tls: Field, pod: Pod) -> list[str]:
-    """Without a Secret in the files, the swarm gets a certificate itself."""
+    """The route's option for its certificate. Without a Secret in the files, the swarm gets a certificate itself."""
     name = tls["secretName"].text()
     if pod.objects.use("Secret", name) is None:
         return []

@@ -111,7 +111,9 @@ def _name_one_pod(service: Object, pods: Sequence[Pod], host_aliases: dict[Pod, 
 
 
 def _publish(service: Object, pod: Pod, taken: set[tuple[int, str]]) -> None:
-    """In Kubernetes, each load balancer has an address of its own. Here they share the ports of the nodes."""
+    """Publishes the ports of a LoadBalancer or NodePort Service.
+
+    In Kubernetes, each load balancer has an address of its own. Here they share the ports of the nodes."""
     spec = service.spec
     guards = [field for name, field in service.annotations.pairs().items() if name.endswith("source-ranges")]
     for guard in filter(None, (spec["loadBalancerSourceRanges"], *guards)):
@@ -160,7 +162,9 @@ def _attachment(pod: Pod, services: list[Object]) -> Keys:
 
 
 def _names(service: Object, pod: Pod) -> list[str]:
-    """The full name comes first, for `hostname -f`. Without a namespace, the name of the stack counts as one too."""
+    """The DNS names of a Service.
+
+    The full name comes first, for `hostname -f`. Without a namespace, the name of the stack counts as one too."""
     namespaces = (
         [service.namespace] if service.namespace else dict.fromkeys((pod.objects.namespace, pod.document.stack))
     )
@@ -169,7 +173,9 @@ def _names(service: Object, pod: Pod) -> list[str]:
 
 
 def _check_short_name(service: Object, pod: Pod, backends: Sequence[Pod]) -> None:
-    """In a stack, the name of a service wins over the aliases of others."""
+    """Refuses or warns if the Service's short name would lead elsewhere than in Kubernetes.
+
+    In a stack, the name of a service wins over the aliases of others."""
     name = service.root["metadata"]["name"]
     if pod not in backends:
         name.refuse(f"this name would lead to the {pod.workload.kind} {pod.key}, which is not selected; rename that")

@@ -51,7 +51,9 @@ def translated(manifests: Sequence[Node], stack: str, installed: Installed, prob
 
 
 def _label_hook(pod: Pod) -> None:
-    """`orchestrator.stacks.hooks` reads the labels. Helm does not wait for other workloads, so only an early one gets them."""
+    """Gives a Helm hook the labels that `orchestrator.stacks.hooks` reads.
+
+    Helm does not wait for other workloads than jobs, so only an early one gets them."""
     hook, weight = (pod.workload.annotations[f"helm.sh/{name}"] for name in ("hook", "hook-weight"))
     phases, is_job = pod.workload.hooks & DEPLOYING_HOOKS, pod.is_job and pod.workload.kind != "CronJob"
     if is_job or any(phase.startswith("pre-") for phase in phases):

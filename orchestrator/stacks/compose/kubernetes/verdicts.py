@@ -75,7 +75,7 @@ class FieldPath:
         return next((FieldPath(self.kind, each.text) for each in _matching(place) if each.word == "see"), place)
 
     def verdict(self, value: Any) -> FieldVerdict | None:
-        """A list has a value if all its entries have it."""
+        """The verdict on this field if it has this value. A list has a value if all its entries have it."""
         for each in _matching(self):
             path, _, wanted = each.field.partition("=")
             if not wanted and each.word not in ("applied", "see"):

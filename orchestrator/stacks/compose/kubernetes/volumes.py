@@ -90,7 +90,7 @@ class ContainerMounts:
         return [_subpath(one) for one in mounts if one["name"].text() == name] == [""]
 
     def _of_storage(self, source: Field, name: str) -> Keys | None:
-        """For the kinds that both a pod and a PersistentVolume can name."""
+        """The mount for a host path or an NFS export, the kinds that both a pod and a PersistentVolume can name."""
         if host := source["hostPath"] or source["local"]:
             host["type"].accept("DirectoryOrCreate", "Directory", "File", "Socket")
             if not (path := host["path"].text()).startswith("/"):
@@ -144,7 +144,7 @@ class ContainerMounts:
         return self._persistent(pod.document.add("volumes", key, claim, {"name": name}))
 
     def _persistent(self, key: str) -> Keys:
-        """Only the image knows its user, so without `fsGroup` all users may write."""
+        """The mount of a persistent volume. Only the image knows its user, so without `fsGroup` all users may write."""
         return {"type": "volume", "source": key, "volume": self._new_directory(0o775 if self._group else 0o777)}
 
     def _new_directory(self, mode: int) -> Keys:
@@ -155,7 +155,9 @@ class ContainerMounts:
     # ---------------------------------------------------------------------------------------------------------- files
 
     def _mount_files(self, mount: Field, volume: Field) -> None:
-        """A directory becomes an empty tmpfs, which hides the image's files, with a secret or config for each file."""
+        """Mounts a volume that consists of secrets or configs.
+
+        A directory becomes an empty tmpfs, which hides the image's files, with a secret or config for each file."""
         mount["readOnly"].accept()  # they always are
         default = next(volume[kind] for kind in _OF_FILES if volume[kind])["defaultMode"].number(_DEFAULT_MODE)
         target, subpath = _target(mount), _subpath(mount)

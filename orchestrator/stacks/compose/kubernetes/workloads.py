@@ -64,7 +64,7 @@ def _labels(labels: dict[str, Field]) -> Keys:
 
 
 def _long_running(pod: Pod) -> Keys:
-    """Without an order, the swarm's safe updates choose it."""
+    """The `deploy` keys of a workload that is no job. Without an order, the swarm's safe updates choose it."""
     kind, spec = pod.workload.kind, pod.controller
     pod.spec["restartPolicy"].word("Always")
     spec["selector"].accept()  # tasks belong to their service

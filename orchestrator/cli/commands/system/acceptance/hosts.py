@@ -123,7 +123,9 @@ async def _disk(trial: Trial, task: Task) -> None:
 
 
 async def _limits(trial: Trial, node: Node) -> None:
-    """Needs a container of its own, because a host without a controller refuses to start it."""
+    """Checks that the node enforces limits.
+
+    It needs a container of its own, because a host without a controller refuses to start it."""
     name = f"limits{node.number}"
     await trial.deploy({name: trial.service(node, deploy={"resources": {"limits": _LIMITS}})})
     task = await trial.running(name, node)

@@ -36,7 +36,7 @@ async def _check_link(trial: Trial, probe: Probe, peer: Probe) -> bool:
     briefly = f"timeout {math.ceil(trial.timeout / 6)}"
 
     async def expect(script: str, word: str, problem: str, advice: str = "") -> None:
-        """A new task takes a moment to become known on other nodes."""
+        """Repeats the script until it prints the word, because a new task takes a moment to become known on other nodes."""
         await trial.until(partial(trial.expect, probe.task, script, word, problem, advice), 1 / 3)
 
     async def virtual_ip() -> str:

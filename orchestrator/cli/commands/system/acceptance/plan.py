@@ -60,7 +60,9 @@ class CheckPlan:
         return [node for node in self.entrances if is_proxy_node(self.cluster, node)]
 
     def label(self, node: Node) -> str:
-        """Hosts may have the same name, and must not share their results."""
+        """The node's name, or its id if the name is not unique.
+
+        Hosts may have the same name, and must not share their results."""
         is_unique = sum(name_of(each) == name_of(node) for each in self.nodes) <= 1
         return name_of(node) if is_unique else node.id
 

@@ -87,7 +87,7 @@ def rows(results: Sequence[CheckResult]) -> Iterator[tuple[str, CheckOutcome, st
 
 
 def explanations(results: Iterable[CheckResult]) -> Iterator[Finding]:
-    """Nodes with the same problem share one."""
+    """A finding for each problem. Nodes with the same problem share one."""
     nodes: dict[tuple[Check, CheckOutcome, str, str], list[str]] = {}
     for each in results:
         if each.problem:

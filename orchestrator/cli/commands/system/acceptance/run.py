@@ -31,7 +31,7 @@ class CheckReport(NamedTuple):
 
 
 def make_plan(client: Session, references: Sequence[str], options: Options, context_name: str) -> CheckPlan:
-    """Changes nothing. Raises SwarmError."""
+    """Plans the checks, and changes nothing. Raises SwarmError."""
     managers = client.control()
     cluster = cluster_of(managers)
     if options.backups:

@@ -105,7 +105,9 @@ class TrialSite:
         return [entrance for entrance, has_passed in zip(entrances, passed, strict=True) if has_passed]
 
     async def _reach(self, entrance: Entrance) -> None:
-        """Raises Problem, with the remedy if the node's own firewall is the cause."""
+        """Requests the site at an entrance until it answers.
+
+        Raises Problem, with the remedy if the node's own firewall is the cause."""
         trial = self._trial
         try:
             await trial.until(partial(self._get, entrance), 1 / 3)
