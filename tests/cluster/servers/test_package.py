@@ -26,8 +26,8 @@ ls -d /run/docker.sock /var/lib/containers/* /usr/lib/swarmctl /var/lib/swarm/* 
 grep -H 1 /proc/sys/net/ipv4/ip_forward
 dpkg-query -W swarmctl
 """
-# Writes to its volume when it gets its stop signal.
-POLITE = ("sh", "-c", "trap 'sleep 1; echo stopped >/data/$0; exit' INT; touch /data/$0.up; sleep 1000 & wait")
+# Listens for its domain, and writes to its volume when it gets its stop signal.
+POLITE = ("sh", "-c", "trap 'sleep 1; echo stopped >/data/$0; exit' INT; touch /data/$0.up; httpd; sleep 1000 & wait")
 
 
 @pytest.fixture(scope="module")
