@@ -250,7 +250,7 @@ class Daemon:
         await updates.restart_after_updates(lambda: self.membership.member, work, restart, rng)
 
     async def run(self) -> bool:
-        """Returns whether it stopped with its host, and so stopped all containers.
+        """Runs the daemon until it is stopped. Returns whether it stopped with its host, and so stopped all containers.
 
         Raises SwarmError if the local socket cannot be opened, if the node's record cannot be read, or if the
         membership fails. The containers keep running then, and systemd starts another daemon."""

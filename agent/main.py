@@ -67,7 +67,9 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 
 async def _run(options: Options) -> tuple[bool, bool]:
-    """Returns whether the daemon stopped with its host, and whether it should start again."""
+    """Builds the daemon from its parts, and runs it.
+
+    Returns whether the daemon stopped with its host, and whether it should start again."""
     from swarm.basics.clock import SystemClock
     from swarm.concurrency.supervision import Supervisor
     from swarm.host import stalls

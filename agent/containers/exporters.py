@@ -75,7 +75,7 @@ async def _page(pid: int, address: str, port: int, path: str) -> ScrapeTaskRespo
 
 
 def _redirected(host: str, path: str, location: str) -> str:
-    """The next path. Raises FailedPrecondition if it is not on the same port."""
+    """The path to which a redirect leads. Raises FailedPrecondition if it is not on the same port."""
     with suppress(ValueError):
         url = urlsplit(urljoin(f"http://{host}{path}", location))
         if (url.scheme, url.netloc) == ("http", host):
@@ -84,7 +84,9 @@ def _redirected(host: str, path: str, location: str) -> str:
 
 
 async def _compressed(parts: AsyncIterator[bytes]) -> bytes:
-    """Holds only the compressed page. Raises FailedPrecondition if it is too large."""
+    """Compresses a page as it arrives, so that only the compressed one is in memory.
+
+    Raises FailedPrecondition if it is too large."""
     compressor, page, size = zlib.compressobj(1, wbits=_GZIP), bytearray(), 0
     async for part in parts:
         size += len(part)

@@ -32,6 +32,6 @@ class LabSocket:
 
 
 def _normalized(path: Path) -> Path:
-    """Reads no links, because a file server may hang."""
+    """The path in its plain form, with /var/run as /run. It reads no links, because a file server may hang."""
     plain = Path("/", posixpath.normpath(path).lstrip("/"))
     return Path("/", plain.relative_to("/var")) if plain.is_relative_to("/var/run") else plain

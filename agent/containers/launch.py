@@ -103,7 +103,7 @@ class Launch(ABC):
 
     @abstractmethod
     def hold_image(self) -> AbstractAsyncContextManager[Image]:
-        """The image. It is not pruned during the block."""
+        """Provides the container's image, which is not pruned during the block."""
 
     @abstractmethod
     async def namespace(self) -> Path | None:

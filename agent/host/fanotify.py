@@ -76,7 +76,7 @@ class MountWatcher:
                 return
 
     def _read(self) -> bool:
-        """Returns False if there was no event."""
+        """Reads and delivers waiting events. Returns False if there was none."""
         try:
             events = os.read(self._group, EVENTS_PER_READ * _EVENT.size)
         except BlockingIOError:

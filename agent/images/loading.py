@@ -99,7 +99,7 @@ def _tag(storage: Storage, name: str) -> Reference:
 
 
 async def _store(storage: Storage, archive: Path, images: Sequence[Listed], directory: Path) -> list[str]:
-    """Returns their ids."""
+    """Stores these images of the archive, and returns their ids."""
     layers, taken = await storage.intact_layers(), set[tuple[str, ...]]()
     configs, arrivals = [], dict[bytes, _Arrival]()
     for number, image in enumerate(images):

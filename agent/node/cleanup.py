@@ -70,7 +70,7 @@ class Cleanup:
     _checked: object = None
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Frees the space of old images, logs and other leftovers regularly, until cancelled."""
         steps = self.images.partial.limit, self._free_images, self._limit_logs, self._limit_garbage, self.delay.store
         while True:
             for step in steps:

@@ -154,7 +154,9 @@ class HostProblems:
         return self._found.values()
 
     def replace(self, found: Iterable[HostProblem], now: float) -> bool:
-        """Returns whether other problems than before were found. Only then do the managers need an update."""
+        """Replaces the known problems, and keeps the dates of those that last.
+
+        Returns whether other problems than before were found. Only then do the managers need an update."""
         before, self._found = self._found, {}
         for problem in found:
             problem.since.CopyFrom(before[problem.kind].since if problem.kind in before else timestamp(now))

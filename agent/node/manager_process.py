@@ -152,7 +152,7 @@ class ManagerProcess:
             process.send(signal.SIGHUP)
 
     def _write_addresses(self) -> bool:
-        """Returns whether they have changed."""
+        """Writes the file with the managers' addresses, and returns whether they have changed."""
         path, data = self._options.run / MANAGER_ADDRESSES, self._addresses().SerializeToString()
         if data == (path.read_bytes() if path.exists() else b""):
             return False

@@ -98,7 +98,9 @@ class PathWatch:
         self.closed: dict[Port, types.ClosedPath] = {}
 
     async def check(self, neighbours: list[list[Port]], attempt: Callable[[Port], Awaitable[str]]) -> None:
-        """One round. `attempt` returns the error of a port, or ""."""
+        """Tries the ports of one neighbour and those that have failed, and reports a change.
+
+        `attempt` returns the error of a port, or ""."""
         ports = {port for ports in neighbours for port in ports if port in self._failures}
         ports.update(neighbours[next(self._rounds) % len(neighbours)] if neighbours else ())
         errors = dict(zip(ports, await asyncio.gather(*map(attempt, ports)), strict=True))

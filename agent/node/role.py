@@ -66,7 +66,7 @@ class NodeRole:
 
     @property
     def has_expired(self) -> bool:
-        """Whether the certificate has. False if it is unreadable, which the renewal reports."""
+        """Whether this node's certificate has expired. False if it is unreadable, which the renewal reports."""
         try:
             return self._tls.read().peer.expires_at <= self._parts.clock.wall()
         except SwarmError:

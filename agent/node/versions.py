@@ -85,7 +85,7 @@ class Versions:
 
 
 async def _check_program(name: str) -> list[HostProblem]:
-    """Finds nothing if the program is missing or not in use."""
+    """The problems of one program: it is too old, or cannot start. There are none if it is missing or not in use."""
     try:
         if name in ("crun", "runc") and name != choose_runtime(None).name:
             return []

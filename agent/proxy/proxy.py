@@ -312,7 +312,7 @@ class Proxy:
         self._applied = wanted
 
     async def _execute(self, commands: Sequence[ProxyCommand]) -> bool:
-        """Whether all succeeded."""
+        """Sends the commands to HAProxy until one fails, and returns whether all succeeded."""
         for command in commands:
             try:
                 answer = await self.ask(command.text)

@@ -227,7 +227,7 @@ class Runtime(Protocol):
         ...
 
     async def state(self, container_id: str) -> ContainerState | None:
-        """Returns None if there is no such container."""
+        """The container's state, or None if there is no such container."""
         ...
 
     async def delete(self, container_id: str) -> None:

@@ -116,7 +116,9 @@ class MonitorFiles:
 
     @cached_property
     def exit_code_in_memory(self) -> Path:
-        """The monitor writes this copy first. It is the only one if the disk is full."""
+        """The file in the run directory with the exit code, which the monitor writes first.
+
+        It is the only one if the disk is full."""
         return self.run / "exit"
 
 

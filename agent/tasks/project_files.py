@@ -54,7 +54,7 @@ def written_file(rootfs: Path, path: str, since: float) -> str:
 
 
 def _data_files(top: int, path: Path) -> Iterator[tuple[Path, os.stat_result]]:
-    """Follows no link, because the container can change them meanwhile."""
+    """Yields the files that may hold data. It follows no link, because the container can change them meanwhile."""
 
     def is_data(inside: Path) -> bool:
         return inside.name != "__pycache__" and inside.suffix != ".pid" and holds_data(image_volume(_text(inside)))

@@ -128,7 +128,7 @@ class TaskRecords:
 
 
 def _overwrite(path: Path, data: bytes) -> None:
-    """Writes in place. Readers use only the first line, so the rest of a longer old record does no harm."""
+    """Overwrites the file in place. Readers use only the first line, so the rest of a longer old record does no harm."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         os.pwrite(descriptor, data, 0)

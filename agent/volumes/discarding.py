@@ -33,7 +33,7 @@ class Discarder:
         self._changed.beat()
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Removes the discarded volumes when nothing uses them, until cancelled."""
         while True:
             changed = self._changed.upcoming
             for name in await asyncio.to_thread(self._unused) if self._discarded else ():

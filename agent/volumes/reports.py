@@ -48,7 +48,7 @@ class VolumeReporter:
         self._changed.beat()
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Reports this node's volumes after each change and regularly, until cancelled."""
         try:
             while True:
                 changed = self._changed.upcoming

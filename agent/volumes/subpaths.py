@@ -28,7 +28,7 @@ _UNCHOSEN = (0, 0, 0o755)  # the owner, group and mode of a directory that root 
 
 @contextmanager
 def pinned_subpaths(mounts: Mounts, volumes: Path, places: Path) -> Iterator[tuple[BindMount | TmpfsMount, ...]]:
-    """Returns the mounts. Those of directories inside volumes get a source below `places`. Raises NotFound."""
+    """Yields the mounts, in which those of directories inside volumes have a source below `places`. Raises NotFound."""
     release_subpaths(places)
     try:
         yield tuple(

@@ -72,7 +72,9 @@ def is_in_time(time: Timestamp, request: overview_pb2.ListEventsRequest | overvi
 
 
 def _predicates() -> Mapping[str, Predicate[Event]]:
-    """The filter `service=web` also matches the events of the service's tasks, and `node=w1` those of tasks on the node."""
+    """The filters for events, by their keys.
+
+    The filter `service=web` also matches the events of the service's tasks, and `node=w1` those of tasks on the node."""
     return {
         "type": lambda event, value: event.type == value,
         "event": lambda event, value: value in (event.action, event.action.partition(":")[0]),

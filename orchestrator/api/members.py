@@ -78,7 +78,9 @@ class _Request:
         owning_team(self._snapshot, self._teams, noun, name)
 
     def reference(self, request: Any, kind: Kind[Any]) -> None:
-        """Replaces it by the id, because the beginning of an id may mean another object in the whole state."""
+        """Checks that the caller's team owns the request's object, and replaces the reference by its id.
+
+        The beginning of an id may mean another object in the whole state."""
         try:
             found = find(seen_by(self._snapshot, self.caller), kind, request.reference)
         except NotFound:

@@ -217,7 +217,9 @@ class OverviewService(OverviewServicer):
     async def ReportAudit(
         self, request: overview_pb2.ReportAuditRequest, context: Context
     ) -> overview_pb2.ReportAuditResponse:
-        """A node's records carry its name, because root on that node can invent them."""
+        """Adds the caller's records to the audit log.
+
+        A node's records carry its name, because root on that node can invent them."""
         caller = current_peer()
         node = (self.store.snapshot().nodes.name_of(caller.name) or caller.name) if caller.is_node else ""
         for record in request.records[:MAX_REPORTED]:

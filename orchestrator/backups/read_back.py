@@ -43,7 +43,9 @@ class BackupReader:
     period: float = PERIOD
 
     async def run(self) -> None:
-        """Runs until cancelled. Each node reads one volume's repository at a time: the one that has waited longest."""
+        """Reads back the backups that are due, until cancelled.
+
+        Each node reads one volume's repository at a time: the one that has waited longest."""
         await run_jobs(partial(self._due_jobs, self.clock.monotonic()), self.period)
 
     def _due_jobs(self, began: float) -> Iterator[BackupJob]:

@@ -37,7 +37,7 @@ class ReleaseSnapshots:
     nodes: Nodes
 
     async def run(self, supervisor: Supervisor) -> None:
-        """Runs until cancelled."""
+        """Takes the snapshots for which releases wait, until cancelled."""
         await run_jobs(self.carrier.store, [kinds.RELEASE], self._jobs, supervisor)
 
     def _jobs(self, snapshot: Snapshot) -> Iterator[ObjectJob]:
@@ -92,7 +92,7 @@ class ReleaseSnapshots:
         are_taken: bool = False,
         error: SwarmError | None = None,
     ) -> None:
-        """Writes nothing if the release no longer waits."""
+        """Writes the progress or the failure of the snapshots into the release, unless it no longer waits."""
 
         def record(snapshot: Snapshot) -> Commits:
             stored = snapshot.releases.get(release.id)

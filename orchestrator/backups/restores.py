@@ -57,7 +57,7 @@ class StackRestores:
     rng: random.Random
 
     async def run(self, supervisor: Supervisor) -> None:
-        """Runs until cancelled."""
+        """Carries out the restores of stacks, until cancelled."""
         await run_jobs(self.carrier.store, [kinds.STACK], self._jobs, supervisor)
 
     def _jobs(self, snapshot: Snapshot) -> Iterator[ObjectJob]:

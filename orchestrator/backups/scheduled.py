@@ -65,7 +65,9 @@ class ScheduledBackups:
     period: float = PERIOD
 
     async def run(self) -> None:
-        """Runs until cancelled. Each node takes part in one set at a time, because each needs room for a copy."""
+        """Makes the backups that are due, until cancelled.
+
+        Each node takes part in one set at a time, because each needs room for a copy."""
         await run_jobs(self._due_jobs, self.period)
 
     def _due_jobs(self) -> Iterator[BackupJob]:

@@ -73,7 +73,9 @@ class BackupSets:
     async def _together(
         self, snapshot: Snapshot, due: DueSet, outcomes: dict[str, VolumeOutcome]
     ) -> tuple[BackupSet, list[SwarmError]]:
-        """Adds to `outcomes`. Returns the set, and the errors of the nodes that have no outcomes."""
+        """Backs up the volumes of a set at one moment, and adds their `outcomes`.
+
+        Returns the set, and the errors of the nodes that have no outcomes."""
         node_ids = sorted({each.home.node_id for each in due.volumes})
         barrier, label, failures = asyncio.Barrier(len(node_ids)), BackupSet(), list[SwarmError]()
         labelling = asyncio.Lock()

@@ -34,7 +34,9 @@ class ImageUsers:
         self._ids: dict[str, set[str]] = defaultdict(set)  # of images, by their digests
 
     def learn(self, images: Iterable[DiskItem]) -> None:
-        """The node that built and pushed an image may not know its digest, but those that pulled it do."""
+        """Notes which digests belong to the same image.
+
+        The node that built and pushed an image may not know its digest, but those that pulled it do."""
         for image in images:
             for digest in image.digests:
                 self._ids[digest].add(image.digests[0])

@@ -100,7 +100,9 @@ def _rank(badge: Badge) -> tuple[int, bool]:
 
 
 def urgency(badge: Badge) -> tuple[bool, bool]:
-    """Sorts a list. Only problems move a row, so that a deployment does not shuffle the list."""
+    """A sort key that puts rows with problems first.
+
+    Only problems move a row, so that a deployment does not shuffle the list."""
     return badge.kind != BAD, badge.word != "failing"
 
 

@@ -191,7 +191,7 @@ class _Certificates:
         return peer
 
     async def watch(self, peer: Peer) -> None:
-        """Checks periodically. Never returns; raises the error of `check`."""
+        """Checks the peer's access periodically. Never returns; raises the error of `check`."""
         grace_period = self._times.timeout if peer.session else self._times.grace_period
         while True:
             await asyncio.sleep(self._times.period)

@@ -123,7 +123,7 @@ class Disk:
         self._unfinished.replace(self._file)
 
     async def _copy(self) -> bool:
-        """Returns False if the kernel wrote meanwhile. The copy may then mix two moments."""
+        """Copies the disk's file, and returns False if the kernel wrote meanwhile. The copy may then mix two moments."""
         writes, _ = self._activity()
         await process.run(["cp", "--sparse=always", self._file, self._unfinished], timeout=COPY_TIMEOUT)
         return self._activity() == (writes, 0)

@@ -61,7 +61,7 @@ class AutoLock:
         self._renewal = Renewal(keys, managers, clock=clock, rng=rng, on_renewed=self._renewed)
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Stores the keys as the setting demands, and renews a locked manager's certificate, until cancelled."""
         with self._store.changes(kinds.CLUSTER) as watch:
             while True:
                 timeout = CHECK_INTERVAL

@@ -36,7 +36,7 @@ class Autoscaler:
     clock: Clock
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Measures the load of services and scales them, until cancelled."""
         counters: dict[str, TaskUsage] = {}  # by task id
         wishes: dict[str, list[Wish]] = {}  # by service id
         held: set[str] = set()

@@ -73,7 +73,7 @@ class Joining:
         self._changed.beat()
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Keeps this manager a member of the log, until cancelled."""
         self.reload()
         while True:
             async with first_failure() as group:

@@ -55,7 +55,7 @@ class Judge:
     _looks: dict[str, Look] = field(default_factory=dict)  # the last one, by service id
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Judges the new tasks of services when that is due, until cancelled."""
         while True:
             await self._until_needed()
             snapshot, now = self.store.snapshot(), self.clock.wall()

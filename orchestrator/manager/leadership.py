@@ -42,7 +42,9 @@ class LeaderWork:
         self._changed.set()
 
     async def run(self) -> None:
-        """Runs until cancelled. Raises ClusterLost if `prepare` does, because this manager then cannot lead."""
+        """Runs the leader's work whenever this manager leads, until cancelled.
+
+        Raises ClusterLost if `prepare` does, because this manager then cannot lead."""
         while True:
             await self._until(leading=True)
             work = asyncio.create_task(self._work())

@@ -475,7 +475,7 @@ class Manager:
     # ------------------------------------------------------------------------------------------------------------ running
 
     async def run(self, earlier: Iterable[AuditRecord] = ()) -> None:
-        """Runs until stopped. Raises SwarmError if the manager cannot start or continue.
+        """Runs the manager until it is stopped. Raises SwarmError if the manager cannot start or continue.
 
         `earlier` are the records of the calls that it served while it was locked."""
         for record in earlier:

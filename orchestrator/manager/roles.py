@@ -118,7 +118,7 @@ class RoleKeeper:
         self._blocked = ""
 
     async def run(self) -> None:
-        """Runs until cancelled. Checks after each change of a node, and every few seconds."""
+        """Reconciles the roles of nodes until cancelled. Checks after each change of a node, and every few seconds."""
         with self._store.changes(kinds.NODE) as watch:
             while True:
                 await self._reconcile()

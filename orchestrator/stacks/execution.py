@@ -24,7 +24,7 @@ class PlanTarget(Protocol):
     def create(self, step: Create) -> None: ...
 
     def update(self, step: Update) -> bool:
-        """Returns whether the object changed."""
+        """Updates an object, and returns whether it changed."""
 
     def edit_service(self, name: str, edit: Callable[[ServiceSpec], ServiceSpec]) -> None:
         """Changes a service's spec, and keeps its image. Does nothing if the service is gone."""

@@ -104,7 +104,9 @@ class Builder:
         return await self._networks.repair()
 
     def _tidy_soon(self) -> None:
-        """A timer, because a build also ends when the daemon stops, and a new task would then never finish."""
+        """Schedules the tidying with a timer.
+
+        A build also ends when the daemon stops, and a new task would then never finish."""
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(TIDY_DELAY, self._start_tidying)
 

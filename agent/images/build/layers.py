@@ -100,7 +100,7 @@ class _Archive:
         self._add_member(header)
 
     def finish(self) -> str:
-        """Returns the digest."""
+        """Ends the archive, and returns its digest."""
         self._add_blocks(bytes(2 * tarfile.BLOCKSIZE))
         return self._digest.finish()
 
@@ -138,7 +138,7 @@ class _Archive:
         self.size += len(padded)
 
     def _add_content(self, path: str, left: int) -> int:
-        """Returns its CRC."""
+        """Adds the content of a file, and returns its CRC."""
         crc, file = 0, os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NOATIME)
         try:
             while left and (piece := os.read(file, min(left, _PIECE))):

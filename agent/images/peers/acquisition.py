@@ -211,7 +211,9 @@ class Acquisition:
         log.info("%s came from node %s", self._subject, peer.name)
 
     def _pull_ended(self, task: asyncio.Task[None]) -> bool:
-        """Returns whether it succeeded. Raises its error if peers cannot or must not help."""
+        """Handles the end of a pull from the registry, and returns whether it succeeded.
+
+        Raises its error if peers cannot or must not help."""
         self._pulling = None
         try:
             task.result()
@@ -224,7 +226,7 @@ class Acquisition:
         return True
 
     def _fetch_ended(self, task: asyncio.Task[None]) -> bool:
-        """Returns whether it succeeded."""
+        """Handles the end of a fetch from a peer, and returns whether it succeeded."""
         self._fetching, self._state.peer_id, self._state.unpacking = None, "", False
         try:
             task.result()

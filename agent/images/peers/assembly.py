@@ -148,7 +148,7 @@ class Assembly:
                 self._split.member(name, entry.size, entry.crc)
 
     def _member(self, entry: LayerEntry, header: bytes, kept: int) -> Generator[None, None, bytes]:
-        """Returns its name."""
+        """Writes one member of the layer, and returns its name."""
         stored = self._earlier.with_content(entry)  # as in `choose`
         member = parse(header, entry.size)
         if not entry.size:

@@ -279,7 +279,7 @@ class Buildah:
             await asyncio.sleep(DISK_CHECK_INTERVAL)
 
     async def _after_failure(self, driver: str, command: str, error: SwarmError) -> SwarmError:
-        """Returns `error`. If the disk was full, it first deletes the unfinished layer, as any command on the store does."""
+        """Deletes the unfinished layer if the disk was full, as any command on the store does, and returns `error`."""
         if command in WRITING and isinstance(error, ResourceExhausted):
             with contextlib.suppress(SwarmError):
                 await self.run(driver, ["images", "--quiet"], "the images")

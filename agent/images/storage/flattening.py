@@ -67,7 +67,7 @@ async def flatten(layers: Layers, image_id: str, scratch: Path) -> tuple[bytes, 
 
 
 async def _write_merged(layers: Layers, base: str, patch: str, archive: Path) -> str:
-    """Returns the digest."""
+    """Writes the archive of a layer that is merged with its patch, and returns its digest."""
     for diff_id in (base, patch):  # a new digest must not vouch for damaged files
         async for _ in layer_archives.on_threads(layer_archives.read_layer(layers, diff_id), len):
             pass

@@ -170,7 +170,9 @@ def filled(listed: Iterable[bytes | ArchiveMember], files: Path, skipped: int = 
 
 
 def _content(root: int, name: bytes, size: int, skipped: int) -> Iterator[bytes]:
-    """The image's author chose the names and links, so they must not lead out of the layer or to a device."""
+    """Yields the content of one file of a layer.
+
+    The image's author chose the names and links, so they must not lead out of the layer or to a device."""
     found = open_in_root(root, name, os.O_PATH)
     try:
         if not stat.S_ISREG(os.fstat(found).st_mode):

@@ -156,7 +156,7 @@ def _read(path: Path) -> dict[str, Any]:
 
 
 def _write(path: Path, content: dict[str, Any]) -> bool:
-    """Returns False if that failed. A full disk must not stop the removal of images."""
+    """Writes the content as JSON, and returns False if that failed. A full disk must not stop the removal of images."""
     try:
         durable.write_atomically(path, json.dumps(content).encode())
     except OSError as error:

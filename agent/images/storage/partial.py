@@ -23,7 +23,7 @@ MAX_AGE = 3600.0  # seconds
 
 
 class PartialImages:
-    """A transfer finds the files of an earlier one with the same `key`."""
+    """Keeps the files of interrupted transfers. A transfer finds the files of an earlier one with the same `key`."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory

@@ -113,7 +113,7 @@ class RootFilesystems:
         return place / "merged"
 
     def _copy_root_attributes(self, place: Path, record: ImageRecord) -> None:
-        """The container sees the owner and mode of `upper` on its root directory."""
+        """Gives `upper` the owner and mode of the image's root, because the container sees them on its root directory."""
         if lowers := self._layers.lower_directories(record.layer):
             top = (self._layers.root / "overlay" / lowers[0]).stat()
             os.chown(place / "upper", top.st_uid, top.st_gid)

@@ -97,6 +97,8 @@ def _hidden(routes: Sequence[KernelRoute], bridges: Collection[int]) -> list[Ker
 
 
 def _pass_strict_filter(interface: str) -> None:
-    """A strict filter drops a packet unless the route back uses its interface. By default, it ignores the mark."""
+    """Makes a strict reverse-path filter of the interface heed the packets' mark.
+
+    A strict filter drops a packet unless the route back uses its interface. By default, it ignores the mark."""
     if max(int((_SETTINGS / name / "rp_filter").read_text()) for name in ("all", interface)) == _STRICT:
         (_SETTINGS / interface / "src_valid_mark").write_text("1")

@@ -71,8 +71,9 @@ def flush(backends: Set[Backend], opened: Set[int] = frozenset()) -> set[Flow]:
 
 
 def flush_attempts(attempts: Set[Flow]) -> None:
-    """Removes those that are still unanswered. Give the replies time to arrive first: a connection is reset if its reply
-    comes between the listing and the removal."""
+    """Removes the flows of these connection attempts if they are still unanswered.
+
+    Give the replies time to arrive first: a connection is reset if its reply comes between the listing and the removal."""
     keys = {flow.key for flow in attempts}
     _remove(flow for flow in _flows(_ATTEMPTS) if flow.key in keys)
 

@@ -43,7 +43,9 @@ class DirectPaths:
         return due
 
     def received(self, address: str, now: float, *, is_reply: bool) -> bool:
-        """Returns whether to send a ping at once, so that the other node can change too."""
+        """Notes a ping or a reply from another node.
+
+        Returns whether to send a ping at once, so that the other node can change too."""
         if address not in self._pings:
             return False
         (self._replies if is_reply else self._requests)[address] = now

@@ -46,7 +46,9 @@ class KeyFiles:
                 path.unlink()
 
     def last_status(self) -> MeshStatus:
-        """A new agent reports this at first. Without the keys in it, the other nodes would drop this one."""
+        """The stored status, which a new agent reports at first.
+
+        Without the keys in it, the other nodes would drop this one."""
         try:
             return MeshStatus.FromString((self._directory / "status").read_bytes())
         except (FileNotFoundError, DecodeError):

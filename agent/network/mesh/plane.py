@@ -248,7 +248,7 @@ class MeshPlane:
                     await asyncio.wait_for(woken.wait(), INTERVAL)
 
     async def _repair(self, layout: Layout, members: plan.Members, address: str) -> bool:
-        """Returns whether it set up anything again."""
+        """Sets the mesh up again if it differs or has failed, and returns whether it did."""
         found = await self._threads.run(self._find_differences)
         if found:
             log.warning("%s; setting it up again", "; ".join(found))

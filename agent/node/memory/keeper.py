@@ -99,7 +99,9 @@ class MemoryKeeper:
         description.problems.extend(problems)
 
     def check(self, tasks: Sequence[TaskMemory], now: float, *, is_stalled: bool) -> bool:
-        """Returns whether the description has changed. `is_stalled`: programs of the host wait for memory."""
+        """Keeps the memory reserve, and measures the shortage.
+
+        Returns whether the description has changed. `is_stalled`: programs of the host wait for memory."""
         names, reserved_bytes = {task.id: task.name for task in tasks}, sum(task.reserved_bytes for task in tasks)
         with self._lock:
             before, sizes, steps = self._report, memory_sizes(self._proc), 0

@@ -60,7 +60,7 @@ def shape(file: int, size: int, holes: Ranges) -> None:
 
 
 def reflink(old: int, new: int) -> bool:
-    """Returns False if the file system cannot share blocks between these files."""
+    """Makes `new` share the blocks of `old`. Returns False if the file system cannot do that."""
     with ignoring(errno.ENOTSUP, errno.EXDEV, errno.EINVAL, errno.ENOTTY, errno.EAGAIN):
         fcntl.ioctl(new, _FICLONE, old)
         return True

@@ -229,7 +229,7 @@ class Pool:
         return inode
 
     def _copy_changes(self, old: int, new: int, status: os.stat_result, *, is_new: bool) -> bool:
-        """Returns False if the file's changed blocks are not known."""
+        """Copies only the file's changed blocks. Returns False if they are not known."""
         blocks = self._blocks.pop(_inode(status), None)  # so an error cannot lose changes
         if is_new and self._is_worth_following(status) and self._limits.max_followed and not self._is_frozen:
             blocks = follow(self._source)
@@ -245,7 +245,9 @@ class Pool:
         return True
 
     def _copy(self, old: int, new: int, status: os.stat_result, *, is_new: bool) -> bool:
-        """Returns whether comparing the file is quicker than copying it again. A copy skips holes."""
+        """Copies the whole file, or updates its copy in place.
+
+        Returns whether comparing the file is quicker than copying it again. A copy skips holes."""
         is_dense = self._limits.large_bytes <= status.st_size <= 2 * 512 * status.st_blocks
         if is_dense and not is_new and not has_reflinks(self._source, self.directory):
             self._update_in_place(old, new, status.st_size)

@@ -213,7 +213,7 @@ class PrimaryVolumes:
         return [name for name, each in copied().items() if each.covered < now or each.problem or each.too_early]
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Copies, compares and reports this node's volumes until cancelled."""
         for each in self.used:  # earlier releases wrote no metadata
             with suppress(OSError):  # the next container tries again
                 await asyncio.to_thread(self.store.history.ensure, each.name)

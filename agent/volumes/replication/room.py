@@ -49,7 +49,7 @@ class RoomReporter:
     _reported: Sequence[VolumeRoom] = field(default=(), init=False)
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Measures the room regularly, until cancelled."""
         took = 0.0
         while True:
             await asyncio.sleep(max(INTERVAL, REST_FACTOR * took))

@@ -107,7 +107,7 @@ def sender(
 
 
 def _pattern(path: str) -> str:
-    """A backslash escapes only in a pattern with a wildcard."""
+    """The rsync pattern that matches exactly this path. A backslash escapes only in a pattern with a wildcard."""
     return re.sub(r"[*?[\\]", r"\\\g<0>", path) if re.search(r"[*?[]", path) else path
 
 

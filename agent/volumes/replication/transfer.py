@@ -391,7 +391,7 @@ class _Feed:
         self._checking = asyncio.Lock()
 
     async def run(self, requests: AsyncIterator[CopyTransfer]) -> bool:
-        """Returns whether the sender's rsync succeeded."""
+        """Feeds the sender's data to our rsync, and returns whether the sender's rsync succeeded."""
         try:
             async for request in requests:
                 if request.end:

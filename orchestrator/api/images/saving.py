@@ -61,7 +61,9 @@ class ImageArchive:
         self.left_out: list[str] = []
 
     async def chunks(self) -> AsyncIterator[bytes]:
-        """Yields nothing if no image can be saved. Raises FailedPrecondition if a layer cannot be completed."""
+        """Yields the bytes of the archive, or nothing if no image can be saved.
+
+        Raises FailedPrecondition if a layer cannot be completed."""
         listed: list[dict[str, object]] = []
         written: set[str] = set()
         for image, variant in self._variants:

@@ -121,7 +121,9 @@ def _choose_nodes(snapshot: Snapshot, volumes: Sequence[Volume], wanted: str) ->
 
 
 def _candidates(snapshot: Snapshot, former: str, volumes: Sequence[Volume]) -> list[Node]:
-    """The best first. Copies are all that is left of the volumes without backups, which come first in `volumes`."""
+    """The nodes that could take the volumes, the best first.
+
+    Copies are all that is left of the volumes without backups, which come first in `volumes`."""
     with_copies = [copy.node for volume in volumes for copy in copies_of(snapshot, volume)]
     return [*filter(None, [snapshot.nodes.get(former)]), *with_copies, *rank(snapshot, volumes[-1], ())]
 

@@ -54,7 +54,7 @@ class ImageUpdates(StackCalls):
     """A part of `ControlService`."""
 
     async def follow_images(self, supervisor: Supervisor) -> None:
-        """Runs until cancelled."""
+        """Polls the registries for the images that sources follow, until cancelled."""
         slots = asyncio.Semaphore(MAX_POLLS)
 
         def jobs(snapshot: Snapshot) -> Iterator[ObjectJob]:

@@ -131,7 +131,7 @@ class LoginService(UserLoginServicer):
         )
 
     async def _job_claims(self, token: str, now: float) -> logins.Claims:
-        """Calls only an issuer that an administrator has named."""
+        """Verifies a CI job's token, and returns its claims. It calls only an issuer that an administrator has named."""
         from orchestrator.core.identity.users import id_tokens, oidc
 
         snapshot, claims = self.store.snapshot(), id_tokens.unverified_claims(token)

@@ -19,7 +19,9 @@ from orchestrator.cli.images.transfers import write_archive
 
 
 def export(archive: Iterator[bytes], wanted: Export) -> None:
-    """Makes nothing until the first part has arrived, so a failed build leaves no trace. Raises SwarmError."""
+    """Writes a build's files to their destination.
+
+    It makes nothing until the first part has arrived, so a failed build leaves no trace. Raises SwarmError."""
     parts = itertools.chain([next(archive, b"")], archive)
     try:
         if wanted.type == "tar":

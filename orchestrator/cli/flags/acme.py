@@ -54,7 +54,7 @@ class AcmeFlags:
             self.acme_ca = certificates_in(text, "--acme-ca")
 
     def apply_acme(self, spec: types.ClusterSpec) -> None:
-        """An empty value restores the default. Raises InvalidArgument."""
+        """Applies the ACME flags to the spec. An empty value restores the default. Raises InvalidArgument."""
         acme = AcmeSpec()
         acme.CopyFrom(spec.acme)
         given = {

@@ -116,7 +116,7 @@ def moment(value: object) -> str:
 
 
 def node_lines(node: types.Node, manager_status: str = "", nodes: Sequence[types.Node] = ()) -> Iterator[str]:  # noqa: C901
-    """A node. `manager_status` is Leader, Reachable or Unreachable, and empty for a worker.
+    """The lines that describe a node. `manager_status` is Leader, Reachable or Unreachable, and empty for a worker.
 
     Only a node behind NAT needs `nodes`, the list of all nodes."""
     description = node.description

@@ -29,7 +29,7 @@ AUTHORIZE = "/authorize"
 
 
 async def at_site(managers: ManagerEndpoints, attempts: Attempts, request: Request) -> Document:
-    """The first and the third step."""
+    """Serves the first and the third step of a login, at the site's domain."""
     host, back = browsers.host_of(request), browsers.local_path(request.query.get("back", ""))
     if USER_HEADER in request.headers:  # another tab was faster
         return redirect(back)
@@ -51,7 +51,9 @@ async def at_site(managers: ManagerEndpoints, attempts: Attempts, request: Reque
 
 
 async def at_console(session: BrowserSession, request: Request) -> Document:
-    """The second step. The managers refuse a host that has no route for this user."""
+    """Serves the second step of a login, at the console's domain.
+
+    The managers refuse a host that has no route for this user."""
     wanted = CreateSiteCodeRequest(host=request.query.get("host", ""), state=request.query.get("state", ""))
     made = await session.caller.call(lambda channel: SiteLoginStub(channel).CreateSiteCode, wanted, CALL_TIMEOUT)
     query = urlencode({"code": made.code, "state": wanted.state, "back": request.query.get("back", "")})

@@ -38,7 +38,7 @@ _LOGS: Links = {"service": log_path, "stack": stack_log_path}
 
 
 def overview(cluster: Cluster, wanted: str = "", traffic: Traffic | None = None) -> Page:
-    """The page shows only services whose names contain `wanted`."""
+    """The front page. It shows only services whose names contain `wanted`."""
     used, health = usage_of_services(cluster), Health(cluster.findings)
     shown = health.unhealthy_first(
         each for each in cluster.services if wanted.lower() in each.service.spec.name.lower()

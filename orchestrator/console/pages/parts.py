@@ -90,7 +90,7 @@ def facts(pairs: Iterable[tuple[str, Content]]) -> Markup:
 
 
 def pill(kind: str, text: str) -> Markup:
-    """A state. `kind` is one of the colours of `health`."""
+    """A coloured label for a state. `kind` is one of the colours of `health`."""
     return tag("span", text, class_=f"pill {kind}")
 
 

@@ -65,7 +65,7 @@ class NetworkPool:
         return made
 
     def _free_subnets(self) -> Iterator[ipaddress.IPv4Network]:
-        """The best first. Each is free at the moment when it is yielded."""
+        """Yields the free subnets, the best first. Each is free at the moment when it is yielded."""
         nodes = self._snapshot.nodes
         hosts = [*map(ipaddress.IPv4Network, addresses_of(nodes)), *networks_of(nodes)]
         for avoided in map(Ranges, (map(site_of, hosts), hosts, (one for one in hosts if not is_summary(one)))):

@@ -122,7 +122,7 @@ class RotationKeeper:
     new_secret: Callable[[], str]
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Ends a rotation of the CA when that is due. Runs until cancelled."""
         with self.store.changes(kinds.CLUSTER, kinds.NODE) as watch:
             while True:
                 now = self.clock.wall()

@@ -50,7 +50,7 @@ def note_poll(
     polled: Mapping[str, str | Exception],
     now: float,
 ) -> None:
-    """Edits the source. `polled` has the digest of each image, or why it is not known."""
+    """Writes the result of a poll into the source's status. `polled` has the digest of each image, or why it is not known."""
     status, known = source.status, {each.name: deepcopy(each) for each in source.status.images}
     releases = {each.number: each for each in snapshot.releases.of_stack(source.spec.name)}
     is_synced = status.images_generation != source.spec.images.generation

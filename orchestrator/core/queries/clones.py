@@ -19,7 +19,9 @@ def stack_named(snapshot: Snapshot, name: str) -> Stack:
 
 
 def clone_owning(snapshot: Snapshot, name: str) -> Stack | None:
-    """A clone owns all names that begin with `STACK_`. So no change of a label takes a service out of it."""
+    """The clone that owns this name, if there is one.
+
+    A clone owns all names that begin with `STACK_`. So no change of a label takes a service out of it."""
     starts = (name[:end] for end, character in enumerate(name) if character == "_")
     found = (snapshot.table(kinds.STACK).by_name(start) for start in starts)
     return next((stack for stack in found if stack is not None and stack.HasField("copy")), None)

@@ -97,7 +97,9 @@ def _capabilities(container: types.ContainerSpec) -> Iterable[str]:
 
 
 def _host_paths(mount: types.Mount) -> Iterable[str]:
-    """A mount that gets the host's later mounts does not count as read-only, because those arrive writable."""
+    """The host's path that a mount needs, as a value of the allowance.
+
+    A mount that gets the host's later mounts does not count as read-only, because those arrive writable."""
     if mount.type in (types.MOUNT_TYPE_VOLUME, types.MOUNT_TYPE_TMPFS):
         return []
     if mount.propagation in ("", *PRIVATE):

@@ -100,7 +100,7 @@ class _Facts:
 
     @cached_property
     def has_copies(self) -> bool:
-        """Whether any of these volumes has."""
+        """Whether any of these volumes has copies."""
         return any(volume_named(self.snapshot, name).spec.copies.count for name in self.linking_names)
 
     @cached_property

@@ -24,7 +24,9 @@ class Leftover(NamedTuple):
 
 
 def leftovers_of(snapshot: Snapshot, name: str) -> Iterator[Leftover]:
-    """A volume whose primary node is lost has none, because they may be all that is left of it."""
+    """Yields the older contents that other nodes have of a volume with a primary node.
+
+    A volume whose primary node is lost has none, because they may be all that is left of it."""
     volume = snapshot.table(kinds.VOLUME).by_name(name)
     if volume is None or not volume.home.node_id or volume.home.conflict or is_lost(snapshot, volume):
         return

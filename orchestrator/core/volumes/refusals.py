@@ -37,7 +37,9 @@ def why_not_remove(snapshot: Snapshot, node: Node) -> str:
 
 
 def why_not_replace(snapshot: Snapshot, node: Node) -> str:
-    """The replacement drains a node that is up, so only what no other node could get is in the way."""
+    """Why the node cannot be replaced without losing data, or "".
+
+    The replacement drains a node that is up, so only what no other node could get is in the way."""
     if node.status.state != NODE_STATE_DOWN:
         return _refusal(snapshot, node, [each for each in only_on(snapshot, node) if each.cause in _NEVER_MOVES])
     refusal = why_not_leave(snapshot, node)

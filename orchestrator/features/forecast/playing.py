@@ -150,7 +150,9 @@ class Play:
         return SetTaskStatus(task.id, status)
 
     def _move_report(self) -> list[Change]:
-        """The target of one moving volume reports a complete copy. Its source has compared it, and reports no failure."""
+        """The reports with which one moving volume advances: its target has a complete copy.
+
+        Its source has compared it, and reports no failure."""
         for volume in self.after.table(kinds.VOLUME):
             name, home = volume.spec.name, volume.home
             if not _is_up(self.after, home.next_node_id) or not _is_up(self.after, home.node_id):

@@ -129,7 +129,9 @@ def _to_go_back_together(play: Play, volume: types.Volume, ahead: types.Volume) 
 
 
 def _may_have_caught_up(play: Play, volume: types.Volume, copy: CompleteCopy) -> bool:
-    """A newer backup prevents a failover. But nodes report their copies up to two minutes late."""
+    """Whether the copy may be newer than the backup by now, although its report says otherwise.
+
+    A newer backup prevents a failover. But nodes report their copies up to two minutes late."""
     is_copied = (
         not is_lost(play.before, volume) and not report_of(play.before.nodes[volume.home.node_id], volume).problem
     )

@@ -67,7 +67,7 @@ class CertificateKeeper:
     client: Client = run_client
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Checks domains and orders their certificates, until cancelled."""
         checked: dict[str, float] = {}
         checking: asyncio.Task[None] | None = None
         ordering: dict[str, asyncio.Task[None]] = {}

@@ -75,7 +75,7 @@ class RecordKeeper:
     pause: Callable[[float], Awaitable[None]] = asyncio.sleep
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Checks the proxies and updates the records regularly, until cancelled."""
         results: Results = {}
         known: set[str] = set()  # also of removed nodes, until their records are gone
         sent, due_at = AcmeJob(), 0.0

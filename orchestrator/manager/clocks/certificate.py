@@ -25,7 +25,9 @@ PERIOD = 5.0  # seconds
 
 
 async def keep_valid(keys: ManagerKeys, of_agent: CertificateStore, store: Store, clock: Clock) -> None:
-    """Runs until cancelled. With autolock, the manager and its agent each have a certificate."""
+    """Replaces this host's certificate if it is dated in the future, until cancelled.
+
+    With autolock, the manager and its agent each have a certificate."""
     while True:
         if (cluster := store.snapshot().cluster) is not None:
             for files in (keys, of_agent) if keys.locked_at else (of_agent,):

@@ -32,7 +32,9 @@ def stack_names(snapshot: Snapshot) -> list[str]:
 
 
 def migrate_requests(snapshot: Snapshot, name: str, now: float, ids: IdSource) -> list[Change]:
-    """One transaction, because the source's deployments name the stack's requests."""
+    """The changes that migrate a stack's requests and its source.
+
+    They are one transaction, because the source's deployments name the requests."""
     stack, stored_source = copy_of(stack_named(snapshot, name)), snapshot.table(kinds.SOURCE).by_name(name)
     requests, source = list(copy_of(stack).requests), copy_of(stored_source or Source())
     _complete(snapshot, name, requests, source)

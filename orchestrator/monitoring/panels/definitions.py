@@ -63,7 +63,7 @@ def _rate(series: str, by: str = "", window: str = STEP) -> str:
 
 
 def _quantile(share: float, buckets: str) -> str:
-    """The comparison drops the NaN that is the quantile of no observations."""
+    """A query for a quantile of the buckets. The comparison drops the NaN that is the quantile of no observations."""
     return f"histogram_quantile({share}, {buckets}) >= 0"
 
 

@@ -61,7 +61,9 @@ async def systemctl(*arguments: str, check: bool = True) -> str:
 
 
 async def install(directory: Path, *, restart: bool) -> bool:
-    """Returns whether `swarmd` was started. Containers keep running. Raises SwarmError and OSError."""
+    """Installs the version in `directory` as this host's swarmd.
+
+    Returns whether `swarmd` was started. Containers keep running. Raises SwarmError and OSError."""
     require_root("install swarmd")
     if shutil.which("systemctl") is None:
         raise FailedPrecondition(f"this host has no systemd; let its init system run {directory}/bin/swarmd")

@@ -51,7 +51,7 @@ class _Value(NamedTuple):
 
 @dataclass
 class EncryptedValues:
-    """Collects them from the files of a project. The methods raise InvalidArgument."""
+    """Collects the encrypted values from the files of a project. The methods raise InvalidArgument."""
 
     by_text: dict[str, _Value] = field(default_factory=dict)
 

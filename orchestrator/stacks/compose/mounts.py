@@ -173,7 +173,9 @@ def _sources_in(task: TaskSpec, path: str) -> list[str]:
 
 
 def _to_pin(service: str, directory: str, constraint: str) -> str:
-    """A directory that a task has changed binds its slot to the old node, so a constraint alone would let it wait."""
+    """Advice on how to pin a service to the node with its data.
+
+    A directory that a task has changed binds its slot to the old node, so a constraint alone would let it wait."""
     pin = swarmctl("service update --detach --constraint-add {} {}", constraint, service)
     release = swarmctl("volume promote --empty {}", f"{service}:{directory}")
     return (

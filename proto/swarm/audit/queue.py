@@ -74,7 +74,7 @@ class AuditQueue:
         self._added.set()
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Sends the waiting records in batches, until cancelled."""
         while True:
             await self._added.wait()
             has_only_refusals = all(record.type == REFUSAL for record in self._waiting())

@@ -27,7 +27,7 @@ def by_directory(entries: Iterable[FileEntry]) -> list[list[FileEntry]]:
 
 
 def serialized(entries: Iterable[FileEntry]) -> bytes:
-    """A FileList. Joined ones are one FileList with all entries."""
+    """The entries as a serialized FileList. Joined ones are one FileList with all entries."""
     return FileList(entries=entries).SerializeToString()
 
 

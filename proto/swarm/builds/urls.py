@@ -14,7 +14,7 @@ def is_http(text: str) -> bool:
 
 
 def is_git(text: str) -> bool:
-    """An HTTP URL names a repository only if its path ends in `.git`."""
+    """Whether the text names a Git repository. An HTTP URL names a repository only if its path ends in `.git`."""
     if is_http(text):
         return re.split("[#?]", text)[0].endswith(".git")
     return text.startswith(("git://", "ssh://")) or _SCP_STYLE.match(text) is not None

@@ -101,7 +101,7 @@ async def join(
 async def store_certificate(
     files: CertificateStore, key_pem: bytes, response: enrolment_pb2.JoinResponse, token: JoinToken
 ) -> None:
-    """Checks it first. Raises SwarmError."""
+    """Checks the certificate that a manager has issued, and stores it. Raises SwarmError."""
     if token.digest not in map(ca_digest, ders_of(response.ca_pem)):
         raise Unauthenticated("the manager answered with another CA certificate than the join token names")
     check_issued(key_pem, response.certificate_pem, response.ca_pem)

@@ -104,7 +104,9 @@ class Renewal:
         self._now.set()
 
     async def run(self) -> None:
-        """Runs until cancelled. Raises Unauthenticated if the cluster says that this node is no longer a member."""
+        """Renews the certificate whenever it is due, until cancelled.
+
+        Raises Unauthenticated if the cluster says that this node is no longer a member."""
         failures = _BACKOFF.delays(self._rng)
         due = rests_until = -math.inf  # if the certificate cannot be read, renew at once: that reports the error
         with contextlib.suppress(SwarmError):

@@ -125,7 +125,7 @@ class Restic:
             self._check(done)
 
     async def backups(self) -> list[Backup]:
-        """The oldest first."""
+        """The repository's backups, the oldest first."""
         listed = json.loads((await self._run("snapshots", "--json", "--no-lock")).stdout) or ()
         found = sorted(
             (datetime.fromisoformat(each["time"]).timestamp(), each["id"][:_ID_LENGTH], each.get("tags") or [])

@@ -77,7 +77,7 @@ class Connection:
         await self._closed()
 
     async def _serve(self, request: Request) -> bool:
-        """Returns whether another request may follow."""
+        """Responds to one request, and returns whether another may follow."""
         document = await self._document(request)
         if document.takeover is not None:
             await self._hand_over(document, document.takeover)

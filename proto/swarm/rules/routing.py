@@ -50,7 +50,7 @@ def routed_service(
 
 
 def _for_proxies(route: Route) -> Route:
-    """A closed route answers 503 to everybody, so it needs no guards."""
+    """The route as proxies get it. A closed route answers 503 to everybody, so it needs no guards."""
     return (
         Route(domain=route.domain, path=route.path, port=CLOSED_PORT, maintenance=True) if is_closed(route) else route
     )

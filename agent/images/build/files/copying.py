@@ -138,7 +138,7 @@ class _Copier:
         self._writer.finish()
 
     def destination_directory(self) -> str:
-        """Creates it if it is missing."""
+        """The destination as a directory, which it creates if it is missing."""
         destination = self._destination()
         self._writer.parents(destination, self.owner)
         return destination

@@ -48,8 +48,9 @@ def size_of(files: Iterable[PatchFile]) -> int:
 
 
 def patch_between(base: Listing, wanted: Listing, spent: int, patched: Set[str] = frozenset()) -> Patch | None:
-    """Returns None if the step should write a whole layer. The earlier patches of this base have the size `spent`,
-    and wrote the names `patched`.
+    """The patch that turns `base` into `wanted`, or None if the step should write a whole layer.
+
+    The earlier patches of this base have the size `spent`, and wrote the names `patched`.
 
     Each patch repeats the changes of the one before. So a new base pays when they add up to half of its size."""
     if any(name not in wanted or file.type != wanted[name].type for name, file in base.items()):
@@ -96,7 +97,7 @@ def write_listing(listing: Listing, path: Path) -> None:
 
 
 def read_listing(path: Path) -> Listing | None:
-    """Returns None if it is missing or damaged. Blocks."""
+    """Reads a listing, or returns None if it is missing or damaged. Blocks."""
     try:
         return {name: PatchFile(*fields) for name, fields in json.loads(path.read_bytes()).items()}
     except (OSError, ValueError, TypeError, AttributeError):

@@ -96,7 +96,7 @@ async def download(source: Download, directory: Path, client: BuildClient, limit
 
 @asynccontextmanager
 async def _get(url: str, client: BuildClient, limits: Limits) -> AsyncIterator[tuple[Response, AsyncIterator[bytes]]]:
-    """Follows redirects. Raises HttpError, ValueError."""
+    """Opens a download, and follows redirects. Raises HttpError, ValueError."""
     from swarm.http.client import HttpError, stream
 
     credentials, trusted = await authorization.for_download(url, client), authorization.origin(url)
@@ -120,7 +120,7 @@ def _escape(text: str | bytes) -> str:
 
 
 async def _save(chunks: AsyncIterator[bytes], path: Path, algorithm: str, shown: str, limits: Limits) -> str:
-    """Returns the checksum."""
+    """Writes the chunks to a file, and returns its checksum."""
     digest, pending, size = hashlib.new(algorithm), bytearray(), 0
     with path.open("xb") as file:
 

@@ -77,7 +77,7 @@ def hint_for(tree: Tree, *, climbs: bool = False) -> str:
 
 
 def existing(root: Path, path: str, *, hint: str = "") -> Match:
-    """Follows links. Raises NotFound, OSError."""
+    """The match for a path that must exist, with its links followed. Raises NotFound, OSError."""
     resolved = patterns.follow(str(root), path)
     status = patterns.lstat(f"{root}/{resolved}")
     if status is None:

@@ -116,7 +116,7 @@ class Writer:
         self._directory_times.clear()
 
     def _make_directory(self, path: str) -> bool:
-        """Whether it is new."""
+        """Makes sure that the path is a directory, and returns whether it is new."""
         status = lstat(f"{self._root}/{path}")
         if status is not None and stat.S_ISDIR(status.st_mode):
             return False

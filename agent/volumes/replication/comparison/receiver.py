@@ -48,7 +48,9 @@ class ComparedCopies:
     _reading: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)  # so primary nodes slow each other down
 
     async def checksums(self, request: ChecksumRequest) -> ChecksumResponse:
-        """Rounds continue meanwhile. That can only cause a suspect, and no round runs while the primary node judges those."""
+        """The checksums of these pieces of a copy.
+
+        Rounds continue meanwhile. That can only cause a suspect, and no round runs while the primary node judges those."""
         pieces = [Piece(each.path, each.offset) for each in request.pieces]
         _check_paths(piece.path for piece in pieces)
         if len(pieces) > MAX_PIECES or any(piece.offset % PIECE_BYTES or piece.offset >> 62 for piece in pieces):

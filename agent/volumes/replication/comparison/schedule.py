@@ -191,7 +191,7 @@ class Comparisons:
     # --------------------------------------------------------------------------------------------------------- running
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Works on the comparisons that are due, one at a time, until cancelled."""
         while True:
             if (job := self._next()) is None:
                 retries = (each.retry_at - self.clock.monotonic() for each in self._failures.values())

@@ -77,7 +77,7 @@ def replace(
 
 
 def _join(context: typer.Context, swarm: JoinedSwarm, reference: str, host: str, options: ReplaceFlags) -> types.Node:
-    """The server joins as a paused worker, so that it gets no tasks before it has its labels."""
+    """Sets up the new host. It joins as a paused worker, so that it gets no tasks before it has its labels."""
     if (wish := parse_wish(host, Wish())).availability or (wish.role and not wish.behind_nat):
         raise InvalidArgument(f"{host}: the new host takes the old one's place; leave out role and availability")
     if context.find_root().obj.find().lab:

@@ -88,7 +88,7 @@ def update(context: typer.Context, name: Followed, *, options: UpdateFlags) -> N
 
 
 def _change_deployment(spec: SourceSpec, options: _DeploymentFlags) -> None:
-    """An empty value restores the default."""
+    """Applies the flags about deployments to a source's spec. An empty value restores the default."""
     if options.branch is not None:
         spec.branch = branch_name(options.branch)
     if options.path is not None:

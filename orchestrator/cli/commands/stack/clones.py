@@ -151,9 +151,7 @@ def stored_stack(managers: Managers, name: str) -> stacks.Stack:
 def tag_builds(stack: Stack, current: CurrentObjects, *, builds: bool = True) -> None:
     """Gives the images of a preview its name as their tag.
 
-    So it moves no tag of production, and they can go with it. If it `builds` nothing, it keeps those that it has built
-    before.
-
+    So it moves no tag of production, and they can go with it.
     If it `builds` nothing, it keeps those that it has built before."""
 
     def tagged(image: str) -> str:

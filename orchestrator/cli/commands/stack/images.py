@@ -90,7 +90,9 @@ def _builder(made: Session) -> Caller[ImagesStub] | None:
 
 
 def _note_recipe(recipes: dict[str, str], names: Sequence[str], parts: Sequence[BuildResult]) -> None:
-    """Adds it by the image's names and ids. It includes the recipes of bases that this deployment has built."""
+    """Adds the image's recipe to `recipes`, by its names and ids.
+
+    It includes the recipes of bases that this deployment has built."""
     found = {part.recipe for part in parts} | {recipes.get(base, "") for part in parts for base in part.bases}
     recipe = sha256("".join(sorted(found)).encode()).hexdigest()
     recipes.update(dict.fromkeys([*names, *(part.image_id for part in parts)], recipe))

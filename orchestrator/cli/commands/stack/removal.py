@@ -54,7 +54,7 @@ def remove_stacks(target: RemoteTarget, names: Sequence[str]) -> None:
 
 
 def _await_clone(managers: Managers, name: str) -> None:
-    """The leader removes it."""
+    """Waits until the leader has removed the clone."""
     output.line(f"Removing the clone {name} with its volumes")
     deadline = time.monotonic() + CLONE_TIMEOUT
     while stored_stack(managers, name).removing:

@@ -335,7 +335,9 @@ class Setup:
 
     @contextmanager
     def _admitting(self, managers: Managers, keep: Sequence[str]) -> Iterator[control.GetJoinTokensResponse]:
-        """The swarm's firewall admits the new hosts meanwhile. `keep` are entries of `--allow-from` that must stay."""
+        """Makes the swarm's firewall admit the new hosts during the block, and yields the join tokens.
+
+        `keep` are entries of `--allow-from` that must stay."""
         newcomers = self._newcomers()
         tokens = managers.call(lambda stub: stub.GetJoinTokens, control.GetJoinTokensRequest())
         sources, failures = each(

@@ -200,7 +200,7 @@ class Evictions:
         return places
 
     def _begin(self, group: Group, target: Node | None) -> bool:
-        """Returns whether the group moves now."""
+        """Begins to move the group to the target if it can, and returns whether it moves now."""
         snapshot = self.snapshot
         declared = filter(None, map(snapshot.volumes.by_name, group.names))
         if target is None or any(has_unknown_backups(snapshot, volume) for volume in declared):

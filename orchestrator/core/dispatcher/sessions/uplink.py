@@ -22,12 +22,12 @@ class Uplink(Protocol):
         """Passes on the reports until it is cancelled."""
 
     def session_started(self, session: AgentSession, *, resumed: bool) -> None:
-        """A session began. `resumed` is set if it began before this uplink existed."""
+        """Reports that a session began. `resumed` is set if it began before this uplink existed."""
 
     def session_ended(self, session: AgentSession) -> None: ...
 
     def refused(self, node_id: str, version: str, feature_level: int) -> None:
-        """The node got no session, because its version is too old."""
+        """Reports that the node got no session, because its version is too old."""
 
     def leaving(self, session: AgentSession) -> None:
         """The node announced in this session that it leaves the swarm."""
@@ -44,7 +44,7 @@ class Uplink(Protocol):
         """Reports that the node has applied every change up to `index`."""
 
     def mirrors_changed(self, diff: MirrorDiff | None) -> None:
-        """The mirrors changed. `diff` is None if they were rebuilt."""
+        """Reports that the mirrors changed. `diff` is None if they were rebuilt."""
 
     def statuses_queued(self) -> None:
         """Signals that the status queue is not empty."""

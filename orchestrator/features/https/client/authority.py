@@ -73,7 +73,9 @@ def suggested_renewals(job: AcmeJob, domains: Iterable[str]) -> dict[str, float]
 
 
 def _log_in(client: ClientV2, email: str) -> None:
-    """The key identifies the account, so the swarm stores nothing else of it."""
+    """Registers the ACME account, or logs in to the existing one.
+
+    The key identifies the account, so the swarm stores nothing else of it."""
     if client.external_account_required():
         raise Problem(
             ORDER_FAILED, "the authority requires an external account binding", "choose another --acme-directory"

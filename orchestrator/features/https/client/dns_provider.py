@@ -50,7 +50,9 @@ def check_zone(job: AcmeJob, domain: str) -> None:
 
 
 def _record_name(job: AcmeJob, domain: str) -> str:
-    """A CNAME moves the record, unless it comes from a wildcard record and so applies to every other label too."""
+    """The name of the domain's record for DNS-01.
+
+    A CNAME moves the record, unless it comes from a wildcard record and so applies to every other label too."""
     parent = domain.removeprefix(WILDCARD)
     name = f"{_LABEL}.{parent}"
     with contextlib.suppress(DNSException):  # the authority may still see the record

@@ -40,7 +40,7 @@ class Document:
         return key in self._sections["services"]
 
     def add(self, section: str, key: str, at: Field, keys: Keys) -> str:
-        """Returns the key. The caller may still change `keys`."""
+        """Adds an entry to a section of the document, and returns its key. The caller may still change `keys`."""
         known = self._sections[section].setdefault(key, at.put(keys))
         if known.value != keys:
             at.refuse(f"this and {known.file}:{known.line} would both become {self.stack}_{key}; rename one")

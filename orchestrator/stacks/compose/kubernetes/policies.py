@@ -53,7 +53,7 @@ def _isolates(policy: Object, pod: Pod) -> bool:
 
 
 def _selects(policy: Object, selector: Field, pod: Pod) -> bool:
-    """An empty selector selects all pods of the namespace."""
+    """Whether the policy selects the pod. An empty selector selects all pods of the namespace."""
     return _shares_namespace(policy, pod) and _matches(selector, pod.labels)
 
 

@@ -43,7 +43,9 @@ def with_kept_guards(stated: Stated, earlier: Route) -> Route:
 
 
 def kept_guards(stated: Stated, earlier: Route) -> list[str]:
-    """A new redirect replaces no guarded route, and reaches no task. So it needs no guards."""
+    """The guards of the earlier route that stay, because the text does not name them.
+
+    A new redirect replaces no guarded route, and reaches no task. So it needs no guards."""
     if stated.route.redirect and prefix_of(earlier) != prefix_of(stated.route):
         return []
     return [guard for guard in guards_of(earlier) if guard not in stated.named]

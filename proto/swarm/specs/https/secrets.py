@@ -40,7 +40,9 @@ def _text(data: bytes) -> str:
 
 
 def page_of(data: bytes) -> str:
-    """Accepts only HTML, so that a wrong name publishes no password. Raises InvalidArgument."""
+    """Decodes a secret as a web page.
+
+    It accepts only HTML, so that a wrong name publishes no password. Raises InvalidArgument."""
     page = decoded(data, "the page")
     if not re.match(r"(?i)\s*<(!doctype html|html)", page):
         raise InvalidArgument("a page is public, so it must be HTML that begins with <!DOCTYPE html> or <html>")

@@ -60,7 +60,9 @@ def set_of(backup: Backup) -> BackupSet:
 
 
 def sets_in(listed: Listed) -> list[Found]:
-    """The oldest first. A volume that is not listed has left the stack, so no set lacks it."""
+    """The sets that these backups form, the oldest first.
+
+    A volume that is not listed has left the stack, so no set lacks it."""
     found: dict[tuple[int, tuple[str, ...]], tuple[BackupSet, dict[str, Backup]]] = {}
     for name, backups in listed.items():
         for backup in backups:

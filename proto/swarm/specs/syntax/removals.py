@@ -18,7 +18,9 @@ _SEPARATORS = re.compile(r"[=!,:\s]+")
 
 
 def no_match(flag: str, word: str, entries: Mapping[str, str] | Iterable[str]) -> str:
-    """The warning. `entries` are the values of the flag that would match, perhaps each with the whole text of its entry."""
+    """The warning for a removal that matches nothing.
+
+    `entries` are the values of the flag that would match, perhaps each with the whole text of its entry."""
     return f"{flag} {shlex.quote(word[:MAX_WORD])} matches nothing; {what_matches(flag, word, entries)}"
 
 

@@ -115,7 +115,7 @@ class _Rendering:
         return self._nodes(block.otherwise, scope)
 
     def _loop(self, loop: Branch, values: Any, scope: Scope) -> bool:
-        """Returns whether there was a round."""
+        """Renders the body of a loop for each value, and returns whether there was any."""
         has_run = False
         for key, value in _entries(self._paid(values)):
             has_run = True

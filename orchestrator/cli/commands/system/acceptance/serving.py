@@ -87,7 +87,7 @@ class TrialSite:
         return 443, client_context(pem=authority.certificate_pem.decode())
 
     async def _check_entrances(self, check: Check, nodes: Sequence[Node]) -> list[Entrance]:
-        """Returns those that work."""
+        """Checks the entrance on each ready node, and returns those that work."""
         trial = self._trial
         try:
             port, tls = await self._open(check)
