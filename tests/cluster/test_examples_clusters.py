@@ -84,7 +84,8 @@ def test_the_scheduler_is_cut_off(three_hosts: TestLab, clusters: Clusters) -> N
     with clusters.fault(host):
         three_hosts.cut(host)
         eventually(lambda: {task.node for task in three_hosts.running(SCHEDULER)} - {host}, timeout=TIMEOUT, period=2)
-        clusters.wait_for_work()
+        other = min(set(HOSTS) - {host})  # a manager that is cut off still serves logs, but only its own
+        Clusters(partial(three_hosts.run, node=other, timeout=TIMEOUT), clusters.project).wait_for_work()
         three_hosts.heal(host)
 
 
