@@ -14,6 +14,7 @@ import logging
 import queue
 import random
 import threading
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
@@ -89,7 +90,7 @@ class _Link:
             call.cancel()
 
     def _run(self) -> None:
-        last_error = ""
+        logged = deque[str](maxlen=8)  # since the link was last up; the errors for a dead host alternate
         waits = _REDIAL.delays(self._transport.rng)
         while not self._stopping.is_set():
             try:
@@ -105,11 +106,12 @@ class _Link:
             if self.up:
                 self.up = False
                 self._transport.post_down(self)
-            if error_text != last_error:
-                log.info("the link to manager %s at %s: %s", self.node.id, self.address, error_text or "closed")
-                last_error = error_text
             if was_up:
+                logged.clear()
                 waits = _REDIAL.delays(self._transport.rng)
+            if error_text and error_text not in logged:
+                log.info("the link to manager %s at %s: %s", self.node.id, self.address, error_text)
+                logged.append(error_text)
             self._stopping.wait(next(waits))
         self._close_channel()
 

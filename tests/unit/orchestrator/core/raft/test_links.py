@@ -149,6 +149,21 @@ def test_a_link_outlives_a_host_that_has_no_file_descriptor_left() -> None:
     links.disconnect("b")
 
 
+def test_errors_that_alternate_are_logged_once_each(caplog: pytest.LogCaptureFixture) -> None:
+    attempts = []
+
+    def tls() -> TlsMaterial:
+        attempts.append(1)
+        raise OSError("no route to host" if len(attempts) % 2 else "timed out")
+
+    caplog.set_level("INFO", transport.__name__)
+    links, _ = made_links(tls)
+    links.connect(MemberNode("alternating", "b:1"))
+    eventually(lambda: len(attempts) > 3)
+    links.disconnect("alternating")
+    assert caplog.text.count("manager alternating") == 2
+
+
 def test_a_link_outlives_a_host_that_has_no_thread_left(peers: Peers, monkeypatch: pytest.MonkeyPatch) -> None:
     """The same for "can't start new thread". Nothing is asked of gRPC before: it would leave a channel that is stuck."""
     real = threading.Thread.start
