@@ -57,6 +57,7 @@ def moves_from_a_plain_database(shop: Shop) -> None:
             subprocess.run(line, shell=True, cwd=shop.directory, env=environment, check=True, timeout=600)
     assert not writes.lost
     shop.members()
+    shop.lab.swarmctl("volume", "rm", "shop_data")  # its host could not be replaced after a loss otherwise
 
 
 @pytest.fixture(scope="module")
@@ -108,10 +109,10 @@ def replaces(shop: Shop, old: str, new: str) -> None:
     isolate(lab, new)
     with shop.writing() as writes:
         if lab.state(old) == "down":
-            (forecast,) = lab.json("status", "--without", old)["forecasts"]
-            for volume in (each["name"] for each in forecast["effects"] if each["type"] == "volume"):
-                if volume.rpartition("-")[0] in (MEMBERS, ETCD):
-                    lab.swarmctl("volume", "promote", "--empty", "--force", volume)
+            advised = set(re.findall(r"volume promote --empty ([\w-]+)", " ".join(lab.run("status").stdout.split())))
+            assert {volume.rpartition("-")[0] for volume in advised} == {MEMBERS, ETCD}
+            for volume in advised:
+                lab.swarmctl("volume", "promote", "--empty", "--force", volume)
         lab.swarmctl("node", "replace", "--yes", old, new, timeout=600)
         assert all(new in {task.node for task in lab.running(service)} for service in (MEMBERS, ETCD, WEB))
     assert not writes.lost
