@@ -12,13 +12,12 @@ import logging
 import secrets
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import nullcontext, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 import grpc
-from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.basics.clock import Clock, duration, seconds_of
+from swarm.basics.clock import Clock, duration
 from swarm.basics.errors import Conflict, FailedPrecondition, PermissionDenied, SwarmError
 from swarm.basics.names import AGENT_PORT
 from swarm.concurrency.cancellation import cancel_and_wait
@@ -26,7 +25,6 @@ from swarm.concurrency.pulse import Pulse
 from swarm.host.paths import exists
 from swarm.network.addresses import with_default_port
 from swarm.rules.volume_versions import term_of
-from swarm.specs.storage.volumes import DEFAULT_COPY_INTERVAL
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -45,10 +43,10 @@ from agent.volumes.replication.reporting import (
 from agent.volumes.replication.room import RoomReporter, Subjects
 from agent.volumes.replication.sizes import ReplacedSizes
 from agent.volumes.replication.snapshots import next_label
+from agent.volumes.replication.state import NEVER, SHORT_RETRY_DELAY, ReplicationState
 from agent.volumes.store import VolumeStore
 
 if TYPE_CHECKING:  # most hosts send no copies
-    from agent.volumes.blocks.patches import Baseline
     from agent.volumes.replication.capture import Quiesce
     from agent.volumes.replication.rounds import Round
     from agent.volumes.replication.sets import VolumeInSet
@@ -56,72 +54,11 @@ if TYPE_CHECKING:  # most hosts send no copies
 
 log = logging.getLogger(__name__)
 
-RETRY_DELAY = 10.0  # seconds after a failed round
-# After a failed round, the next one waits this many times as long as the containers were frozen.
-FREEZE_BACKOFF_FACTOR = 30
-# A round that takes longer is followed by a rest of the same length, so that the containers have the disks half of the time.
-EXPENSIVE_ROUND, MAX_REST = 10.0, 300.0  # seconds
-JUDGED_ROUNDS = 4  # the interval cannot be met if so many in a row were too slow; the first three write whole files
 CHECK_INTERVAL = 10.0  # seconds between two scans of this node's volumes and copies
 MOVE_CHECK_INTERVAL = 2.0  # the same while a volume moves away
 MAX_MOVE_ROUNDS = 4  # at a time, while the tasks still run; a drain may move hundreds of volumes
 MAX_HOLD_BACK = 300.0  # seconds for which a slow or failing volume may delay the copies of its set
-SHORT_RETRY_DELAY = 1.0  # seconds after a round that another node refused because it did not know the volume yet
 CATCH_UP_TIMEOUT = 60.0  # seconds for which a backup or a restored snapshot waits for the copies
-NEVER = float("inf")
-
-
-@dataclass
-class ReplicationState:
-    """The replication state of one volume. Times are monotonic."""
-
-    began: float = -NEVER  # when the last round began
-    wanted_at: float = -NEVER  # `catch_up` waits for a round that begins after this time
-    stopped_at: float = -NEVER  # the same for a shutdown, which cannot wait for a backoff
-    covered: float = -NEVER  # when the last finished round began
-    reached: frozenset[str] = frozenset()  # the nodes that it reached
-    holds_back_since: float = NEVER  # since when its rounds are too slow for its set, or fail
-    problem: str = ""
-    too_early: bool = False  # a node refused a round for the first time, because it did not know its copy yet
-    froze: float = 0.0  # seconds
-    cycles: Sequence[float] = ()  # seconds of the last rounds, each with its rest; 0 for a cheap one
-    baselines: dict[int, Baseline] = field(default_factory=dict)  # that of the current generation
-    moved: int = 0  # bytes that this round has sent to the next primary node
-    sent_ahead_to: str = ""  # see `HeldVolume`
-    size: int = 0  # bytes of a volume that moves
-    # `leaving_since` of the last round, after which nothing uses the volume.
-    settled: Timestamp = field(default_factory=Timestamp)
-
-    def due(self, volume: types.Volume) -> float:
-        """When the next round begins."""
-        targets = frozenset(copied_to(volume))
-        is_settled = volume.home.HasField("leaving_since") and volume.home.leaving_since == self.settled
-        if not targets or is_settled or volume.home.conflict:
-            return NEVER
-        if self.began < self.stopped_at:
-            return -NEVER
-        if self.too_early or self.problem:
-            return self.rests_until(volume)
-        if volume.home.HasField("leaving_since") or not targets <= self.reached or self.began < self.wanted_at:
-            return -NEVER
-        return self.began + max([seconds_of(volume.spec.copies.every) or DEFAULT_COPY_INTERVAL, *self.cycles[-1:]])
-
-    def rests_until(self, volume: types.Volume) -> float:
-        """The earliest time of the volume's next round, even if another volume of its set is due."""
-        if self.began < self.stopped_at or not (self.too_early or self.problem):
-            return -NEVER
-        if self.too_early:
-            return self.began + SHORT_RETRY_DELAY
-        backoffs = () if volume.home.next_node_id else (FREEZE_BACKOFF_FACTOR * self.froze, *self.cycles[-1:])
-        return self.began + max([RETRY_DELAY, *backoffs])
-
-    def note_round(self, seconds: float) -> None:
-        cycle = seconds + min(seconds, MAX_REST) if seconds > EXPENSIVE_ROUND else 0.0
-        self.cycles = [*self.cycles, cycle][-JUDGED_ROUNDS:]
-
-    def shortest_interval(self) -> float:
-        """The seconds that must pass between rounds. 0 unless all recent rounds were expensive."""
-        return min(self.cycles) if len(self.cycles) == JUDGED_ROUNDS else 0.0
 
 
 class ConnectToPeer(Protocol):
@@ -187,7 +124,7 @@ class PrimaryVolumes:
         volume = self.store.swarm.declared(name)
         if volume is None or volume not in self.mine():
             return
-        progress = self._progress.setdefault(volume.id, ReplicationState())  # `run` may not have seen the volume yet
+        progress = self._track(volume)
         progress.wanted_at = self.clock.monotonic()
         self.changed()
         await self._changed.wait_until(
@@ -203,7 +140,7 @@ class PrimaryVolumes:
 
         def copied() -> dict[str, ReplicationState]:
             """The progress of this node's volumes that need another round, by name."""
-            mine = ((each, self._progress.setdefault(each.id, ReplicationState())) for each in self.mine())
+            mine = ((each, self._track(each)) for each in self.mine())
             return {volume.spec.name: progress for volume, progress in mine if progress.due(volume) < NEVER}
 
         for progress in copied().values():
@@ -228,9 +165,7 @@ class PrimaryVolumes:
                     changed = self._changed.upcoming
                 mine = self.mine()
                 for volume in mine:
-                    if volume.id not in self._progress:
-                        self._progress[volume.id] = ReplicationState()
-                        self.changed()
+                    self._track(volume)
                 await self._comparisons.find_leftovers()
                 held, used = await asyncio.to_thread(lambda: (self.held(), self.store.used()))
                 missing, versions = await asyncio.to_thread(lambda: (self.store.missing(), self.store.contents()))
@@ -361,6 +296,13 @@ class PrimaryVolumes:
         here = [volume for volume in self.mirror().every(types.Volume) if volume.home.node_id == self.node_id]
         own = {about.volume_id: about.generation for about in self.store.own()} if here else {}
         return [volume for volume in here if own.get(volume.id, 0) >= volume.home.generation]
+
+    def _track(self, volume: types.Volume) -> ReplicationState:
+        """The state of one of `mine`. A volume that has none yet gets one, and with it its first round."""
+        if volume.id not in self._progress:
+            self._progress[volume.id] = ReplicationState()
+            self.changed()
+        return self._progress[volume.id]
 
     async def _wait(self, seconds: float) -> None:
         """Waits until something changes, but at most `seconds`."""

@@ -17,9 +17,9 @@ from swarm.v1 import types_pb2 as types
 from agent.host.layout import ContainerOwner, Directories
 from agent.volumes.copies import About, write_about
 from agent.volumes.replication.generations import activate, note_successor, protect_copy
-from agent.volumes.replication.primary import NEVER, ReplicationState
 from agent.volumes.replication.reporting import differs, has_passed_backup, is_last_copy
 from agent.volumes.replication.sizes import ReplacedSizes
+from agent.volumes.replication.state import NEVER, ReplicationState
 from agent.volumes.store import SwarmHooks, VolumeStore
 from tests.support.clock import ManualClock
 

@@ -1,0 +1,79 @@
+"""What a primary node remembers of a volume's rounds, and when the next round is due."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from google.protobuf.timestamp_pb2 import Timestamp
+from swarm.basics.clock import seconds_of
+from swarm.specs.storage.volumes import DEFAULT_COPY_INTERVAL
+from swarm.v1 import types_pb2 as types
+
+from agent.volumes.copies import copied_to
+
+if TYPE_CHECKING:  # most hosts send no copies
+    from agent.volumes.blocks.patches import Baseline
+
+RETRY_DELAY = 10.0  # seconds after a failed round
+# After a failed round, the next one waits this many times as long as the containers were frozen.
+FREEZE_BACKOFF_FACTOR = 30
+# A round that takes longer is followed by a rest of the same length, so that the containers have the disks half of the time.
+EXPENSIVE_ROUND, MAX_REST = 10.0, 300.0  # seconds
+JUDGED_ROUNDS = 4  # the interval cannot be met if so many in a row were too slow; the first three write whole files
+SHORT_RETRY_DELAY = 1.0  # seconds after a round that another node refused because it did not know the volume yet
+NEVER = float("inf")
+
+
+@dataclass
+class ReplicationState:
+    """The replication state of one volume. Times are monotonic."""
+
+    began: float = -NEVER  # when the last round began
+    wanted_at: float = -NEVER  # `catch_up` waits for a round that begins after this time
+    stopped_at: float = -NEVER  # the same for a shutdown, which cannot wait for a backoff
+    covered: float = -NEVER  # when the last finished round began
+    reached: frozenset[str] = frozenset()  # the nodes that it reached
+    holds_back_since: float = NEVER  # since when its rounds are too slow for its set, or fail
+    problem: str = ""
+    too_early: bool = False  # a node refused a round for the first time, because it did not know its copy yet
+    froze: float = 0.0  # seconds
+    cycles: Sequence[float] = ()  # seconds of the last rounds, each with its rest; 0 for a cheap one
+    baselines: dict[int, Baseline] = field(default_factory=dict)  # that of the current generation
+    moved: int = 0  # bytes that this round has sent to the next primary node
+    sent_ahead_to: str = ""  # see `HeldVolume`
+    size: int = 0  # bytes of a volume that moves
+    # `leaving_since` of the last round, after which nothing uses the volume.
+    settled: Timestamp = field(default_factory=Timestamp)
+
+    def due(self, volume: types.Volume) -> float:
+        """When the next round begins."""
+        targets = frozenset(copied_to(volume))
+        is_settled = volume.home.HasField("leaving_since") and volume.home.leaving_since == self.settled
+        if not targets or is_settled or volume.home.conflict:
+            return NEVER
+        if self.began < self.stopped_at:
+            return -NEVER
+        if self.too_early or self.problem:
+            return self.rests_until(volume)
+        if volume.home.HasField("leaving_since") or not targets <= self.reached or self.began < self.wanted_at:
+            return -NEVER
+        return self.began + max([seconds_of(volume.spec.copies.every) or DEFAULT_COPY_INTERVAL, *self.cycles[-1:]])
+
+    def rests_until(self, volume: types.Volume) -> float:
+        """The earliest time of the volume's next round, even if another volume of its set is due."""
+        if self.began < self.stopped_at or not (self.too_early or self.problem):
+            return -NEVER
+        if self.too_early:
+            return self.began + SHORT_RETRY_DELAY
+        backoffs = () if volume.home.next_node_id else (FREEZE_BACKOFF_FACTOR * self.froze, *self.cycles[-1:])
+        return self.began + max([RETRY_DELAY, *backoffs])
+
+    def note_round(self, seconds: float) -> None:
+        cycle = seconds + min(seconds, MAX_REST) if seconds > EXPENSIVE_ROUND else 0.0
+        self.cycles = [*self.cycles, cycle][-JUDGED_ROUNDS:]
+
+    def shortest_interval(self) -> float:
+        """The seconds that must pass between rounds. 0 unless all recent rounds were expensive."""
+        return min(self.cycles) if len(self.cycles) == JUDGED_ROUNDS else 0.0
