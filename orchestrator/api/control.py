@@ -268,15 +268,18 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
 
     async def PromoteVolume(
         self, request: control_pb2.PromoteVolumeRequest, context: Context
-    ) -> control_pb2.ObjectResponse:
+    ) -> control_pb2.PromoteVolumeResponse:
         is_for_slots = promotion.releases_slots(await self._read(), request)
         kind: type[Any] = types_pb2.Service if is_for_slots else types_pb2.Volume
-        written = await self._write(
-            kind,
-            request.request_id,
-            lambda snapshot: promotion.promote(snapshot, request, self.clock.wall(), ids=self.ids),
-        )
-        return control_pb2.ObjectResponse(object=packed(require_written(written)))
+        response = control_pb2.PromoteVolumeResponse()
+
+        def decide(snapshot: Snapshot) -> list[Change]:
+            changes = promotion.promote(snapshot, request, self.clock.wall(), ids=self.ids)
+            response.taken_along[:] = promotion.taken_along(changes)
+            return changes
+
+        response.object.CopyFrom(packed(require_written(await self._write(kind, request.request_id, decide))))
+        return response
 
     async def MoveVolume(
         self, request: control_pb2.MoveVolumeRequest, context: Context

@@ -6,6 +6,8 @@ carries it out.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.basics.ids import IdSource
 from swarm.basics.names import some_of
@@ -59,6 +61,12 @@ def promote(
         return [Update(forgotten)]
     whole = control_pb2.PromoteVolumeRequest(reference=name, node=request.node, empty=request.empty, own=request.own)
     return _promote_volume(snapshot, whole, now, ids=ids)
+
+
+def taken_along(changes: Sequence[Change]) -> list[str]:
+    """The names of the other volumes that the changes of `promote` affect. The first change is that of the volume itself."""
+    others = (each.object for each in changes[1:] if isinstance(each, Update))
+    return sorted(each.spec.name for each in others if isinstance(each, types_pb2.Volume))
 
 
 def releases_slots(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> bool:

@@ -23,7 +23,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.commands.volume.copies import confirm_off, promoted, warn_of_quorum
+from orchestrator.cli.commands.volume.copies import confirm_off, wait_for_promotion, warn_of_quorum
 from orchestrator.cli.commands.volume.stopping import VolumeUsers, to_restart
 from orchestrator.cli.commands.volume.volumes import Name, Node
 from orchestrator.cli.flags.times import moment
@@ -307,8 +307,9 @@ def _make_primary(managers: Managers, summary: control.VolumeSummary, node_id: s
         if volume.home.node_id == node_id and not _is_lost(managers, volume):
             return volume
     empty = all(copy.node_id != node_id for copy in summary.copies)
+    request = control.PromoteVolumeRequest(reference=summary.spec.name, node=node_id, empty=empty)
     with users.during_promotion():
-        return promoted(managers, control.PromoteVolumeRequest(reference=summary.spec.name, node=node_id, empty=empty))
+        return wait_for_promotion(managers, managers.call(lambda stub: stub.PromoteVolume, request))
 
 
 def _resting(managers: Managers, summary: control.VolumeSummary) -> types.Volume:

@@ -31,7 +31,7 @@ from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.objects.generic import ChangeFlags, NewFlags, ObjectCommands, change_labels
 from orchestrator.cli.objects.volumes import declarations, summary_of
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client.objects import get_node, get_service, list_objects
+from orchestrator.client.objects import get_node, get_service
 
 NONE = "none"  # as a value of --failover
 POLL_INTERVAL = 0.5  # seconds
@@ -193,9 +193,9 @@ def promote(
         warn_of_quorum(managers, summary)
     if not force:
         confirm_off(managers, volume)
-    before = _destinations(managers)
-    chosen = promoted(managers, control.PromoteVolumeRequest(reference=volume, node=node, empty=empty, own=own))
-    primary = chosen.home
+    request = control.PromoteVolumeRequest(reference=volume, node=node, empty=empty, own=own)
+    response = managers.call(lambda stub: stub.PromoteVolume, request)
+    primary = wait_for_promotion(managers, response).home
     if not primary.node_id:
         output.line(f"The tasks that waited for {volume} continue {f'on {node}' if node else 'elsewhere'}, without it")
         return
@@ -205,16 +205,8 @@ def promote(
     output.line(f"{volume} continues on {name}, {'with the contents of that node' if primary.keeps_own else contents}")
     if at and not primary.keeps_own and primary.HasField("comparison"):
         output.note(f"That copy {last_compared(primary.comparison)}")
-    for other, node_id in sorted(_destinations(managers).items()):
-        if other != chosen.spec.name and node_id == primary.node_id != before.get(other, node_id):
-            output.note(f"{other} also continues on {name}, with its copy")
-
-
-def _destinations(managers: Managers) -> dict[str, str]:
-    """The id of the node on which each volume is, or to which it was promoted, by the volume's name."""
-    return {
-        each.spec.name: each.home.promoted_node_id or each.home.node_id for each in list_objects(managers, "volume")
-    }
+    for other in response.taken_along:
+        output.note(f"{other} also continues on {name}, with its copy")
 
 
 def warn_of_quorum(managers: Managers, volume: control.VolumeSummary) -> None:
@@ -245,11 +237,11 @@ def confirm_off(managers: Managers, reference: str) -> None:
     typer.confirm(visible(f"{danger}.\nIs {name} off, or are its tasks stopped?"), abort=True, err=True)
 
 
-def promoted(managers: Managers, request: control.PromoteVolumeRequest) -> types.Volume:
-    """Gives a volume another primary node, and waits until it has it. Raises SwarmError.
+def wait_for_promotion(managers: Managers, response: control.PromoteVolumeResponse) -> types.Volume:
+    """Waits until a promoted volume has its new primary node, and returns the volume. Raises SwarmError.
 
     Returns a blank volume if the managers have only released slots."""
-    before: Any = unpacked(managers.call(lambda stub: stub.PromoteVolume, request).object)
+    before: Any = unpacked(response.object)
     if not isinstance(before, types.Volume):
         return types.Volume()
     if not before.home.promoted_node_id:  # no lost node had a lease, so there is nothing to wait for
@@ -262,7 +254,7 @@ def promoted(managers: Managers, request: control.PromoteVolumeRequest) -> types
         if volume.home.generation > before.home.generation:
             return volume
         if not volume.home.promoted_node_id:
-            raise FailedPrecondition(f"the node of volume {request.reference} is back, so the volume stays there")
+            raise FailedPrecondition(f"the node of volume {before.spec.name} is back, so the volume stays there")
         if time.monotonic() > deadline:
-            raise DeadlineExceeded(f"volume {request.reference} still waits for its copy; `swarmctl status` says why")
+            raise DeadlineExceeded(f"volume {before.spec.name} still waits for its copy; `swarmctl status` says why")
         time.sleep(POLL_INTERVAL)
