@@ -63,7 +63,7 @@ def _title(title: str, whole: str, choice: DashboardChoice, found: Dashboard) ->
 
 
 def _spans(kept: int) -> list[str]:
-    """The time ranges to offer, of which the last is all that Prometheus keeps."""
+    """The time ranges that the page offers. The last one covers everything that Prometheus keeps."""
     longest = f"{math.ceil(kept / DAY)}d" if kept > DAY else f"{math.ceil(kept / 3600)}h"
     return [*(span for span in SPANS if seconds_in(span) < seconds_in(longest)), longest]
 

@@ -74,7 +74,7 @@ def _remembered(
 ) -> list[str]:
     """The ids of the removed services that the node's record keeps.
 
-    `taken_over`: the ids of the services of which another one mounts a volume. They stay only for their other volumes."""
+    A service is in `taken_over` if another service now mounts one of its volumes. It stays only while it owns others."""
     reported = {owner.service_id for owner in volumes.values()}
     ids = [id_ for id_ in dict.fromkeys((*node.removed_services, *added)) if id_ in reported or id_ not in taken_over]
     forgotten = set([id_ for id_ in ids if id_ not in reported and id_ not in added][:-MAX_UNREPORTED])

@@ -119,7 +119,7 @@ async def _update(call: Call, request: plugins.UpdatePluginRequest) -> plugins.C
 def _has_none(error: SwarmError) -> bool:
     """Whether the error counts as an empty list of plugins.
 
-    Tools ask every engine for its plugins, so reads must not fail where no manager can know any."""
+    Docker's tools list the plugins of every engine. That must not fail on a worker or a locked manager."""
     return isinstance(error, NotManager | ManagerLocked)
 
 

@@ -259,7 +259,7 @@ def _opened_file(parent: int, name: str) -> int:
 
 
 def _copy(content: IO[bytes], file: IO[bytes]) -> None:
-    """Copies the content, and leaves holes where it is zeros, so that sparse files stay small."""
+    """Copies the content to the file. Runs of zeros become holes, so that sparse files stay small."""
     while piece := content.read(READ_BYTES):
         if piece == _HOLE:
             file.seek(READ_BYTES, os.SEEK_CUR)

@@ -244,7 +244,7 @@ def _useless(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
 
 
 def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
-    """Says what the volume lacks. `other_contents` says where that still is."""
+    """The finding for a volume that has lost writes by a promotion. `other_contents` reports which node still has them."""
     name, at = volume.spec.name, seconds_of(volume.home.contents_at)
     contents = f"with its contents of {show_time(at, '', seconds=True)}" if at else "with an empty or restored volume"
     comparison = volume.home.comparison
