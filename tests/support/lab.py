@@ -235,16 +235,16 @@ class TestLab:
         eventually(check, timeout=timeout, period=0.3)
 
     def task_pid(self, task_id: str) -> tuple[str, int]:
-        """(host, process id) of a running task's first process. Finds it by its cgroup."""
+        """(host, process id) of a running task's first process. Its cgroup may have others, such as a health check."""
+        found = []
         for host in self.layout.hosts:
             for pid in hosts.processes(host).all:
-                try:
+                with contextlib.suppress(OSError):
                     cgroup = Path(f"/proc/{pid}/cgroup").read_text()
                     if f"{host.cgroup}/" in cgroup and task_id in cgroup and "conmon" not in _comm(pid):
-                        return host.name, pid
-                except OSError:
-                    continue
-        raise AssertionError(f"no process of task {task_id}")
+                        found.append((_start_time(pid), host.name, pid))
+        assert found, f"no process of task {task_id}"
+        return min(found)[1:]
 
     def inside(self, task_id: str, *command: str, timeout: float = 60) -> str:
         """Runs a busybox command in the namespaces of a running task."""
@@ -487,6 +487,11 @@ def isolate(lab: TestLab, *names: str) -> None:
 
 def _comm(pid: int) -> str:
     return Path(f"/proc/{pid}/comm").read_text()
+
+
+def _start_time(pid: int) -> int:
+    """In clock ticks since the boot."""
+    return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[19])
 
 
 def _run(*command: str) -> None:
