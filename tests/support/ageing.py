@@ -12,12 +12,15 @@ from dataclasses import asdict
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from swarm.v1.control_pb2 import ListRequest
+
 from orchestrator.lab import hosts
 from orchestrator.lab.layout import LabHost
 from tests.cluster.test_own_images import project
 from tests.support import inventory
 from tests.support.lab import TestLab, isolate, temporary_lab
 from tests.support.metrics import samples, scrape
+from tests.support.waiting import eventually
 
 STACKS = ("shop", "wiki", "blog", "chat", "mail")
 PREVIEW_PERIOD = 4  # deployments for each preview
@@ -49,6 +52,16 @@ class Team:
 
         with ThreadPoolExecutor(len(STACKS)) as pool:
             list(pool.map(work_on, STACKS))
+
+    def wait_for_removals(self) -> None:
+        """An image stays for a minute after it has lost its name. So the faster the team works, the more of them there are."""
+
+        def unnamed() -> list[str]:
+            listed = self.lab.ask(lambda stub: stub.ListPublishedImages(ListRequest(), timeout=TIMEOUT))
+            assert listed.images and not listed.next_page_token
+            return [each.image.id for each in listed.images if not (each.image.names or each.image.used)]
+
+        eventually(lambda: not unnamed(), timeout=TIMEOUT, period=2)
 
     def _deploy(self, stack: str, version: str, *words: str) -> None:
         (directory := self._directory / stack).mkdir(exist_ok=True)
