@@ -38,7 +38,7 @@ class Demands:
         self._of_service: dict[str, Demand] = {}  # by id
         self._together: dict[str, list[set[str]]] = {}  # the `volume_sets` by the id of the service
         self._unfit: dict[str, frozenset[str]] = {}  # by the volume's id
-        self._precedence: dict[str, tuple[int, str]] = {}  # likewise
+        self._precedence: dict[str, tuple[int, bool, str]] = {}  # likewise
 
     def on(self, snapshot: Snapshot, volume: Volume) -> Sequence[Demand]:
         """The demands of all services that use the volume."""
@@ -55,10 +55,10 @@ class Demands:
         return set().union(*set(map(self._unfit.__getitem__, others)))
 
     def followed(self, snapshot: Snapshot, volume: Volume) -> set[str]:
-        """The nodes with copies of the first volume of the set, which has the most. Empty for that volume."""
+        """The nodes with copies of the volume that leads the set: one with the most copies. Empty for that volume."""
         others = _ids_of_others(snapshot, volume)
         self._precedence |= {id_: _precedence(snapshot.volumes[id_]) for id_ in others.difference(self._precedence)}
-        _, first = min([_precedence(volume), *map(self._precedence.__getitem__, others)])
+        *_, first = min([_precedence(volume), *map(self._precedence.__getitem__, others)])
         return set() if first == volume.id else {copy.node_id for copy in snapshot.volumes[first].copies}
 
     def sibling_ids(self, snapshot: Snapshot, volume: Volume) -> set[str]:
@@ -75,8 +75,8 @@ def _ids_of_others(snapshot: Snapshot, volume: Volume) -> set[str]:
     return set(snapshot.volumes.ids_in_set(volume.copy_set)) - {volume.id}
 
 
-def _precedence(volume: Volume) -> tuple[int, str]:
-    return -volume.spec.copies.count, volume.id
+def _precedence(volume: Volume) -> tuple[int, bool, str]:
+    return -volume.spec.copies.count, not volume.copies, volume.id
 
 
 def choose_copies(snapshot: Snapshot, volume: Volume, now: float, known: Demands | None = None) -> Chosen:

@@ -29,14 +29,16 @@ PROTECTED = {"copies", "failover"}
 class Shop(VolumeWorld):
     """Each tick stores a file, and a row that names it. Only the volumes of a set are copied in the same tick."""
 
-    def __init__(self, seed: int = 1, *, rows_on: str = "n3", stack: str = "shop", **volumes: set[str]) -> None:
+    def __init__(
+        self, seed: int = 1, *, rows_on: str = "n3", stack: str = "shop", first: str = "", **volumes: set[str]
+    ) -> None:
         self.places, self.stack = {"files": "n3", "rows": rows_on}, stack
         self.file_of: dict[int, int] = {}  # by row
-        super().__init__(seed, {"files": PROTECTED, "rows": PROTECTED} | volumes, nodes=5)
+        super().__init__(seed, {"files": PROTECTED, "rows": PROTECTED} | volumes, nodes=5, first=first)
         self.run(60)
 
     def deploy(self, first: str = "") -> None:
-        for name, service in USERS.items():
+        for name, service in sorted(USERS.items(), key=lambda user: user[0] != first):
             spec = service_spec(1)
             spec.labels.update({STACK_LABEL: self.stack} if self.stack else {})
             spec.task.container.mounts.add(type=MOUNT_TYPE_VOLUME, source=name, target="/data")
@@ -116,6 +118,27 @@ def test_the_copies_of_an_upgraded_swarm_come_together_and_none_is_dropped_befor
         world.run(1)
         assert all(any(name in world.hosts[id_].disk.copies for id_ in world.holders(name)) for name in USERS)
     assert world.holders("files") == world.holders("rows") in ({"n4"}, {"n5"})
+
+
+@pytest.mark.parametrize("first", USERS)
+def test_the_volumes_of_a_new_stack_leave_no_unused_copy(first: str) -> None:
+    ever_chosen = set()
+
+    class Watched(Shop):
+        def run(self, *arguments, **options):
+            super().run(*arguments, **options)
+            ever_chosen.update(*map(self.holders, USERS))
+
+    assert Watched(first=first).holders("rows") == ever_chosen
+
+
+@pytest.mark.parametrize(("old", "new"), [("rows", "files"), ("files", "rows")])
+def test_a_volume_that_joins_a_set_follows_the_existing_copies(old: str, new: str) -> None:
+    world = Shop(**{new: {"backups"}})
+    holders = world.holders(old)
+    world.set_copies(new, count=1)
+    world.run(40)
+    assert world.holders(old) == world.holders(new) == holders
 
 
 def test_services_without_a_stack_or_a_common_volume_have_no_set() -> None:

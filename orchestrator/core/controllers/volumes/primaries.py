@@ -90,7 +90,9 @@ class VolumePrimaries:
                 changed.copy_set = sets.get(volume.id, "")
                 waited = self._waited(volume, steady)
                 wakes.append(decide_primary(snapshot, changed, now, waited))
-                wakes.append(_renew_copies(snapshot, changed, now, demands))
+                # Its first copies wait for the next round if its set is not stored yet, so that they can follow that set.
+                if volume.copies or (volume.home.node_id and volume.copy_set == changed.copy_set):
+                    wakes.append(_renew_copies(snapshot, changed, now, demands))
                 if changed != volume:
                     snapshot = snapshot.with_changes([Update(changed)])  # the volume's siblings follow it
                     changes.append(Update(changed))
