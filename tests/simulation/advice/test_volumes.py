@@ -43,6 +43,19 @@ def the_primary_node_is_lost() -> World:
     return lose(world, world.volume.home.node_id)
 
 
+@pytest.mark.parametrize("command", ["volume move --detach rows n4", "service move --detach db n4"])
+def test_a_move_says_how_to_keep_a_set_together(command: str, capsys: pytest.CaptureFixture[str]) -> None:
+    world = Shop()
+    with opened(world) as terminal:
+        terminal.enter(f"swarmctl {command}")
+        advice = capsys.readouterr().err.partition("To keep them together: ")[2].splitlines()[0]
+        assert advice == "swarmctl volume move files n4"
+        terminal.enter(f"{advice} --detach")
+        assert "To keep them together" not in capsys.readouterr().err
+        world.run(60)
+    assert world.volume("rows").copy_set == world.volume("files").copy_set != ""
+
+
 @pytest.mark.slow
 def test_a_promotion_names_the_volumes_that_it_takes_along(capsys: pytest.CaptureFixture[str]) -> None:
     world = Shop(files={"copies"}, rows={"copies"})

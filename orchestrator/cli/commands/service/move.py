@@ -17,6 +17,7 @@ from swarm.rules.copy_comparisons import differing_files, file_count, kept_volum
 from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.storage.volumes import has_contents
 from swarm.specs.syntax.quantities import byte_count
+from swarm.text.advice import swarmctl
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import GetStatusRequest
@@ -31,7 +32,7 @@ from orchestrator.cli.progress import wait
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.authors import last_author
-from orchestrator.client.objects import get_node, get_service
+from orchestrator.client.objects import get_node, get_service, list_objects
 from orchestrator.wording import words
 
 POLL_INTERVAL = 0.5  # seconds
@@ -81,6 +82,7 @@ def move(
     for name in moving:
         output.line(f"{name} → {node}")
     note_older_contents(managers, response.volumes, node)
+    note_split_sets(managers, response.volumes, node)
     if not moving:
         output.note(f"{service} is on {node} already, and stays there")
     if not moving or options.dry_run:
@@ -102,6 +104,19 @@ def note_older_contents(managers: Managers, volumes: Sequence[types.Volume], nod
                 f"This replaces the older contents on {node}. They become the volume {volume.spec.name}.before-TIME, "
                 "which is removed by itself only if nothing is lost with it"
             )
+
+
+def note_split_sets(managers: Managers, volumes: Sequence[types.Volume], node: str) -> None:
+    """Names the volumes that the move leaves behind, although they were copied together with those that move."""
+    if not (targets := {each.copy_set: each.home.next_node_id for each in volumes if each.copy_set}):
+        return
+    moving = {each.id for each in volumes}
+    others = (each for each in list_objects(managers, "volume") if each.copy_set in targets and each.id not in moving)
+    for name in sorted(each.spec.name for each in others if each.home.next_node_id != targets[each.copy_set]):
+        output.note(
+            f"{name} stays behind, so a failover no longer takes these volumes back to the same moment. "
+            f"To keep them together: {swarmctl('volume move {} {}', name, node)}"
+        )
 
 
 def wait_for_services(managers: Managers, names: Iterable[str], seconds: float | None, *, quiet: bool) -> None:

@@ -13,6 +13,7 @@ from orchestrator.cli.commands.service.move import (
     MoveFlags,
     note_holds,
     note_older_contents,
+    note_split_sets,
     wait_for_services,
     wait_for_volumes,
 )
@@ -48,6 +49,7 @@ def move(
     for name in (*(f"volume {each.spec.name}" for each in response.volumes), *response.services):
         output.line(f"{name} → {node}")
     note_older_contents(managers, response.volumes, node)
+    note_split_sets(managers, response.volumes, node)
     if options.dry_run:
         return
     for service in response.services:
