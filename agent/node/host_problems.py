@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from swarm.basics.clock import MAX_SKEW, timestamp
@@ -51,7 +52,11 @@ def disk_problems(state: Path, known: Collection[str] = ()) -> Iterator[HostProb
 
 def disks(state: Path) -> Collection[Path]:
     """One directory on each disk that holds a part of `state`."""
-    return {place.stat().st_dev: place for name in reversed(_MOUNTED) if (place := state / name).exists()}.values()
+    found: dict[int, Path] = {}
+    for place in (state / name for name in _MOUNTED):
+        with suppress(FileNotFoundError):  # a demotion may remove the manager's directory at any moment
+            found.setdefault(place.stat().st_dev, place)
+    return found.values()
 
 
 def _of_disk(place: Path, disk: os.statvfs_result, known: Collection[str]) -> Iterator[HostProblem]:

@@ -57,6 +57,23 @@ def test_a_disk_without_room_for_names_is_full_and_one_that_counts_no_files_is_n
     assert not list(disk_problems(tmp_path))
 
 
+def test_the_managers_directory_may_go_while_the_disks_are_checked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (manager := tmp_path / "manager").mkdir()
+    stat = Path.stat
+
+    def stat_and_remove(path: Path, **options: Any) -> os.stat_result:
+        found = stat(path, **options)
+        if path == manager:
+            manager.rmdir()
+        return found
+
+    disk(monkeypatch, 100, 5)
+    monkeypatch.setattr(Path, "stat", stat_and_remove)
+    assert [problem.kind for problem in disk_problems(tmp_path)] == ["disk-filling"]
+
+
 def test_a_disk_at_the_limit_does_not_go_to_and_fro(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def kinds(free: float, known: Collection[str]) -> list[str]:
         disk(monkeypatch, 100, free)
