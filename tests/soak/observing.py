@@ -11,7 +11,9 @@ from datetime import datetime
 from pathlib import Path
 
 from swarm.v1 import control_pb2, stacks_pb2
+from swarm.v1.types_pb2 import VolumeSpec
 
+from agent.volumes.upgrades import APPLICATION
 from orchestrator.lab.formation import CALL_TIMEOUT
 from orchestrator.wording.releases import outcome_of
 from tests.soak import rules
@@ -143,8 +145,11 @@ def copy_on(lab: TestLab, host: str) -> frozenset[int]:
 
 
 def earlier_volumes(lab: TestLab) -> dict[str, list[str]]:
-    """The contents that each node has set aside."""
-    return {
-        host.name: sorted(path.name for path in host.state_directory.glob(f"volumes/{VOLUME}.before-*"))
-        for host in lab.layout.hosts
-    }
+    """The contents that each node has set aside, without the snapshots that it takes before a new version."""
+
+    def is_snapshot(volume: Path) -> bool:
+        spec = volume.with_name(f".{volume.name}.spec")
+        return spec.exists() and APPLICATION in VolumeSpec.FromString(spec.read_bytes()).labels
+
+    found = {host.name: host.state_directory.glob(f"volumes/{VOLUME}.before-*") for host in lab.layout.hosts}
+    return {name: sorted(each.name for each in volumes if not is_snapshot(each)) for name, volumes in found.items()}
