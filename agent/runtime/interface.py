@@ -203,6 +203,10 @@ class ContainerProcess:
     command: str
 
 
+class ContainerEnded(FailedPrecondition):
+    """A container cannot start, because its process is gone. The lease guard also kills one that waits for its turn."""
+
+
 class Runtime(Protocol):
     """Creates and controls containers. Errors are SwarmErrors with a message that `service ps` can show."""
 

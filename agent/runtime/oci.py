@@ -35,6 +35,7 @@ from agent.runtime.devices import all_devices
 from agent.runtime.execution import MAX_OUTPUT, execute, new_pid_file
 from agent.runtime.interface import (
     AttachmentFiles,
+    ContainerEnded,
     ContainerPhase,
     ContainerSettings,
     ContainerState,
@@ -222,7 +223,7 @@ class OciRuntime(Observation):
         if state is None:
             raise no_container(container_id)
         if state.phase is ContainerPhase.EXITED:
-            raise FailedPrecondition(f"container {container_id} has ended already and cannot be started again")
+            raise ContainerEnded(f"container {container_id} has ended already, so it cannot start")
         if state.phase is ContainerPhase.CREATED:
             try:
                 with self._container(container_id) or contextlib.nullcontext() as process:
@@ -233,7 +234,7 @@ class OciRuntime(Observation):
             except OSError as error:
                 raise InternalError(f"container {container_id} cannot be started: {error.strerror}") from error
             if not released:
-                raise FailedPrecondition(f"container {container_id} ended before its command was executed")
+                raise ContainerEnded(f"container {container_id} ended before its command was executed")
         return ContainerState(container_id, ContainerPhase.RUNNING, state.pid)
 
     # ----------------------------------------------------------------------------------------------------------- action

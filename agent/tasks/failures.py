@@ -11,16 +11,20 @@ from swarm.v1 import types_pb2 as types
 from agent.host.disk import disk_error
 from agent.images.messages import ImageNotFound, RegistryDenied
 from agent.images.peers.acquisition import Undelivered
+from agent.runtime.interface import ContainerEnded
 from agent.session.mirror import NotOnNode
 from agent.tasks import events
 from agent.tasks.pre_start import StepFailed
+from agent.volumes.leases import NoLease
 
 log = logging.getLogger(__name__)
 
 _CAUSES = {
     CommandNotExecutable: types.TASK_CAUSE_COMMAND_NOT_EXECUTABLE,
     CommandNotFound: types.TASK_CAUSE_COMMAND_NOT_FOUND,
+    ContainerEnded: types.TASK_CAUSE_HOST_RESTARTED,
     ImageNotFound: types.TASK_CAUSE_IMAGE_NOT_FOUND,
+    NoLease: types.TASK_CAUSE_HOST_RESTARTED,
     NotOnNode: types.TASK_CAUSE_HOST_RESTARTED,
     RegistryDenied: types.TASK_CAUSE_IMAGE_DENIED,
     StepFailed: types.TASK_CAUSE_STEP_FAILED,

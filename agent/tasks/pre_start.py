@@ -21,8 +21,10 @@ from swarm.v1 import types_pb2 as types
 from agent.containers.container import Container
 from agent.containers.settings import anonymous_volume
 from agent.images.interface import Image
+from agent.runtime.interface import ContainerEnded
 from agent.tasks.events import Event, PrepareProgress
 from agent.tasks.launch import TaskLaunch
+from agent.volumes.leases import NoLease
 
 PREPARED = PrepareProgress("ready", urgent=True, state=types.TASK_STATE_READY, cause=types.TASK_CAUSE_PREPARED)
 
@@ -84,6 +86,8 @@ class Steps:
             position = f"{number} of {len(steps)}"
             try:
                 await self._run(step, position)
+            except (ContainerEnded, NoLease):  # the step has not begun
+                raise
             except SwarmError as error:
                 raise StepFailed(f"pre-start step {position}: {error}") from error
             await self.container.reset()

@@ -32,6 +32,10 @@ CLEANUP_INTERVAL = 5.0  # seconds
 GUARD_TIMEOUT = 20.0  # seconds in which the guard starts
 
 
+class NoLease(Unavailable):
+    """A container may not start, because this node lacks one of its leases."""
+
+
 def needs_lease(volume: types.Volume) -> bool:
     return volume.spec.copies.HasField("failover")
 
@@ -125,13 +129,13 @@ class Leases:
     async def admit(self, name: str) -> None:
         """Makes sure that this node has the volume's lease, if it needs one.
 
-        Call this after a container was recorded as a user of the volume, and before it starts. Raises Unavailable if this
+        Call this after a container was recorded as a user of the volume, and before it starts. Raises NoLease if this
         node has no lease."""
         volume = next((each for each in self._volumes() if each.spec.name == name), None)
         if volume is None or not needs_lease(volume):
             return
         if volume.home.keeps_lease and volume.home.HasField("leaving_since"):  # the lease is only for those that stop
-            raise Unavailable(f"the volume {name} is moving to another node")
+            raise NoLease(f"the volume {name} is moving to another node")
         await self._admit(volume.id, f"use the volume {name}, which could be in use elsewhere")
 
     async def wait_for_task(self, task_id: str) -> None:
@@ -141,12 +145,12 @@ class Leases:
     async def admit_task(self, task_id: str) -> None:
         """Lets a task start under its lease.
 
-        Call this before the container of a task with a lease starts. Raises Unavailable if the task has no lease."""
+        Call this before the container of a task with a lease starts. Raises NoLease if the task has no lease."""
         await self._admit(task_id, "run the task, which could be running elsewhere")
 
     async def _admit(self, id_: str, purpose: str) -> None:
         if not await self._granted.wait_until(lambda: self._lasts(id_), self._admit_timeout):
-            raise Unavailable(f"the managers do not confirm that this node may {purpose}")
+            raise NoLease(f"the managers do not confirm that this node may {purpose}")
         await self._update_guard()
 
     def _lasts(self, id_: str) -> bool:

@@ -103,3 +103,26 @@ def test_a_drain_with_failover_lets_a_long_job_finish_while_the_site_serves(swar
     swarm.swarmctl("node", "update", "--availability", "drain", second.node)
     eventually(lambda: any(task.node == old.node for task in swarm.running("worker")), timeout=180)
     assert swarm.inside(swarm.running("worker")[0].id, "cat", "/data/job").strip() == "finished"
+
+
+def test_an_update_survives_the_end_of_its_lease_while_the_manager_is_away(swarm: TestLab) -> None:
+    """The guard kills the old task, and also the new container, which waits for that task to stop."""
+    swarm.wait_ready()
+    swarm.swarmctl("volume", "create", "--copies", "1", "--failover", "5m", "pages")
+    seconds = str(10**8 + secrets.randbelow(10**8))
+    flags = ("--mount", "src=pages,dst=/data", "--stop-grace-period", "5m", "--stop-signal", "SIGTERM", *ON_WORKERS)
+    swarm.swarmctl("service", "create", "--name", "wiki", *flags, "--entrypoint", "sleep", "web", seconds)
+    (old,) = swarm.running("wiki")
+    swarm.swarmctl("service", "update", "--detach", "--env-add", "VERSION=2", "wiki")
+    eventually(lambda: old.id not in [task.id for task in swarm.tasks("wiki", desired="running")])
+    swarm.kill("m1")
+    eventually(lambda: not sleepers(seconds))
+    swarm.start("m1")
+    swarm.wait_ready()
+
+    def outcome() -> str:
+        state = swarm.swarmctl("service", "inspect", "--format", "{{.UpdateStatus.State}}", "wiki").strip()
+        assert state != "updating"
+        return state
+
+    assert eventually(outcome, timeout=120) == "completed"

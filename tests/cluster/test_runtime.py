@@ -30,7 +30,15 @@ from agent.host import mounting, processes
 from agent.logs.files import size_and_time
 from agent.logs.last_line import last_line
 from agent.runtime import cgroups, usage
-from agent.runtime.interface import BindMount, ContainerPhase, ExecSettings, Runtime, Terminal, TmpfsMount
+from agent.runtime.interface import (
+    BindMount,
+    ContainerEnded,
+    ContainerPhase,
+    ExecSettings,
+    Runtime,
+    Terminal,
+    TmpfsMount,
+)
 from agent.runtime.observation import MONITOR_LOST
 from agent.runtime.oci import OciRuntime
 from tests.cluster.runtime_bench import Bench, opened, printed
@@ -82,7 +90,7 @@ async def test_the_life_of_a_container(bench: Bench) -> None:
     assert (ended.phase, ended.exit_code, ended.out_of_memory) == (ContainerPhase.EXITED, 7, False)
     assert await runtime.wait("c") == ended == await runtime.state("c")
     await runtime.signal("c", signal.SIGKILL)  # not an error
-    with pytest.raises(FailedPrecondition):
+    with pytest.raises(ContainerEnded):
         await runtime.start("c")
     with pytest.raises(FailedPrecondition):
         await runtime.exec("c", ("true",), timeout=5)

@@ -49,6 +49,7 @@ from agent.network.attachments import SwarmAttachments
 from agent.network.interface import ContainerNetwork
 from agent.network.view import NetworkView
 from agent.runtime.interface import (
+    ContainerEnded,
     ContainerPhase,
     ContainerProcess,
     ContainerSettings,
@@ -109,8 +110,9 @@ class FakeRuntime:
         if self.start_error is not None:
             raise self.start_error
         container = self.held[container_id]
-        if container.phase is ContainerPhase.CREATED:
-            container.phase = ContainerPhase.RUNNING
+        if container.phase is ContainerPhase.EXITED:
+            raise ContainerEnded(f"container {container_id} has ended already")
+        container.phase = ContainerPhase.RUNNING
         self.log.append(f"start {container_id}")
         return self._state(container_id)
 

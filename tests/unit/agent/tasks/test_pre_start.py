@@ -7,6 +7,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.runtime.interface import BindMount, ContainerPhase
 from agent.session.mirror import Mirror
+from agent.volumes.leases import NoLease
 from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeContainer, FakeHost, make_revision, make_task, mirror_of
 from tests.unit.agent.tasks.test_tasks import RUNNING, SHUTDOWN, Agents, agents  # noqa: F401
@@ -53,6 +54,12 @@ async def test_a_failed_step_rejects_the_task(agents: Agents) -> None:
     status = await agents.host.sink.until("t1", types.TASK_STATE_REJECTED)
     assert status.error.startswith("pre-start step 1 of 2: exit code 3") and not agents.host.runtime.held
     assert status.cause == types.TASK_CAUSE_STEP_FAILED
+
+
+async def test_a_step_that_lacks_a_lease_has_not_failed(agents: Agents) -> None:
+    agents.host.runtime.create_error = NoLease("no")
+    (await agents.start()).apply(world())
+    assert (await agents.host.sink.until("t1", types.TASK_STATE_REJECTED)).cause == types.TASK_CAUSE_HOST_RESTARTED
 
 
 async def test_a_step_that_takes_too_long_is_killed(agents: Agents) -> None:

@@ -21,6 +21,7 @@ from agent.session.mirror import Mirror, NotOnNode
 from agent.tasks.records import TaskRecord, TaskRecords
 from agent.tasks.supervisor import TaskSupervisor
 from agent.volumes import guard
+from agent.volumes.leases import NoLease
 from tests.support.nesting import nest
 from tests.support.waiting import idle, until
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
@@ -599,6 +600,15 @@ async def test_a_task_that_the_guard_killed_says_so(agents: Agents) -> None:
         assert ("lease" in status.error) == (status.cause == types.TASK_CAUSE_HOST_RESTARTED) == (task_id == "t1")
 
 
+async def test_a_task_that_is_killed_while_it_waits_for_its_turn_is_not_to_blame(agents: Agents) -> None:
+    host, tasks = agents.host, await agents.start()
+    tasks.apply(world(make_task(desired=types.TASK_STATE_READY)))
+    await host.sink.until("t1", types.TASK_STATE_READY)
+    host.runtime.end("t1", 137)
+    tasks.apply(world(make_task()))
+    assert (await host.sink.until("t1", types.TASK_STATE_REJECTED)).cause == types.TASK_CAUSE_HOST_RESTARTED
+
+
 async def test_a_singleton_stays_prepared_until_it_has_its_lease(agents: Agents) -> None:
     tasks, task = await agents.start(), make_task()
     task.lease = types.TASK_LEASE_RENEWED
@@ -626,6 +636,7 @@ async def test_a_task_that_stops_with_its_host_has_that_cause_also_after_the_boo
         (ImageNotFound("no"), types.TASK_CAUSE_IMAGE_NOT_FOUND),
         (RegistryDenied("no"), types.TASK_CAUSE_IMAGE_DENIED),
         (CommandNotFound("no"), types.TASK_CAUSE_COMMAND_NOT_FOUND),
+        (NoLease("no"), types.TASK_CAUSE_HOST_RESTARTED),
         (NotOnNode("no"), types.TASK_CAUSE_HOST_RESTARTED),
         (NotFound("the directory /image was not found"), types.TASK_CAUSE_NONE),
     ],

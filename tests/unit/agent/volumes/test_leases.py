@@ -13,7 +13,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 from swarm.basics.clock import duration
-from swarm.basics.errors import InternalError, Unavailable
+from swarm.basics.errors import InternalError
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host.python import python
 from swarm.specs.scheduling.leases import LEASE, STOPPING
@@ -23,7 +23,7 @@ from swarm.v1 import types_pb2 as types
 from agent.host import processes
 from agent.runtime import cgroups
 from agent.volumes import guard
-from agent.volumes.leases import Leases
+from agent.volumes.leases import Leases, NoLease
 from tests.support.cgroups import refuse
 
 
@@ -85,7 +85,7 @@ async def test_a_refusal_is_worth_another_request_only_while_the_lease_lasts(nod
 
 
 async def test_a_container_begins_only_with_a_lease(node: Node) -> None:
-    with pytest.raises(Unavailable, match="may use the volume data"):
+    with pytest.raises(NoLease, match="may use the volume data"):
         await node.leases.admit("data")
     await node.leases.admit("other")
     await node.answer(node.leases.request(), "v1")
@@ -93,20 +93,20 @@ async def test_a_container_begins_only_with_a_lease(node: Node) -> None:
     await node.leases.admit("data")
     assert set(guard.read(node.run)) == {"c1", "c3"}
     node.now += LEASE - 5
-    with pytest.raises(Unavailable):
+    with pytest.raises(NoLease):
         await node.leases.admit("data")
 
 
 async def test_a_volume_that_keeps_its_lease_for_a_move_admits_no_new_container(node: Node) -> None:
     await node.answer(node.leases.request(), "v1")
     node.volume.home.keeps_lease, node.volume.home.leaving_since.seconds = True, 1
-    with pytest.raises(Unavailable, match="is moving"):
+    with pytest.raises(NoLease, match="is moving"):
         await node.leases.admit("data")
 
 
 async def test_a_singleton_starts_only_with_a_lease_and_is_guarded_until_the_first_one_expires(node: Node) -> None:
     node.tasks += ["c1", "t2"]
-    with pytest.raises(Unavailable, match="may run the task"):
+    with pytest.raises(NoLease, match="may run the task"):
         await node.leases.admit_task("t2")
     await node.leases.answered(dispatcher.Leases(request=node.leases.request(), volume_ids=["v1"], task_ids=node.tasks))
     await node.leases.admit_task("t2")
