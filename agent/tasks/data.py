@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, nullcontext, suppress
 from pathlib import Path
 
@@ -21,6 +21,7 @@ from swarm.basics.errors import ResourceExhausted, SwarmError
 from swarm.basics.names import SNAPSHOT_LABEL, superseded_volume
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.storage.writers import written_paths, written_volumes
+from swarm.specs.templates import in_slot
 from swarm.v1 import types_pb2 as types
 
 from agent.containers.backends import Backends
@@ -36,15 +37,34 @@ EARLY = 60.0  # seconds; the exit of a task that ran longer is reported without 
 
 
 class DataUpgrade:
-    """Finds out what one task does to its data. `is_resumed` says that an earlier agent process may have started the task."""
+    """Finds out what one task does to its data."""
 
-    def __init__(self, task: types.Task, container: Container, backends: Backends, *, is_resumed: bool) -> None:
+    def __init__(self, task: types.Task, container: Container, backends: Backends) -> None:
         self._task, self._container, self._backends, self._store = task, container, backends, backends.volumes
         self._outcome = types.DATA_OUTCOME_CHANGED
-        self._may_have_run, self._has_begun = is_resumed, False
+        self._may_have_run = self._has_begun = False
         self._before: dict[Path, str] = {}  # fingerprints; empty if there is nothing to compare
         self._snapshots: dict[str, str] = {}  # by volume
         self._namespace: Path | None = None  # set if all clients must come through it
+
+    def resume(self, spec: types.ServiceSpec | None, recorded: types.TaskStatus) -> None:
+        """Finds out whether an earlier agent process may have started the task.
+
+        A power cut may have left an older record. But nothing starts before all snapshots are on the disk."""
+        templates = () if spec is None else written_volumes(spec)
+        names = (in_slot(each, self._task.service_name, self._task.slot) for each in templates)
+        lacks_snapshot = any(not self._store.path(each).exists() for each in self._wanted_snapshots(names).values())
+        is_unstarted = lacks_snapshot and recorded.state < types.TASK_STATE_STARTING
+        self._may_have_run = self._task.desired_state != types.TASK_STATE_READY and not is_unstarted
+
+    def _wanted_snapshots(self, names: Iterable[str]) -> dict[str, str]:
+        """The names of the snapshots that the task needs, by volume."""
+        upgrade, store = self._task.upgrade, self._store
+        if not upgrade.takes_snapshot:
+            return {}
+        named = (name for name in names if "{{" not in name and not name.startswith("anonymous."))
+        local = (name for name in named if store.is_directory(name) and store.path(name).exists())
+        return {name: superseded_volume(name, upgrade.snapshot_at.seconds) for name in local}
 
     async def begin(self, main: Launch, first: Launch, wait_for_turn: Callable[[], Awaitable[None]]) -> None:
         """Takes the snapshots and fingerprints of the task's data before it starts.
@@ -58,9 +78,7 @@ class DataUpgrade:
             return
         spec = types.ServiceSpec(task=main.spec)
         names = [name for name in sorted(written_volumes(spec)) if not name.startswith("anonymous.")]
-        local = [name for name in names if self._store.is_directory(name) and self._store.path(name).exists()]
-        if self._task.upgrade.takes_snapshot and local:
-            wanted = {name: superseded_volume(name, self._task.upgrade.snapshot_at.seconds) for name in local}
+        if wanted := self._wanted_snapshots(names):
             missing = {name: kept for name, kept in wanted.items() if not self._store.path(kept).exists()}
             self._may_have_run = not missing  # nothing starts before all snapshots are on the disk
             if missing:

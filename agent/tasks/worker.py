@@ -163,8 +163,9 @@ class TaskWorker:
             self._writes.recall(status)
             self._anonymous.recall(status)
         if self.task.HasField("upgrade") and not is_final(self.status.state):
-            is_resumed = bool(self.status.state) and self.task.desired_state != types.TASK_STATE_READY
-            self._upgrade = DataUpgrade(self.task, self.container, self._backends, is_resumed=is_resumed)
+            self._upgrade = DataUpgrade(self.task, self.container, self._backends)
+            if self.status.state:
+                self._upgrade.resume(self.spec, self.status)
         if not self.status.state:
             self._post(events.Assigned(self.task.desired_state))
             return

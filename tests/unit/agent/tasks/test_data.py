@@ -118,6 +118,20 @@ async def test_a_lock_file_is_no_change_and_a_new_agent_still_takes_the_snapshot
     assert await outcome(agents) == types.DATA_OUTCOME_UNCHANGED and contents(rows) == ["old", "old"]
 
 
+@pytest.mark.parametrize("has_snapshot", [False, True])
+async def test_after_a_power_cut_a_task_without_its_snapshot_has_not_run(
+    agents: Agents, rows: Path, has_snapshot: bool
+) -> None:
+    (await agents.start()).apply(world(types.TASK_STATE_READY))
+    await until(lambda: agents.current.workers["t1"].status.state == types.TASK_STATE_READY, timeout=60)
+    await agents.kill()
+    if has_snapshot:
+        await agents.host.volumes.create(types.VolumeSpec(name=SNAPSHOT))
+    (await agents.start()).apply(world(types.TASK_STATE_SHUTDOWN))
+    stopped = await agents.host.sink.until("t1", types.TASK_STATE_SHUTDOWN)
+    assert stopped.data == (types.DATA_OUTCOME_CHANGED if has_snapshot else types.DATA_OUTCOME_UNSPECIFIED)
+
+
 @pytest.mark.parametrize("doubt", ["connection", "user", "other container", "new agent", "ready", "edited snapshot"])
 async def test_the_files_stay_in_any_doubt(
     agents: Agents, rows: Path, doubt: str, monkeypatch: pytest.MonkeyPatch
