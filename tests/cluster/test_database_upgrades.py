@@ -1,14 +1,17 @@
-"""A real MySQL 8.4 converts the files of 8.0, and then exits over a flag. 8.0 would refuse those files."""
+"""New versions of databases that fail. A real MySQL 8.4 converts the files of 8.0, and then exits over a flag.
+
+8.0 would refuse those files."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from tests.support import programs
-from tests.support.lab import SWARMCTL, TestLab
+from tests.support.lab import SWARMCTL, TestLab, temporary_lab
 from tests.support.waiting import eventually
 
 START = """
@@ -123,3 +126,28 @@ def test_the_copy_follows_a_restore_and_a_lost_host_restores_nothing(lab: TestLa
     lab.start(task.node)
     eventually(lambda: fails_with("return to the snapshot, which lacks"), timeout=180, period=1)
     assert formats("data") == ["2"]
+
+
+def test_a_broken_version_rolls_back_after_a_power_cut_that_came_before_its_start(
+    provide_web_image: Callable[[TestLab], None],
+) -> None:
+    with temporary_lab(1, 1) as lab:
+        provide_web_image(lab)
+        flags = ("--mount", "src=rows,dst=/data", "--label", "swarm.database=true", "--constraint", "node.role==worker")
+        slow_stop = ("--stop-grace-period", "5m", "--stop-signal", "SIGTERM")  # as process 1, `sleep` ignores it
+        lab.swarmctl("service", "create", "--name", "db", *flags, *slow_stop, "--entrypoint", "sleep", "web", "1d")
+        lab.swarmctl("service", "update", "--detach", "--args", "broken", "db")
+        eventually(lambda: any(task.state == "ready" for task in lab.tasks("db")))
+        lab.kill("w1")
+        eventually(lambda: lab.nodes()["w1"]["status"]["state"] == "down")
+        lab.start("w1")
+
+        def outcome() -> str:
+            state = lab.swarmctl("service", "inspect", "--format", "{{.UpdateStatus.State}}", "db").strip()
+            assert state != "updating"
+            return state
+
+        assert eventually(outcome, timeout=120).startswith("rollback"), lab.swarmctl(
+            "service", "ps", "--no-trunc", "db"
+        )
+        lab.wait_running("db", 1)
