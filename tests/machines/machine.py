@@ -24,6 +24,8 @@ from tests.support.waiting import eventually
 
 ACCELERATOR = os.environ.get("SWARM_MACHINES_ACCELERATOR", "tcg,thread=multi")
 CPU = os.environ.get("SWARM_MACHINES_CPU", "max")  # QEMU's model; `qemu64` has no AES and AVX instructions
+# Without random addresses, QEMU need not translate a program again at each start.
+KERNEL_OPTIONS = "root=/dev/vda rw console=ttyS0 net.ifnames=0 norandmaps"
 BOOT_TIMEOUT = 1200.0  # a booting machine competes with the others for the host's CPUs
 
 
@@ -56,9 +58,7 @@ class Machine:
         """Boots from a new disk upon `image`. Only a machine that is `online` reaches more than the other machines."""
         disk = f"{self.directory}/{self.name}.qcow2"
         execute(["qemu-img", "create", "-q", "-f", "qcow2", "-b", f"{image}/disk.img", "-F", "raw", disk], "qemu-img")
-        options = (
-            f"root=/dev/vda rw console=ttyS0 net.ifnames=0 systemd.hostname={self.name} machine={100 + self.number} "
-        )
+        options = f"{KERNEL_OPTIONS} systemd.hostname={self.name} machine={100 + self.number} "
         return subprocess.Popen(
             [
                 "qemu-system-x86_64", "-accel", ACCELERATOR, "-cpu", CPU, "-smp", "2", "-m", str(memory),
