@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import lzma
 import subprocess
 import tempfile
 from dataclasses import dataclass
@@ -36,7 +37,8 @@ class Frozen:
     @classmethod
     def unpack(cls, level: int, directory: Path) -> Frozen:
         directory.mkdir(parents=True, exist_ok=True)
-        subprocess.run(["tar", "--no-same-owner", "-C", directory, "-xf", archive_of(level)], check=True)
+        archive = lzma.decompress(archive_of(level).read_bytes())  # a fresh Debian has no xz
+        subprocess.run(["tar", "--no-same-owner", "-C", directory, "-x"], input=archive, check=True)
         return cls(level, directory)
 
     @property
