@@ -7,7 +7,6 @@ import ssl
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 from swarm.basics.errors import SwarmError
@@ -26,6 +25,7 @@ from orchestrator.cli.commands.system.acceptance.trial import TRANSFER, Trial
 from orchestrator.stacks.states import has_outcome, has_served
 
 PAUSE = 0.05  # seconds between two rounds of requests
+STEADY = 20  # answers in a row; while a proxy reloads, its earlier process still refuses a new domain
 _FIREWALLS = "the provider's firewall and in the host's own (`nft list ruleset`)"
 _ADVICE = {
     Check.PORT: f"open the TCP ports {CHOSEN_PORTS[0]} to {CHOSEN_PORTS[1]}, or the one of --port, in {_FIREWALLS}",
@@ -105,12 +105,18 @@ class TrialSite:
         return [entrance for entrance, has_passed in zip(entrances, passed, strict=True) if has_passed]
 
     async def _reach(self, entrance: Entrance) -> None:
-        """Requests the site at an entrance until it answers.
+        """Requests the site at an entrance until it answers steadily.
 
         Raises Problem, with the remedy if the node's own firewall is the cause."""
         trial = self._trial
+
+        async def answer_steadily() -> None:
+            for _ in range(STEADY):
+                await self._get(entrance)
+                await asyncio.sleep(PAUSE)
+
         try:
-            await trial.until(partial(self._get, entrance), 1 / 3)
+            await trial.until(answer_steadily, 1 / 3)
         except Problem as problem:
             request = DiagnoseRequest(nodes=[entrance.node.id], unreachable_port=entrance.port)
             with suppress(SwarmError):

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import itertools
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 from swarm.basics.errors import InvalidArgument, NotFound
+from swarm.http.client import HttpError
 from swarm.v1 import types_pb2 as types
+from swarm.v1.stacks_pb2 import RELEASE_STATE_SERVED, Release
 
+from orchestrator.cli.commands.system.acceptance import serving
 from orchestrator.cli.commands.system.acceptance.plan import SAMPLE, CheckPlan, Options, obstacle, sample
 from orchestrator.cli.commands.system.acceptance.results import (
     Check,
@@ -110,3 +114,28 @@ def test_flags_that_would_have_no_effect_are_refused(flags: FullFlags) -> None:
 async def test_the_stack_may_expire_before_the_leader_confirms_its_time() -> None:
     trial = Trial(Mock(call=AsyncMock(side_effect=NotFound("it has no release 13"))), Mock(options=Mock(timeout=30)))
     assert await trial.check(Check.CLEAN_UP, None, trial.expire(), "")
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("lost", "update"), [(2, CheckOutcome.PASSED), (serving.STEADY + 1, CheckOutcome.FAILED)])
+async def test_an_update_is_blamed_only_after_the_new_site_has_answered_steadily(monkeypatch, lost, update) -> None:
+    """A proxy that reloads shares its port with the earlier process, which does not know the new domain."""
+    plan = CheckPlan(Options(30), nodes(1), nodes(1), types.Cluster(spec={"proxy": {"constraints": ["node.id==no"]}}))
+    trial, requests = Trial(Mock(), plan), itertools.count(1)
+
+    async def releases(*_):
+        yield Release(state=RELEASE_STATE_SERVED)
+
+    async def fetch(*_, **__):
+        if next(requests) == lost:
+            raise HttpError("unrecognized name")
+        return Mock(body=f"{trial.name} {trial.deploy.await_count}".encode())
+
+    trial.deploy, trial.stream = AsyncMock(return_value=1), releases
+    trial.stored = AsyncMock(return_value=types.Service(published_ports=[{"published_port": 30000}]))
+    monkeypatch.setattr(serving, "fetch", fetch)
+    await serving.TrialSite(trial, plan.nodes[0]).check()
+    assert [(each.check, each.outcome) for each in trial.results] == [
+        (Check.PORT, CheckOutcome.PASSED),
+        (Check.UPDATE, update),
+    ]
