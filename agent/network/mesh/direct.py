@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Iterator
 from swarm.basics.clock import Clock
 
 INTERVAL = 5.0  # seconds between two pings; WireGuard repeats a handshake as often
-LOST_AFTER = 16.0  # seconds without a reply
+LOST_AFTER = 11.0  # seconds in which three pings get no reply
 MAX_READS = 1000  # in one turn of the event loop
 _REPLY, _REQUEST = 0, 8  # types of ICMP
 _PING = bytes((_REQUEST, 0, 0xF7, 0xFF, 0, 0, 0, 0))  # with its checksum
@@ -25,21 +25,27 @@ _PING = bytes((_REQUEST, 0, 0xF7, 0xFF, 0, 0, 0, 0))  # with its checksum
 class DirectPaths:
     """The decisions, by probe address. Knows no sockets. `direct` has the addresses whose paths work."""
 
-    def __init__(self, direct: Collection[str], now: float) -> None:
+    def __init__(self, direct: Collection[str]) -> None:
         """`direct`: those of an earlier agent process."""
         self.direct = set(direct)
-        self._replies = dict.fromkeys(direct, now)
+        self._replies: dict[str, float] = {}
         self._requests: dict[str, float] = {}
         self._pings: dict[str, float] = {}
+        self._unanswered: dict[str, float] = {}  # the time of the first ping since the last reply
 
     def due(self, addresses: Collection[str], now: float) -> list[str]:
-        """Gives up the silent paths, and returns those of `addresses` that need a ping now."""
-        self.direct = {one for one in self.direct if one in addresses and _is_recent(self._replies, one, now)}
-        for times in (self._replies, self._requests, self._pings):
+        """Gives up the silent paths, and returns those of `addresses` that need a ping now.
+
+        Silence counts from a ping on, because an overloaded agent may have sent none."""
+        silent = {one for one in self._unanswered if not _is_recent(self._unanswered, one, now)}
+        self.direct = self.direct.intersection(addresses) - silent
+        for times in (self._replies, self._requests, self._pings, self._unanswered):
             for gone in times.keys() - addresses:
                 del times[gone]
         due = [one for one in addresses if now - self._pings.get(one, -math.inf) >= INTERVAL]
-        self._pings.update(dict.fromkeys(due, now))
+        for address in due:
+            self._pings[address] = now
+            self._unanswered.setdefault(address, now)
         return due
 
     def received(self, address: str, now: float, *, is_reply: bool) -> bool:
@@ -48,7 +54,11 @@ class DirectPaths:
         Returns whether to send a ping at once, so that the other node can change too."""
         if address not in self._pings:
             return False
-        (self._replies if is_reply else self._requests)[address] = now
+        if is_reply:
+            self._replies[address] = now
+            self._unanswered.pop(address, None)
+        else:
+            self._requests[address] = now
         if not _is_recent(self._replies, address, now):
             return True
         if _is_recent(self._requests, address, now):

@@ -172,7 +172,7 @@ class MeshPlane:
         probed = _probed(members, layout)
         if self._paths is None:
             earlier = [address for address, (_, node_id) in probed.items() if node_id in self.status.direct]
-            self._paths = direct.DirectPaths(earlier, self._clock.monotonic())
+            self._paths = direct.DirectPaths(earlier)
         working = [probed[address] for address in self._paths.direct if address in probed]
         return {each: frozenset(id_ for of, id_ in working if of == each) for each in layout.generations}
 

@@ -8,7 +8,7 @@ from agent.network.mesh.direct import INTERVAL, LOST_AFTER, DirectPaths
 class Node:
     def __init__(self, address: str) -> None:
         self.address = address
-        self.agent: DirectPaths | None = DirectPaths((), 0)
+        self.agent: DirectPaths | None = DirectPaths(())
 
     def tick(self, other: Node, now: float, *, is_open: bool) -> None:
         if self.agent and self.agent.due([other.address], now) and is_open:
@@ -48,14 +48,20 @@ def test_a_node_follows_the_path_that_a_dead_agent_left() -> None:
         assert set(run(one, other, 21, 60, is_open=True)) == {(was_open,)}
 
 
+def test_an_agent_that_was_too_busy_to_ping_keeps_the_path() -> None:
+    one, other = Node("242.0.0.1"), Node("242.0.0.2")
+    run(one, other, 0, 20, is_open=True)
+    assert one.agent.due([other.address], 80) and one.agent.direct == {other.address}
+
+
 def test_a_new_agent_keeps_the_paths_of_the_last_while_they_work() -> None:
-    paths = DirectPaths(["242.0.0.2", "242.0.0.3"], 100)
+    paths = DirectPaths(["242.0.0.2", "242.0.0.3"])
     assert paths.due(["242.0.0.2"], 101) == ["242.0.0.2"] and paths.direct == {"242.0.0.2"}
-    paths.due(["242.0.0.2"], 100 + LOST_AFTER)
+    paths.due(["242.0.0.2"], 101 + LOST_AFTER)
     assert not paths.direct
 
 
 def test_a_ping_from_another_node_is_ignored() -> None:
-    paths = DirectPaths((), 0)
+    paths = DirectPaths(())
     assert not paths.received("241.0.0.9", 1, is_reply=False) and not paths.received("241.0.0.9", 1, is_reply=True)
     assert not paths.direct
