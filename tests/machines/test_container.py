@@ -30,8 +30,8 @@ HOUR = 3600
 class Container:
     host: Machine
 
-    def run(self, command: str, timeout: float = HOUR) -> str:
-        return self.host.run(f"docker exec box sh -ec {shlex.quote(command)}", timeout=timeout)
+    def run(self, command: str) -> str:
+        return self.host.run(f"docker exec box sh -ec {shlex.quote(command)}", timeout=HOUR)
 
 
 @pytest.fixture(scope="module")
@@ -64,5 +64,6 @@ def test_the_quickstart_succeeds_and_memory_limits_hold(container: Container) ->
     assert container.run("find /sys/fs/cgroup -mindepth 1 -type d").split() == ["/sys/fs/cgroup/init"]
 
 
-def test_the_quick_tests_pass(container: Container) -> None:
-    print(container.run("./dev test --quick", timeout=6 * HOUR))
+def test_the_quick_tests_that_need_root_pass(container: Container) -> None:
+    """The others would take hours under emulation. `test_first_commands` runs them on fresh systems."""
+    print(container.run("SWARM_TEST_WORKERS=1 ./dev test --quick -m root tests/integration tests/unit/agent"))
