@@ -66,4 +66,5 @@ def test_the_quickstart_succeeds_and_memory_limits_hold(container: Container) ->
 
 def test_the_quick_tests_that_need_root_pass(container: Container) -> None:
     """The others would take hours under emulation. `test_first_commands` runs them on fresh systems."""
-    print(container.run("SWARM_TEST_WORKERS=1 ./dev test --quick -m root tests/integration tests/unit/agent"))
+    options = "-m root --disable-warnings"  # an error shows only the end of the output, which must have the traceback
+    print(container.run(f"SWARM_TEST_WORKERS=1 ./dev test --quick {options} tests/integration tests/unit/agent"))
