@@ -12,7 +12,7 @@ import select
 import signal
 import socket
 
-from swarm.host import attaching
+from swarm.host import attaching, linux
 from swarm.rpc import conversation as talk
 from swarm.rpc.conversation import MAX_CONTENT, Frame
 
@@ -31,7 +31,7 @@ class Attached:
         self._control = control
         self._process: int | None = None
         with contextlib.suppress(OSError):  # it has exited already
-            self._process = os.pidfd_open(pid)
+            self._process = linux.pidfd_open(pid)
         self.ended, self._ending = os.pipe()  # the first is readable when the second is closed
         self.outputs = {connection.fileno(): talk.OUTPUT}
         self.stdin = connection.fileno() if stdin else None
@@ -89,7 +89,7 @@ class Attached:
         """Sends a signal to the container's first process. SIGHUP only means that the client has gone."""
         if self._process is not None and number != signal.SIGHUP:
             with contextlib.suppress(ProcessLookupError, PermissionError):
-                signal.pidfd_send_signal(self._process, signal.Signals(number))
+                linux.pidfd_send_signal(self._process, signal.Signals(number))
 
 
 class Owned(Attached):

@@ -15,6 +15,7 @@ import sys
 from pathlib import Path
 
 from swarm.basics.errors import SwarmError
+from swarm.host import linux
 
 from agent.host import processes
 from agent.logs import reading
@@ -28,7 +29,7 @@ _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)
 async def follow(pid: int, log: Path, exit_code: Path) -> int:
     """Prints the container's output until it exits. Returns its exit code."""
     ended = asyncio.Event()
-    with processes.Handle(pid, os.pidfd_open(pid)) as container:
+    with processes.Handle(pid, linux.pidfd_open(pid)) as container:
         for number in _SIGNALS:
             asyncio.get_running_loop().add_signal_handler(number, container.send, number)
         waiting = asyncio.create_task(_until_recorded(container, exit_code, ended))

@@ -23,11 +23,13 @@ import select
 import signal
 import socket
 import struct
+import subprocess
 import sys
 import termios
 import time
 from collections import deque
 
+from swarm.host import linux
 from swarm.rpc import conversation as talk
 from swarm.rpc.conversation import MAX_CONTENT, BrokenConversation, Conversation, Frame
 
@@ -40,7 +42,6 @@ DRAIN_TIMEOUT = 0.5  # seconds without output after the command's exit; backgrou
 MAX_ERROR_BYTES = 4096  # bytes of the runtime's error message
 CANNOT_RUN, NOT_FOUND = 126, 127  # exit codes
 _PR_SET_CHILD_SUBREAPER = 36  # prctl(2)
-_RESET = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGPIPE)  # a command would inherit that we ignore them
 
 
 class CannotStart(Exception):
@@ -56,7 +57,7 @@ class RunningCommand:
 
     def __init__(self, pid: int, stdin: int | None, outputs: dict[int, bytes], *, terminal: bool) -> None:
         self.pid = pid
-        self.ended = os.pidfd_open(pid)  # readable when it has exited
+        self.ended = linux.pidfd_open(pid)  # readable when it has exited
         self.stdin = stdin
         self.outputs = outputs  # descriptor → kind of frame
         self.terminal = terminal
@@ -307,13 +308,7 @@ def _start_here(orders: Orders) -> RunningCommand:
         return RunningCommand(_spawn(orders.command, theirs), stdin, outputs, terminal=False)
     ours, other = os.openpty()
     set_size(ours, orders.rows, orders.columns)
-    name = os.ttyname(other)
-    # The first terminal that a new session opens becomes its controlling terminal.
-    actions = [(os.POSIX_SPAWN_OPEN, 0, name, os.O_RDWR, 0), *((os.POSIX_SPAWN_DUP2, 0, number) for number in (1, 2))]
-    pid = os.posix_spawnp(
-        orders.command[0], orders.command, os.environ, file_actions=actions, setsid=True, setsigdef=_RESET
-    )
-    os.close(other)
+    pid = _spawn(orders.command, (other, other, other), terminal=True)
     return RunningCommand(pid, ours, {ours: talk.OUTPUT}, terminal=True)
 
 
@@ -343,21 +338,35 @@ def _pipes(with_input: bool) -> tuple[tuple[int | None, dict[int, bytes]], tuple
     return (our_input, outputs), (their_input, their_output, their_errors)
 
 
-def _spawn(command: list[str], descriptors: tuple[int, int, int]) -> int:
+def _spawn(command: list[str], descriptors: tuple[int, int, int], *, terminal: bool = False) -> int:
     """Starts a program in a new session and closes our copies of its descriptors. Raises CannotStart."""
-    actions = [(os.POSIX_SPAWN_DUP2, descriptor, number) for number, descriptor in enumerate(descriptors)]
+    stdin, stdout, stderr = descriptors
     try:
-        return os.posix_spawnp(command[0], command, os.environ, file_actions=actions, setsid=True, setsigdef=_RESET)
+        child = subprocess.Popen(
+            command,
+            stdin=stdin,
+            stdout=stdout,
+            stderr=stderr,
+            start_new_session=True,
+            preexec_fn=_control_terminal if terminal else None,  # noqa: PLW1509 – the holder has one thread
+        )
     except OSError as error:
         raise CannotStart(f"exec: {command[0]}: {(error.strerror or str(error)).lower()}") from error
     finally:
         for descriptor in set(descriptors):
             os.close(descriptor)
+    child.returncode = 0  # without this, Popen would take the exit code for which we wait
+    return child.pid
+
+
+def _control_terminal() -> None:
+    """Makes standard input the terminal of the new session, so that Ctrl-C reaches the command."""
+    fcntl.ioctl(0, termios.TIOCSCTTY, 0)
 
 
 def _await_runtime(runtime: int, orders: Orders, stderr: int) -> int:
     """Waits until the OCI runtime exits. Returns the pid of the process that it started. Raises CannotStart."""
-    ended = os.pidfd_open(runtime)
+    ended = linux.pidfd_open(runtime)
     if not select.select([ended], (), (), START_TIMEOUT)[0]:
         os.killpg(runtime, signal.SIGKILL)
     os.close(ended)
@@ -404,6 +413,7 @@ def report_failure(listener: socket.socket, error_text: str) -> socket.socket:
 
 
 def main() -> None:
+    os.setsid()
     if ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
         sys.exit("cannot become a child subreaper")
     signal.signal(signal.SIGPIPE, signal.SIG_IGN)

@@ -13,6 +13,7 @@ import errno
 import json
 import os
 import re
+import signal
 import socket
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -20,12 +21,14 @@ from typing import Any
 
 import swarm
 from swarm.basics.errors import InvalidArgument, NotFound, ResourceExhausted
+from swarm.host import linux
 from swarm.host.python import python
 
 from agent.exec.orders import LISTENER, MONITOR, Orders
 from agent.host import processes
 from agent.runtime.interface import Program, Terminal
 
+_RESET = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT)  # a command would inherit that the agent ignores them
 _ID = re.compile(r"[0-9a-f]{16,32}")
 _ROOTS = (Path(__file__).parents[2], Path(swarm.__file__).parents[1])  # import path of a holder
 
@@ -125,7 +128,7 @@ class ExecSessions:
                     (os.POSIX_SPAWN_DUP2, listener.fileno(), LISTENER),
                     *([(os.POSIX_SPAWN_DUP2, monitor.fileno(), MONITOR)] if monitor is not None else []),
                 ],
-                setsid=True,
+                setsigdef=_RESET,
             )
             self._place(pid)
             with contextlib.suppress(BrokenPipeError), os.fdopen(os.dup(writing), "wb") as pipe:
@@ -133,7 +136,7 @@ class ExecSessions:
         finally:
             for descriptor in (reading, writing, nothing):
                 os.close(descriptor)
-        handle = processes.Handle(pid, os.pidfd_open(pid))
+        handle = processes.Handle(pid, linux.pidfd_open(pid))
         watching = asyncio.get_running_loop().create_task(_reap(handle))
         self._watching.add(watching)
         watching.add_done_callback(self._watching.discard)

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
 import errno
 import logging
 import os
@@ -30,10 +29,10 @@ from typing import Any
 
 from swarm.basics.errors import DeadlineExceeded, InternalError
 from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.host import linux
 
 log = logging.getLogger(__name__)
 
-_PIDFD_GETFD = 438  # number of the system call on all architectures
 _LOAD_TIMEOUT, _LOAD_POLL = 10.0, 0.001  # seconds
 _MIN_LIFETIME = 0.2  # seconds between two starts of a process that keeps crashing
 _DELETED_CODE = re.compile(rb"^\S+ r-xp [^/\n]*(/(?!memfd:).*) \(deleted\)$", re.MULTILINE)
@@ -64,9 +63,7 @@ class Handle:
 
     def copy_socket(self, descriptor: int) -> socket.socket:
         """Returns a copy of one of the process's sockets. Raises OSError: EBADF or ENOTSOCK if it was closed."""
-        taken = ctypes.CDLL(None, use_errno=True).syscall(_PIDFD_GETFD, self.descriptor, descriptor, 0)
-        if taken < 0:
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        taken = linux.pidfd_getfd(self.descriptor, descriptor)
         try:
             return socket.socket(fileno=taken)
         except OSError:
@@ -94,7 +91,7 @@ class Handle:
     def send(self, number: int) -> None:
         """Sends a signal, unless the process has exited."""
         with contextlib.suppress(ProcessLookupError):
-            signal.pidfd_send_signal(self.descriptor, number)
+            linux.pidfd_send_signal(self.descriptor, number)
 
     async def exited(self) -> str:
         """Waits until the process exits, and reaps it if it is our child.
@@ -107,7 +104,7 @@ class Handle:
         except OSError as error:
             raise InternalError(f"process {self.pid} cannot be waited for: {error.strerror}") from error
         try:
-            how = os.waitid(os.P_PIDFD, self.descriptor, os.WEXITED | os.WNOHANG)  # noqa: ASYNC222 – it does not block
+            how = os.waitid(linux.P_PIDFD, self.descriptor, os.WEXITED | os.WNOHANG)  # noqa: ASYNC222 – it does not block
         except ChildProcessError:
             return ""
         if how is None:
@@ -147,7 +144,7 @@ def spawn(
         env=env,
     )
     child.returncode = 0  # we wait through the pidfd; without this, Popen warns that the child still runs
-    return Handle(child.pid, os.pidfd_open(child.pid))
+    return Handle(child.pid, linux.pidfd_open(child.pid))
 
 
 async def keep_alive(
@@ -261,7 +258,7 @@ def find(pid: int, is_expected: Callable[[int], bool]) -> Handle | None:
     if pid <= 0:
         return None
     try:
-        handle = Handle(pid, os.pidfd_open(pid))
+        handle = Handle(pid, linux.pidfd_open(pid))
     except OSError as error:
         if error.errno in (errno.ESRCH, errno.EINVAL):  # the process has exited, or a thread has its number now
             return None

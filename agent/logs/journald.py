@@ -9,6 +9,7 @@ import re
 from collections.abc import Mapping, Sequence
 
 from swarm.basics.clock import rfc3339
+from swarm.host import linux
 from swarm.host.logs import JOURNAL_SOCKET, journal_entry
 
 from agent.logs.connections import Datagrams
@@ -58,12 +59,11 @@ class Journald:
 
     def _send_as_file(self, data: bytes) -> None:
         """Sends an entry that is too large for a datagram, as a sealed file in memory."""
-        file = os.memfd_create("entry", os.MFD_ALLOW_SEALING | os.MFD_CLOEXEC)
+        file = linux.memfd_create("entry", sealable=True)
         try:
             with os.fdopen(os.dup(file), "wb") as writer:
                 writer.write(data)
-            seals = fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE | fcntl.F_SEAL_SEAL
-            fcntl.fcntl(file, fcntl.F_ADD_SEALS, seals)
+            fcntl.fcntl(file, linux.F_ADD_SEALS, linux.ALL_SEALS)
             self._datagrams.send_descriptor(file)
         finally:
             os.close(file)

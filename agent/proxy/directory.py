@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from swarm.basics.errors import InvalidArgument
+from swarm.host import linux
 from swarm.specs.https.secrets import pem_of
 
 from agent.host import mounting
@@ -82,7 +83,7 @@ def _stamp(pid: int, files: Mapping[str, str]) -> str:
 def usable_pem(data: bytes) -> str:
     """A chain and its key without other text. Raises InvalidArgument if OpenSSL, which HAProxy uses, refuses them."""
     pem = pem_of(data)
-    with os.fdopen(os.memfd_create("certificate"), "wb", buffering=0) as file:
+    with os.fdopen(linux.memfd_create("certificate"), "wb", buffering=0) as file:
         file.write(pem)
         try:
             ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(f"/proc/self/fd/{file.fileno()}", password="")

@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from swarm.basics.errors import FailedPrecondition, InternalError, Unavailable
+from swarm.host import linux
 from swarm.host.sockets import accepts
 
 from agent.host import processes
@@ -132,7 +133,7 @@ async def start(directory: Path, predecessor: Process | None, timeout: float = S
     reading, writing = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
     with os.fdopen(reading, "rb") as output, os.fdopen(writing, "wb"):
         process = _spawn(program, directory, predecessor, writing)
-        with processes.Handle(process.pid, os.pidfd_open(process.pid)) as handle:
+        with processes.Handle(process.pid, linux.pidfd_open(process.pid)) as handle:
             if await process.answers(timeout):  # the connection waits in the socket's queue
                 return process
             handle.send(signal.SIGKILL)

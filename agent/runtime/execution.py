@@ -21,6 +21,7 @@ from pathlib import Path
 
 from swarm.basics.errors import FailedPrecondition, NotFound, ResourceExhausted, SwarmError
 from swarm.concurrency.cancellation import run_shielded
+from swarm.host import linux
 from swarm.host.process import kill_group, missing_program
 
 from agent.host import processes
@@ -54,7 +55,7 @@ async def execute(
     `pid_file` is a new name for a temporary file. Without it, the command outlives a runtime that is killed."""
     assert program.process is not None
     arguments = program.process["args"]
-    described = os.memfd_create("process")
+    described = linux.memfd_create("process")
     noted = ("--pid-file", str(pid_file)) if pid_file else ()
     words = [*program.arguments, "exec", *noted, "--process", f"/proc/self/fd/{described}", program.container_id]
     try:

@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
+from swarm.host import linux
 from swarm.host.mount_table import mount_points
 from swarm.host.process import run
 from swarm.specs.storage.volumes import differences, plugin_of
@@ -67,7 +68,7 @@ async def mount(options: Mapping[str, str], target: Path, timeout: float = MOUNT
 
     Raises FailedPrecondition with the reason, which contains no options."""
     chosen = await with_address(options)
-    table = os.memfd_create("fstab")
+    table = linux.memfd_create("fstab")
     try:
         os.write(table, table_entry(chosen, target).encode())
         done = await run(

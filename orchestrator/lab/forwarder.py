@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
-from swarm.host import process
+from swarm.host import linux, process
 from swarm.network.addresses import join_address
 
 from orchestrator.client import lab_ports, labs
@@ -149,6 +149,6 @@ def stop(run_directory: Path) -> None:
     """Stops the forwarder of a lab, even if the rest of the lab is gone. Waits until its ports are free."""
     pid = hosts.process_with_argument(run_directory / lab_ports.FORWARDER)
     if pid is not None:
-        with contextlib.suppress(ProcessLookupError), os.fdopen(os.pidfd_open(pid)) as exited:
+        with contextlib.suppress(ProcessLookupError), os.fdopen(linux.pidfd_open(pid)) as exited:
             hosts.kill([pid])
             select.select([exited], [], [], EXIT_TIMEOUT)

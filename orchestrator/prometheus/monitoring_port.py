@@ -15,6 +15,7 @@ from functools import partial
 
 import grpc
 from swarm.basics.errors import SwarmError
+from swarm.host import linux
 from swarm.http.listener import Page, has_token, listen, respond
 from swarm.http.messages import Document, Limits, Request, plain
 from swarm.http.server import HttpServer
@@ -97,7 +98,7 @@ def _is_manager(node: Node) -> bool:
 
 def _tls(keys: MonitoringKeys) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    with os.fdopen(os.memfd_create("monitoring"), "wb", buffering=0) as file:  # `ssl` reads keys only from files
+    with os.fdopen(linux.memfd_create("monitoring"), "wb", buffering=0) as file:  # `ssl` reads keys only from files
         file.write(keys.key_pem + keys.certificate_pem)
         context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
     return context

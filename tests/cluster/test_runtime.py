@@ -22,6 +22,7 @@ from swarm.basics.errors import (
     InvalidArgument,
     NotFound,
 )
+from swarm.host import linux
 from swarm.host.process import run
 from swarm.rpc import conversation as talk
 
@@ -385,10 +386,10 @@ async def test_a_command_is_ended_if_its_runtime_is_killed(bench: Bench) -> None
         while not (command and processes.descendants(command)):
             await asyncio.sleep(0.02)
             command = max(map(processes.read_pid, run.glob("exec-*.pid")), default=0)
-        handles = [processes.Handle(pid, os.pidfd_open(pid)) for pid in (command, *processes.descendants(command))]
+        handles = [processes.Handle(pid, linux.pidfd_open(pid)) for pid in (command, *processes.descendants(command))]
         runtime = int(Path(f"/proc/{command}/stat").read_text().split()[3])
         assert runtime in processes.descendants(os.getpid())
-        with processes.Handle(runtime, os.pidfd_open(runtime)) as killed:
+        with processes.Handle(runtime, linux.pidfd_open(runtime)) as killed:
             killed.send(signal.SIGKILL)
             await processes.readable(killed.descriptor)
         running.cancel()  # stands in for the timeout

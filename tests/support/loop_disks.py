@@ -10,6 +10,8 @@ import subprocess
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+from swarm.host import linux
+
 from tests.support.waiting import until
 
 MKFS = {"ext4": "mkfs.ext4 -q -b 4096", "xfs": "mkfs.xfs -q"}
@@ -18,7 +20,7 @@ SHUTDOWN, WITHOUT_LOG_FLUSH = 0x8004587D, struct.pack("=I", 2)  # the same ioctl
 
 def loop_device(stack: AsyncExitStack) -> str:
     """An empty disk in memory, which may get partitions."""
-    with os.fdopen(os.memfd_create("disk"), "wb") as image:
+    with os.fdopen(linux.memfd_create("disk"), "wb") as image:
         image.truncate(310 << 20)
         attach = ["losetup", "--find", "--show", "--partscan", f"/proc/{os.getpid()}/fd/{image.fileno()}"]
         device = subprocess.check_output(attach, text=True).strip()

@@ -22,6 +22,7 @@ from pathlib import Path
 
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import FailedPrecondition
+from swarm.host import linux
 from swarm.host.mount_table import read_mounts
 from swarm.host.process import Completed, run
 from swarm.host.restic_damage import first_complaint, signs_of_damage
@@ -338,7 +339,7 @@ def _keeping_times(path: Path) -> Iterator[os.stat_result]:
 @contextmanager
 def _in_memory(content: str) -> Iterator[str]:
     """The path of a file that only our user can read."""
-    with os.fdopen(os.memfd_create("backups"), "w") as stream:
+    with os.fdopen(linux.memfd_create("backups"), "w") as stream:
         os.fchmod(stream.fileno(), 0o600)
         stream.write(content)
         stream.flush()

@@ -32,7 +32,7 @@ if job.get("hangs"):
         print("detached")
     time.sleep(600)
 if job.get("hoards"):
-    held = os.memfd_create("held")  # no limit of a process counts it
+    held = ctypes.CDLL(None).memfd_create(b"held", 0)  # no limit of a process counts it
     for _ in range(job["hoards"]):
         os.write(held, bytes(1 << 20))
     sys.exit()

@@ -11,6 +11,7 @@ from typing import Protocol
 from swarm.basics.clock import Clock
 from swarm.basics.errors import DeadlineExceeded, ResourceExhausted
 from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.host import linux
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Role
 from swarm.text.escaping import visible
@@ -64,7 +65,7 @@ class ConfinedWorkers:
             "arguments": list(_arguments(source.spec)),
             "variables": dict(source.spec.variables),
         }
-        with os.fdopen(os.memfd_create("error"), "rb") as errors:
+        with os.fdopen(linux.memfd_create("error"), "rb") as errors:
             files = {"error": errors.fileno()}
             process = asyncio.create_task(sandbox.run("orchestrator.cli.unattended", job, files, DEPLOY_TIMEOUT))
             try:

@@ -111,6 +111,15 @@ async def test_a_command_ignores_no_signal_that_the_holder_ignores(tmp_path: Pat
     assert await client.code() == 128 + signal.SIGPIPE
 
 
+async def test_a_command_ignores_no_signal_that_the_agent_ignores(tmp_path: Path) -> None:
+    handler = signal.signal(signal.SIGHUP, signal.SIG_IGN)  # as under nohup
+    try:
+        client = await Client(tmp_path).begin("sh", "-c", "kill -HUP $$")
+    finally:
+        signal.signal(signal.SIGHUP, handler)
+    assert await client.code() == 128 + signal.SIGHUP
+
+
 async def test_a_session_outlives_the_agent_and_loses_nothing(tmp_path: Path) -> None:
     client = await Client(tmp_path).begin("sh", "-c", "while read line; do echo got $line; done; exit 4")
     expected = b""

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from swarm.basics.errors import InternalError
+from swarm.host import linux
 
 from agent.host import processes
 from agent.runtime.oci import OciRuntime
@@ -57,7 +58,7 @@ async def test_a_container_keeps_running_while_its_monitor_cannot_be_inspected(
     runtime = OciRuntime(tmp_path / "state", tmp_path / "run", "/swarm-of-a-test")
     with monkeypatch.context() as full:
         if not file:
-            full.setattr(os, "pidfd_open", refused)
+            full.setattr(linux, "pidfd_open", refused)
         full.setattr(Path, "read_bytes", read)
         full.setattr(Path, "read_text", text)
         with pytest.raises(InternalError, match="Too many open files"):

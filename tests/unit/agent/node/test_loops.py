@@ -12,6 +12,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from swarm.basics.errors import FailedPrecondition, InternalError
 from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.host import linux
 from swarm.v1.types_pb2 import TASK_STATE_SHUTDOWN, Network
 
 from agent.network.host.addresses import HostAddresses
@@ -87,7 +88,7 @@ async def test_dockers_socket_is_served_again_after_a_shortage(
     try:
         await until((options.run / KEEPER).exists)
         with monkeypatch.context() as short:
-            short.setattr(os, "pidfd_open", Mock(side_effect=NO_DESCRIPTORS))
+            short.setattr(linux, "pidfd_open", Mock(side_effect=NO_DESCRIPTORS))
             supervisor.running["socket"].set_exception(NO_DESCRIPTORS)
             await until(lambda: running.done() or supervisor.starts["socket"] > 2)
         assert supervisor.problems()

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 from swarm.basics.errors import InternalError
+from swarm.host import linux
 
 from agent.host import processes
 from agent.network import plane
@@ -136,7 +137,7 @@ async def test_a_data_plane_that_is_started_again_watches_its_resolver_once(
     await data_plane.stop()
 
 
-@pytest.mark.parametrize(("owner", "name"), [(Path, "open"), (os, "pidfd_open")])
+@pytest.mark.parametrize(("owner", "name"), [(Path, "open"), (linux, "pidfd_open")])
 async def test_a_manager_that_cannot_be_looked_at_does_not_count_as_stopped(
     owner: Any, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -15,6 +15,8 @@ import shutil
 import socket
 import subprocess
 import sys
+import threading
+import time
 from pathlib import Path
 from typing import Any
 
@@ -80,12 +82,16 @@ def main(channel: int, *files: int) -> int:
     runtime = _runtime(settings["runtimes"])
     command = (runtime, "run", f"--preserve-fds={len(files)}", "--no-new-keyring", "sandbox")
     container = subprocess.Popen(command, cwd=_BUNDLE, pass_fds=preserved)
-    exited = os.pidfd_open(container.pid)
-    select.select([caller.fileno(), exited], [], [])
-    while container.poll() is None:  # the runtime cannot kill a container that it is still creating
+    threading.Thread(target=_kill_after, args=(caller, runtime, container), daemon=True).start()
+    return container.wait()
+
+
+def _kill_after(caller: socket.socket, runtime: str, container: subprocess.Popen[bytes]) -> None:
+    """Kills the container once the caller has closed the channel."""
+    select.select([caller], [], [])
+    while container.returncode is None:  # the runtime cannot kill a container that it is still creating
         subprocess.run((runtime, "kill", "sandbox", "KILL"), capture_output=True, check=False)
-        select.select([exited], [], [], 0.1)
-    return container.returncode
+        time.sleep(0.1)
 
 
 if __name__ == "__main__":
