@@ -8,7 +8,6 @@ import ipaddress
 import json
 import os
 import shutil
-import ssl
 import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -18,6 +17,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from swarm.host.tls import client_context
 from swarm.identity.peers import TlsFiles
 
 from tests.support.ports import free_port
@@ -118,7 +118,7 @@ def start(directory: Path, tls: TlsFiles | None, *, password_file: Path | None =
 def put_index(address: str, tls: TlsFiles, repository: str, tag: str, architectures: Sequence[str]) -> None:
     """Adds a tag for the image `latest` of a repository. The registry then says that it is for these architectures."""
     host, port = address.split(":")
-    context = ssl.create_default_context(cafile=str(tls.ca))
+    context = client_context(str(tls.ca))
     context.load_cert_chain(tls.certificate, tls.key)
 
     def ask(method: str, name: str, body: str | None, headers: dict[str, str]) -> http.client.HTTPResponse:
@@ -144,7 +144,7 @@ def _answers(address: str, tls: TlsFiles | None) -> bool:
     host, port = address.split(":")
     connection: http.client.HTTPConnection
     if tls is not None:
-        context = ssl.create_default_context(cafile=str(tls.ca))
+        context = client_context(str(tls.ca))
         context.load_cert_chain(tls.certificate, tls.key)
         connection = http.client.HTTPSConnection(host, int(port), timeout=5, context=context)
     else:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -289,7 +288,8 @@ asyncio.run(main(*map(Path, sys.argv[1:])))
 
 async def test_the_last_release_leaves_them_alone(tmp_path: Path) -> None:
     """The host goes back to it, joins a swarm, leaves it, and is updated again."""
-    older = Program.of(max(RELEASES), tmp_path).root
+    release = Program.of(max(RELEASES), tmp_path)
+    older = release.root
     async with laboratory(1, swarm=False) as lab:
         (host,) = lab.hosts
         await host.call("local.start")
@@ -297,7 +297,7 @@ async def test_the_last_release_leaves_them_alone(tmp_path: Path) -> None:
         await start(host, "web", "shop", ports=(published(8080),))
         await lab.serve_tcp(host.namespace_of(container_id("web")), "web")
         await host.kill()
-        words = (sys.executable, "-c", LAST_RELEASE, host.directory / "state", host.run_dir)
+        words = (release.interpreter, "-c", LAST_RELEASE, host.directory / "state", host.run_dir)
         path = f"PYTHONPATH={older / 'proto'}:{older}"
         await asyncio.to_thread(run, "env", f"--chdir={older}", path, *words, namespace=host.namespace)
         assert (await lab.ask(lab.outside, host.address, 8080))[0] == "web"

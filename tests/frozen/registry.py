@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import hashlib
 import json
-import ssl
 import urllib.request
 from email.message import Message
 from pathlib import Path
 from typing import Any
+
+from swarm.host.tls import client_context
 
 OCI = "application/vnd.oci.image.manifest.v1+json"
 DOCKER = "application/vnd.docker.distribution.manifest.v2+json"
@@ -20,7 +21,7 @@ class Repository:
     def __init__(self, registry: str, name: str, certificate: Path) -> None:
         """`certificate` is a directory that `cert issue` has written."""
         self._url = f"https://{registry}/v2/{name}"
-        self._tls = ssl.create_default_context(cafile=certificate / "ca.pem")
+        self._tls = client_context(str(certificate / "ca.pem"))
         self._tls.load_cert_chain(certificate / "node.pem", certificate / "node.key")
 
     def digest(self, tag: str) -> str:

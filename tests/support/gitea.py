@@ -7,7 +7,6 @@ import hashlib
 import json
 import os
 import socket
-import ssl
 import subprocess
 import tempfile
 import urllib.request
@@ -16,6 +15,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+
+from swarm.host.tls import client_context
 
 from tests.support.programs import program
 from tests.support.waiting import eventually
@@ -73,7 +74,7 @@ class Gitea:
         login = base64.b64encode(f"{USER}:{PASSWORD}".encode()).decode()
         headers = {"Authorization": f"Basic {login}", "Content-Type": media_type}
         request = urllib.request.Request(f"https://{self.address}:{self.port}/{path}", data, headers, method=method)
-        tls = ssl.create_default_context(cafile=self.ca_file)
+        tls = client_context(str(self.ca_file))
         with urllib.request.urlopen(request, timeout=60, context=tls) as got:
             return bytes(got.read())
 

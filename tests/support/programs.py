@@ -18,6 +18,8 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from tests.support import locks
+
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "swarmctl-tests" / "programs"
 # The system's own client if there is one, because some tests depend on its version.
 DOCKER = shutil.which("docker", path=f"/usr/bin:{os.environ.get('PATH', '')}") or "docker"
@@ -53,13 +55,15 @@ PINNED = {
     # Node.js itself comes from conda-forge. The date pins the dependencies.
     "node": (
         "npm",
-        "nodejs==22.22.3 --before=2026-12-28 @devcontainers/cli@0.92.0 dockerode@5.0.1 testcontainers@10.28.0",
+        "nodejs==26.10.0 --before=2027-01-08 @devcontainers/cli@0.93.0 dockerode@5.0.1 testcontainers@12.2.4",
     ),
-    "oidc": ("npm", "nodejs==22.22.3 --before=2026-12-28 oidc-provider@9.16.1"),
+    "oidc": ("npm", "nodejs==26.10.0 --before=2027-01-08 oidc-provider@9.17.0"),
     "mysql80": ("conda-forge", "mysql-server==8.0.33 mysql-client==8.0.33"),
     "mysql84": ("conda-forge", "mysql-server==8.4.2"),
     "postgres18": ("conda-forge", "postgresql==18.6"),
     "nomad": ("conda-forge", "nomad==1.11.3"),
+    # The system's Python with the libraries of these locks, as on a server.
+    "server": ("locks", f"{locks.BUILD.name} {locks.RUNTIME.name}"),
 }
 
 
@@ -89,6 +93,8 @@ def _place(group: str) -> Path:
     """The name depends on the versions, so checkouts with different ones can share the cache."""
     source, packages = PINNED[group]
     python = sys.implementation.cache_tag if source == "pypi" else ""
+    if source == "locks":
+        packages = "".join(locks.RUNTIME.with_name(name).read_text() for name in packages.split())
     return CACHE / f"{group}-{hashlib.sha256(f'{source} {packages} {python}'.encode()).hexdigest()[:12]}"
 
 
@@ -107,6 +113,10 @@ def _fetch(group: str) -> None:
             asyncio.run(_from_conda_forge(packages, root, scratch))
         elif source == "pypi":
             _run(sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", root, *packages)
+        elif source == "locks":
+            _run("/usr/bin/python3", "-m", "venv", root)
+            for lock in map(locks.RUNTIME.with_name, packages):
+                _run(root / "bin/python", "-m", "pip", "install", "--no-deps", "--no-build-isolation", "-r", lock)
         elif source == "npm":
             asyncio.run(_from_conda_forge(packages[:1], root, scratch))
             options = (

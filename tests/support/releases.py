@@ -13,6 +13,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from grpc_tools import protoc
 
 from tests import GIT, ROOT
+from tests.support import programs
 
 # The commit of each release, by its feature level. Adding one freezes the stored formats of its level.
 RELEASES = {
@@ -75,10 +76,14 @@ def source(level: int, directory: Path, *paths: str) -> Path:
 
 
 class Program:
-    """One version of the program: this one, or a release. Older sources run with the packages of this environment."""
+    """One version of the program: this one, or a release.
+
+    A release runs on the system's Python with today's libraries, because it needs calls that portable Pythons lack.
+    """
 
     def __init__(self, root: Path = ROOT) -> None:
         self.root = root
+        self.interpreter = sys.executable if root == ROOT else str(programs.program("python", "server"))
         path = "" if root == ROOT else f"{root / 'proto'}:{root}"
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHONPATH", "SWARM"))}
         self.environment = {**inherited, "COLUMNS": "250", **({"PYTHONPATH": path} if path else {})}
@@ -91,24 +96,24 @@ class Program:
         if not version.exists():  # the installation writes it
             version.write_text(f'VERSION = "0.{level}.0"\n')
         program = cls(root)
-        program._run([sys.executable, "proto/build_stubs.py"], 120)
+        program._run([program.interpreter, "proto/build_stubs.py"], 120)
         # With PYTHONDONTWRITEBYTECODE, every command and daemon would compile what it imports.
-        program._run([sys.executable, "-m", "compileall", "-q", "proto", "orchestrator", "agent"], 120)
+        program._run([program.interpreter, "-m", "compileall", "-q", "proto", "orchestrator", "agent"], 120)
         return program
 
     def package(self) -> Path:
         """Builds its package for Debian 12. Releases have one from level 5 on."""
-        self._run([sys.executable, "-m", "orchestrator.servers.package", "--debian=12"], 600)
+        self._run([self.interpreter, "-m", "orchestrator.servers.package", "--debian=12"], 600)
         return next(self.root.glob("dist/*.deb"))
 
     def swarmctl(self, lab: str, *arguments: str, timeout: float = 90, stdin: str = "") -> str:
         """The output of a command in a lab. Raises AssertionError if it fails, TimeoutExpired if it does not exit."""
         program = "from orchestrator.swarmctl import main; main()"
-        return self._run([sys.executable, "-c", program, *arguments], timeout, stdin, SWARM_LAB=lab)
+        return self._run([self.interpreter, "-c", program, *arguments], timeout, stdin, SWARM_LAB=lab)
 
     def python(self, code: str, *arguments: str) -> str:
         """The output of a script that imports this version."""
-        return self._run([sys.executable, "-c", code, *arguments], 120)
+        return self._run([self.interpreter, "-c", code, *arguments], 120)
 
     def _run(self, command: list[str], timeout: float, stdin: str = "", **environment: str) -> str:
         # Python looks for modules in the working directory first.

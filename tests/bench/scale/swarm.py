@@ -68,6 +68,7 @@ class Manager:
     def __init__(self, directory, number, program):
         self.directory = directory / f"m{number}"
         self.where = {"cwd": program.root, "env": program.environment}  # selects the version of a subprocess
+        self._interpreter = program.interpreter
         self.directory.mkdir()
         host = f"{PREFIX}.0.{number}"
         self.address, self.enrolment_address = f"{host}:{PORT}", f"{host}:{PORT + 1}"
@@ -77,7 +78,7 @@ class Manager:
         self.process = None
 
     def command(self, verb, *more):
-        return [sys.executable, "-m", self.module, verb, *self.options, *more]
+        return [self._interpreter, "-m", self.module, verb, *self.options, *more]
 
     def start(self, addresses):
         reading, writing = os.pipe()

@@ -7,7 +7,6 @@ import json
 import os
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -42,7 +41,9 @@ class Swarm:
 
     def install_client(self) -> None:
         (programs := self.home / "bin").mkdir(parents=True)
-        (programs / "swarmctl").write_text(f"#!{sys.executable}\nfrom orchestrator.swarmctl import main\nmain()\n")
+        (programs / "swarmctl").write_text(
+            f"#!{self.program.interpreter}\nfrom orchestrator.swarmctl import main\nmain()\n"
+        )
         (programs / "swarmctl").chmod(0o755)
         (programs / "docker").symlink_to(DOCKER)
 
@@ -60,7 +61,7 @@ class Swarm:
 
     def run_many(self, commands: list[dict[str, Any]]) -> list[Outcome]:
         """See scripts/run_commands.py."""
-        script = (sys.executable, str(SCRIPTS / "run_commands.py"))
+        script = (self.program.interpreter, str(SCRIPTS / "run_commands.py"))
         with self.start(*script, directory=self.home, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
             output, _ = process.communicate(json.dumps(commands))
         assert process.returncode == 0

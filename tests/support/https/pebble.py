@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import socket
-import ssl
 import subprocess
 import time
 import urllib.request
@@ -14,6 +13,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarm.host.tls import client_context
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Role
 
@@ -65,7 +65,7 @@ def running_pebble(directory: Path, address: str = "127.0.0.1", http_port: int =
                 subprocess.Popen(command, cwd=directory, env=environment, stdout=log, stderr=log)
             )
             stack.callback(process.kill)
-        trust = ssl.create_default_context(cafile=directory / "ca.pem")
+        trust = client_context(str(directory / "ca.pem"))
 
         def root() -> str:
             for listener in (acme, dns, records):

@@ -54,9 +54,10 @@ async def start(run: Path, *words: str) -> int:
 
 
 def interpreter_of_release(directory: Path) -> str:
-    root = Program.of(max(RELEASES), directory).root
+    release = Program.of(max(RELEASES), directory)
+    root = release.root
     python = root / "python"
-    python.write_text(f'#!/bin/sh\nPYTHONPATH={root}/proto:{root} exec {sys.executable} "$@"\n')
+    python.write_text(f'#!/bin/sh\nPYTHONPATH={root}/proto:{root} exec {release.interpreter} "$@"\n')
     python.chmod(0o755)
     return str(python)
 
