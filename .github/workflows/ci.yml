@@ -12,11 +12,17 @@ jobs:
   linux:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
+    strategy:
+      matrix:
+        python: ["3.15", "3.11"]  # the default, and that of the oldest servers
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0  # the tests build earlier releases
-      - run: sudo .ci/run
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - run: sudo env PYTHON="$(command -v python)" .ci/run
 
   macos-client:
     runs-on: macos-26
@@ -25,7 +31,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: python -m pip install --prefer-binary --editable ".[dev]"
       - run: swarmctl --help
       - run: python -m pytest tests/unit/orchestrator/client tests/unit/orchestrator/stacks

@@ -15,7 +15,6 @@ from tests.support import locks
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.slow,
     pytest.mark.parametrize("python", [locks.OLDEST_PYTHON, *locks.PYTHONS[1:]]),
     pytest.mark.parametrize("machine", MACHINES.values()),
 ]

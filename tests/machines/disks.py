@@ -63,7 +63,7 @@ mmdebstrap --quiet --mode=root --variant=minbase --include=ca-certificates --dpk
 cd "srv/container/$clone"
 git ls-files -z --cached --others --exclude-standard | xargs -0 rm -f
 """
-SETUP_FILES = ("dev", "pyproject.toml", "tests/*.lock", "orchestrator/servers/package/*.lock")
+SETUP_FILES = ("dev", ".python-version", "pyproject.toml", "tests/*.lock", "orchestrator/servers/package/*.lock")
 
 FLATTEN = """
 mkdir ../root

@@ -18,7 +18,7 @@ from tests import ROOT
 RUNTIME = ROOT / "orchestrator/servers/package/runtime.lock"
 BUILD = ROOT / "orchestrator/servers/package/build.lock"
 TOOLS = ROOT / "tests/tools.lock"
-PYTHONS = ("3.11", "3.12", "3.13", "3.14")
+PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
 OLDEST_PYTHON = "3.11.2"  # Debian 12's
 # For `pip install --editable`, and for dependencies that come as source archives.
 BUILDERS = ("editables", "pip", "setuptools>=70.1")
@@ -49,7 +49,7 @@ def main() -> None:
             draft.write_text(path.read_text() if path.exists() else "")
             command = [
                 *UV, "pip", "compile", "-", "--universal", "--generate-hashes", "--no-header", "--no-annotate",
-                f"--python={sys.executable}", f"--python-version={OLDEST_PYTHON}", "--fork-strategy=fewest",
+                f"--python={sys.executable}", f"--python-version={OLDEST_PYTHON}",
                 *(f"--constraints={scratch}/{earlier.name}" for earlier in texts), f"--output-file={draft}", *sys.argv[1:],
             ]  # fmt: skip
             if subprocess.run(command, input="\n".join(lines), text=True, cwd=ROOT, check=False).returncode:
