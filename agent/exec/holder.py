@@ -418,7 +418,7 @@ def main() -> None:
         sys.exit("cannot become a child subreaper")
     signal.signal(signal.SIGPIPE, signal.SIG_IGN)
     orders = Orders.unpacked(sys.stdin.buffer.read())
-    os.closerange(MONITOR + 1 if orders.control else LISTENER + 1, 1 << 20)
+    linux.close_from(MONITOR + 1 if orders.control else LISTENER + 1)
     listener = socket.socket(fileno=LISTENER)
     os.set_inheritable(LISTENER, False)
     try:
