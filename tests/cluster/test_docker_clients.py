@@ -100,7 +100,8 @@ def test_compose_runs_a_project(run: Run, tmp_path: Path, version: str) -> None:
     if version == "newest":
         command: list[str | Path] = [program("docker-compose")]
     else:
-        command = ["env", f"PYTHONPATH={directory('compose1')}", sys.executable, "-m", "compose"]
+        python = program("python", "server")  # Compose 1 does not run on today's Python
+        command = ["env", f"PYTHONPATH={directory('compose1')}", python, "-m", "compose"]
 
     def compose(*words: str, colour: str = "red") -> str:
         return run(*command, "--project-name", "shop", *words, COLOUR=colour)

@@ -45,11 +45,12 @@ PINNED = {
     ),
     "prometheus3": ("sid", "prometheus=3. promtool=3."),  # sid keeps only its newest version
     "monitoring": ("trixie", "prometheus=2.53.3"),
-    # These list all dependencies that our environment lacks. Compose 1 asks for a PyYAML that no longer builds.
+    # These list all dependencies that their environment lacks. Compose 1 asks for a PyYAML that no longer builds.
     "compose1": (
         "pypi",
         "docker-compose==1.29.2 attrs==26.1.0 distro==1.9.0 docker==6.1.3 dockerpty==0.4.1 docopt==0.6.2 jsonschema==3.2.0 "
-        "pyrsistent==0.20.0 python-dotenv==0.21.1 requests==2.31.0 setuptools==84.2.1 six==1.17.0 texttable==1.7.6",
+        "pyrsistent==0.20.0 python-dotenv==0.21.1 requests==2.31.0 setuptools==84.2.1 six==1.17.0 texttable==1.7.6 "
+        "websocket-client==1.9.2",
     ),
     "testcontainers": ("pypi", "testcontainers==4.15.0 python-dotenv==1.2.5 wrapt==2.5.2"),
     # Node.js itself comes from conda-forge. The date pins the dependencies.

@@ -84,6 +84,7 @@ source(max(RELEASES), Path("srv/release"))
 """
 INSTALL_RELEASE = r"""
 cd /srv/release
+sed -i 's/grpcio-tools==[0-9.]*/grpcio-tools/' pyproject.toml  # /srv/wheels has only today's version
 python3 -m venv /opt/swarmctl
 /opt/swarmctl/bin/pip install -q .
 ln -s /opt/swarmctl/bin/swarmctl /usr/local/bin/
