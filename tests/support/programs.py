@@ -115,9 +115,7 @@ def _fetch(group: str) -> None:
         elif source == "pypi":
             _run(sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", root, *packages)
         elif source == "locks":
-            _run("/usr/bin/python3", "-m", "venv", root)
-            for lock in map(locks.RUNTIME.with_name, packages):
-                _run(root / "bin/python", "-m", "pip", "install", "--no-deps", "--no-build-isolation", "-r", lock)
+            _from_locks(packages, root)
         elif source == "npm":
             asyncio.run(_from_conda_forge(packages[:1], root, scratch))
             options = (
@@ -131,6 +129,16 @@ def _fetch(group: str) -> None:
         else:
             _from_debian(source, packages, root, scratch)
     (root / "complete").touch()
+
+
+def _from_locks(names: list[str], root: Path) -> None:
+    """Makes an environment of the system's Python. Its `swarmctl` runs the version that PYTHONPATH names."""
+    python, swarmctl = root / "bin/python", root / "bin/swarmctl"
+    _run("/usr/bin/python3", "-m", "venv", root)
+    for lock in map(locks.RUNTIME.with_name, names):
+        _run(python, "-m", "pip", "install", "--no-deps", "--no-build-isolation", "-r", lock)
+    swarmctl.write_text(f"#!{python}\nfrom orchestrator.swarmctl import main\nmain()\n")
+    swarmctl.chmod(0o755)
 
 
 async def _from_conda_forge(packages: list[str], root: Path, scratch: Path) -> None:
