@@ -31,7 +31,7 @@ class NumberedFile(NamedTuple):
     def open(self) -> BinaryIO:
         """Opens the uncompressed contents, also if the file was compressed meanwhile. Raises OSError."""
         try:
-            return self.path.open("rb")
+            return self.path.open("rb", buffering=8192)  # a search reads little at each place; the default is 128 kB
         except FileNotFoundError:
             return io.BufferedReader(compressed.DecompressingReader(io.FileIO(self.compressed_path)))
 

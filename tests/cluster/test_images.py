@@ -17,6 +17,7 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
 
+import bcrypt
 import pytest
 from swarm.basics.errors import (
     FailedPrecondition,
@@ -437,12 +438,7 @@ async def test_each_failure_has_its_error_and_names_the_registry(
 async def test_credentials_are_asked_for_and_used(
     base: Path, authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if shutil.which("htpasswd") is not None:
-        hashed = shell(["htpasswd", "-nbB", "u", "p"])
-    else:
-        crypt = pytest.importorskip("crypt", reason="no bcrypt on this host")
-        hashed = f"u:{crypt.crypt('p', crypt.mksalt(crypt.METHOD_BLOWFISH, rounds=16))}\n".encode()
-    (base / "passwords").write_bytes(hashed)
+    (base / "passwords").write_bytes(b"u:%b\n" % bcrypt.hashpw(b"p", bcrypt.gensalt(4)))
     plain = registries.start(base / "plain", None, password_file=base / "passwords")
     try:
         images = store(base, "a", authority)

@@ -14,7 +14,7 @@ _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 # With less of these two, the kernel would take back and clear the pages of each piece of a stream, at twice the CPU time.
 _KEPT_BYTES = 8 << 20  # free memory that stays at the end of the heap, until `release_free_memory`
 _MAPPED_BYTES = 4 << 20  # allocations of at least this size are mapped, and returned to the system when freed
-SMALL_BLOCKS = 370_000  # of Python's allocator; a manager starts with about 290,000
+SMALL_BLOCKS = 420_000  # of Python's allocator; a manager starts with about 340,000
 _PILE = 200  # objects that are new since the last collection
 _GROWTH = 1.25  # of the blocks that the last collection has left
 _FULL_PERIOD = 600.0  # seconds between two full collections, at most

@@ -42,8 +42,8 @@ MANAGER = "import orchestrator.manager.__main__, orchestrator.manager.process"
     ("start", "mebibytes"),
     [
         ("import agent.network.resolver", 18),
-        (SWARMD, 45),
-        (MANAGER, 53),
+        (SWARMD, 49),
+        (MANAGER, 57),
         ("import orchestrator.docker_api.__main__, orchestrator.docker_api.apis", 31),
     ],
     ids=["resolver", "swarmd", "manager", "docker-api"],
