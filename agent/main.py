@@ -30,10 +30,11 @@ def main(arguments: Sequence[str] | None = None) -> None:
         os.environ[logs.UNIT] = systemd.MAIN_UNIT if options.shut_down else unit
     logs.set_up(options.log_level.upper(), options.log_file, name="swarmd")
     from swarm.basics.errors import SwarmError
+    from swarm.host.linux import become_subreaper
     from swarm.rpc import loop
 
     from agent.node import cleanup_delay, ipv6_ports, shutdown
-    from agent.node.children import become_subreaper, lock_state, raise_open_files
+    from agent.node.children import lock_state, raise_open_files
     from agent.node.docker_socket import DockerSocket
     from agent.runtime.helpers import kept_in_unit
     from agent.runtime.host import prepare_cgroups

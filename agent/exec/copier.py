@@ -14,7 +14,6 @@ The tar archive is on standard input or output, unless the orders name a pipe. T
 from __future__ import annotations
 
 import bz2  # noqa: F401 – tarfile imports these when it needs them, and then the container's files would come first
-import ctypes
 import errno
 import gzip  # noqa: F401
 import json
@@ -35,6 +34,7 @@ from swarm.basics.errors import (
     SwarmError,
 )
 from swarm.host import copying, footprint
+from swarm.host.linux import checked, libc
 from swarm.host.unpacking import EXACT, SHARED, Unpacker
 
 from agent.host import mount_calls
@@ -55,8 +55,7 @@ def enter_process(pid: int, cgroup: str) -> None:
         if cgroup not in file.read():
             raise ProcessLookupError(errno.ESRCH, "the container has exited")
     sys.meta_path.clear()
-    if mount_calls.libc.setns(namespace, mount_calls.CLONE_NEWNS) != 0:
-        raise OSError(ctypes.get_errno(), "the container's files cannot be entered")
+    checked(libc.setns(namespace, mount_calls.CLONE_NEWNS), "the container's mount namespace")
     os.fchdir(root)
     os.chroot(".")
 

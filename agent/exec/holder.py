@@ -15,7 +15,6 @@ Each command waits until its holder has started, and imports are most of that ti
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import errno
 import fcntl
 import os
@@ -41,7 +40,6 @@ START_TIMEOUT = 60.0  # seconds for the OCI runtime
 DRAIN_TIMEOUT = 0.5  # seconds without output after the command's exit; background processes may keep its output open
 MAX_ERROR_BYTES = 4096  # bytes of the runtime's error message
 CANNOT_RUN, NOT_FOUND = 126, 127  # exit codes
-_PR_SET_CHILD_SUBREAPER = 36  # prctl(2)
 
 
 class CannotStart(Exception):
@@ -414,8 +412,7 @@ def report_failure(listener: socket.socket, error_text: str) -> socket.socket:
 
 def main() -> None:
     os.setsid()
-    if ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
-        sys.exit("cannot become a child subreaper")
+    linux.become_subreaper()
     signal.signal(signal.SIGPIPE, signal.SIG_IGN)
     orders = Orders.unpacked(sys.stdin.buffer.read())
     linux.close_from(MONITOR + 1 if orders.control else LISTENER + 1)

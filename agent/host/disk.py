@@ -14,10 +14,9 @@ from typing import Any, Literal, TypeVar
 
 from swarm.basics.errors import InternalError, ResourceExhausted, SwarmError, is_disk_full
 from swarm.concurrency.cancellation import run_shielded, stopped
+from swarm.host.linux import checked, libc
 from swarm.host.process import CommandFailed, run
 from swarm.host.python import python
-
-from agent.host.mount_calls import last_error, libc
 
 T = TypeVar("T")
 SizeRule = Literal["sizes", "data", "apart", "files"]  # see the functions of these names in `trees`
@@ -134,5 +133,4 @@ async def scratch(parent: Path) -> AsyncIterator[Path]:
 
 def exchange(one: Path, other: Path) -> None:
     """Swaps the names of both paths in one step. Raises OSError."""
-    if libc.renameat2(_AT_FDCWD, os.fsencode(one), _AT_FDCWD, os.fsencode(other), _RENAME_EXCHANGE) != 0:
-        raise last_error(other)
+    checked(libc.renameat2(_AT_FDCWD, os.fsencode(one), _AT_FDCWD, os.fsencode(other), _RENAME_EXCHANGE), other)

@@ -19,7 +19,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from agent.host.mount_calls import last_error, libc
+from swarm.host.linux import checked, libc
 
 # from linux/fanotify.h
 _CLOEXEC, _NONBLOCK = 0x1, 0x2
@@ -54,9 +54,8 @@ class MountWatcher:
     def add(self, descriptor: int, listener: WriteListener) -> None:
         """Watches the mount of an open file or directory. Raises OSError."""
         if self._group < 0:
-            self._group = libc.fanotify_init(_CLOEXEC | _NONBLOCK, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-            if self._group < 0:
-                raise last_error("fanotify_init")
+            group = libc.fanotify_init(_CLOEXEC | _NONBLOCK, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+            self._group = checked(group, "fanotify_init")
             asyncio.get_running_loop().add_reader(self._group, self._read)
         self._listeners[_mount_id(descriptor)] = listener
         self._mark(_ADD, _MODIFY | _CLOSE_WRITE, descriptor)
@@ -119,8 +118,8 @@ class MountWatcher:
 
     def _mark(self, action: int, mask: int, descriptor: int) -> None:
         path = f"/proc/self/fd/{descriptor}".encode()  # the call refuses a descriptor with O_PATH
-        if libc.fanotify_mark(self._group, action | _MOUNT, ctypes.c_uint64(mask), _AT_FDCWD, path) != 0:
-            raise last_error("fanotify_mark")
+        result = libc.fanotify_mark(self._group, action | _MOUNT, ctypes.c_uint64(mask), _AT_FDCWD, path)
+        checked(result, "fanotify_mark")
 
 
 def _mount_id(descriptor: int) -> int:

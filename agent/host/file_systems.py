@@ -8,9 +8,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarm.host.linux import libc
 from swarm.host.mount_table import Mount, read_mounts
-
-from agent.host.mount_calls import libc
 
 _AT_FDCWD, _STATX_BTIME = -100, 0x800  # from linux/fcntl.h and linux/stat.h
 _STATX = struct.Struct("=I76xqI164x")  # struct statx: its mask, and the seconds and nanoseconds of the birth

@@ -9,6 +9,8 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
+from swarm.host.linux import checked, libc, syscall
+
 CLONE_FS, CLONE_NEWNS = 0x200, 0x20000  # from linux/sched.h
 MS_RDONLY, MS_REMOUNT, MS_BIND, MS_REC, MS_PRIVATE = 1, 32, 4096, 16384, 1 << 18  # from sys/mount.h
 MAX_OPTIONS = 4095  # bytes: one page without the terminating zero
@@ -18,26 +20,17 @@ _FS_CLOEXEC, _FSCONFIG_CMD_CREATE = 1, 6
 _AT_FDCWD, _AT_EMPTY_PATH, _AT_RECURSIVE = -100, 0x1000, 0x8000
 _OPEN_TREE_CLONE, _MOVE_MOUNT_F_EMPTY_PATH, _MOUNT_ATTR_RDONLY = 1, 4, 1
 _OPENAT2, _RESOLVE_BENEATH, _RESOLVE_IN_ROOT = 437, 0x08, 0x10  # from asm-generic/unistd.h and linux/openat2.h
-libc = ctypes.CDLL(None, use_errno=True)
-
-
-def last_error(subject: object) -> OSError:
-    """The error of this thread's last failed call of the C library."""
-    number = ctypes.get_errno()
-    return OSError(number, os.strerror(number), str(subject))
 
 
 def mount(source: str | Path | None, target: str | Path, kind: str, flags: int = 0, options: str = "") -> None:
     """Calls mount(2). Raises OSError."""
     from_where = os.fsencode(source) if source is not None else None
-    if libc.mount(from_where, os.fsencode(target), kind.encode(), flags, os.fsencode(options)) != 0:
-        raise last_error(target)
+    checked(libc.mount(from_where, os.fsencode(target), kind.encode(), flags, os.fsencode(options)), target)
 
 
 def unshare(flags: int) -> None:
     """Calls unshare(2). Raises OSError."""
-    if libc.unshare(flags) != 0:
-        raise last_error("unshare")
+    checked(libc.unshare(flags), "unshare")
 
 
 def mount_overlay(target: Path, options: str) -> None:
@@ -63,26 +56,26 @@ def enter_private_mounts() -> None:
 
 def clone_tree(descriptor: int, *, read_only: bool) -> int:
     """Copies a directory or file with all mounts below it. `attach_tree` mounts the copy. Raises OSError."""
-    tree = _call(_OPEN_TREE, descriptor, b"", _AT_EMPTY_PATH | _AT_RECURSIVE | _OPEN_TREE_CLONE | os.O_CLOEXEC)
+    tree = syscall(_OPEN_TREE, descriptor, b"", _AT_EMPTY_PATH | _AT_RECURSIVE | _OPEN_TREE_CLONE | os.O_CLOEXEC)
     if read_only:
         wanted = (ctypes.c_uint64 * 4)(_MOUNT_ATTR_RDONLY)  # struct mount_attr
-        _call(_MOUNT_SETATTR, tree, b"", _AT_EMPTY_PATH | _AT_RECURSIVE, wanted, ctypes.sizeof(wanted))
+        syscall(_MOUNT_SETATTR, tree, b"", _AT_EMPTY_PATH | _AT_RECURSIVE, wanted, ctypes.sizeof(wanted))
     return tree
 
 
 def detached_mount(kind: str) -> int:
     """Mounts a file system of the kernel nowhere. Only the returned descriptor leads to it. Raises OSError."""
-    context = _call(_FSOPEN, kind.encode(), _FS_CLOEXEC)
+    context = syscall(_FSOPEN, kind.encode(), _FS_CLOEXEC)
     try:
-        _call(_FSCONFIG, context, _FSCONFIG_CMD_CREATE, None, None, 0)
-        return _call(_FSMOUNT, context, _FS_CLOEXEC, 0)
+        syscall(_FSCONFIG, context, _FSCONFIG_CMD_CREATE, None, None, 0)
+        return syscall(_FSMOUNT, context, _FS_CLOEXEC, 0)
     finally:
         os.close(context)
 
 
 def attach_tree(tree: int, target: str) -> None:
     """Attaches the detached mount with the descriptor `tree` at `target`. Raises OSError."""
-    _call(_MOVE_MOUNT, tree, b"", _AT_FDCWD, os.fsencode(target), _MOVE_MOUNT_F_EMPTY_PATH)
+    syscall(_MOVE_MOUNT, tree, b"", _AT_FDCWD, os.fsencode(target), _MOVE_MOUNT_F_EMPTY_PATH)
 
 
 def open_in_root(root: int, path: bytes, flags: int) -> int:
@@ -103,13 +96,4 @@ def _open_at(root: int, path: bytes, flags: int, resolve: int) -> int:
     how = (ctypes.c_uint64 * 3)(flags | os.O_CLOEXEC, 0, resolve)  # struct open_how
     while True:
         with contextlib.suppress(BlockingIOError):  # a mount or a rename anywhere on the host disturbed the lookup
-            return _call(_OPENAT2, root, path, how, ctypes.sizeof(how))
-
-
-def _call(number: int, *arguments: object) -> int:
-    words = [ctypes.c_long(argument) if isinstance(argument, int) else argument for argument in arguments]
-    result: int = libc.syscall(ctypes.c_long(number), *words)
-    if result < 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code))
-    return result
+            return syscall(_OPENAT2, root, path, how, ctypes.sizeof(how))

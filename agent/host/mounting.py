@@ -18,6 +18,7 @@ from functools import partial
 from pathlib import Path
 
 from swarm.basics.errors import FailedPrecondition, InternalError, SwarmError
+from swarm.host.linux import libc
 from swarm.host.mount_table import Mount, mount_points, read_mounts
 
 from agent.host.disk import disk_error
@@ -27,7 +28,6 @@ from agent.host.mount_calls import (
     MS_PRIVATE,
     attach_tree,
     clone_tree,
-    libc,
     mount,
     mount_overlay,
     unshare,

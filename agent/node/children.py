@@ -7,7 +7,6 @@ the daemon makes itself a child subreaper.
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import errno
 import fcntl
 import logging
@@ -23,17 +22,9 @@ from agent.host import processes
 
 log = logging.getLogger(__name__)
 
-_PR_SET_CHILD_SUBREAPER = 36  # prctl(2)
 OPEN_FILES = 1 << 20  # same as in swarmd.service; some programs loop over all allowed descriptors
 LOCK = "swarmd.lock"  # in the state directory; holds the daemon's process id
 REAP_DELAY = 5.0  # seconds that a zombie may wait for the code that started it
-
-
-def become_subreaper() -> None:
-    """Makes orphans among our descendants our own children."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
-        log.warning("cannot become a child subreaper: %s", os.strerror(ctypes.get_errno()))
 
 
 def raise_open_files() -> None:

@@ -15,6 +15,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from swarm.host.linux import syscall
+
 _QUOTACTL_FD = 443  # the system call, on all architectures; glibc has no function for it
 _GET_QUOTA, _SET_QUOTA = ((command << 8) | 2 for command in (0x800007, 0x800008))  # 2: of projects
 _QUOTA = struct.Struct("=8QI4x")  # if_dqblk: the limit in KiB comes first, the bytes in use third
@@ -23,8 +25,6 @@ _GET_ATTRIBUTES, _SET_ATTRIBUTES = 0x801C581F, 0x401C5820  # FS_IOC_FSGETXATTR, 
 _ATTRIBUTES = struct.Struct("=5I8x")  # fsxattr: the flags come first, the project fourth
 _INHERITS_PROJECT = 0x200
 _FIRST_PROJECT = 1 << 30  # administrators choose small ids
-
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def limit_size(directory: Path, limit: int) -> int | None:
@@ -68,8 +68,7 @@ def _attributes(file: int) -> tuple[int, ...]:
 
 def _quotactl(file: int, command: int, project: int, data: bytes) -> bytes:
     buffer = ctypes.create_string_buffer(data, len(data))
-    if _libc.syscall(_QUOTACTL_FD, file, ctypes.c_uint(command), project, buffer):
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    syscall(_QUOTACTL_FD, file, command, project, buffer)
     return buffer.raw
 
 

@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from agent.host.mount_calls import libc
+from swarm.host.linux import libc
 
 _AT_FDCWD, _AT_STATX_DONT_SYNC, _STATX_BASIC_STATS = -100, 0x4000, 0x7FF  # from linux/fcntl.h and linux/stat.h
 _STATX = struct.Struct("=28xH2xQ56xqI28xII112x")  # mode, inode, the two parts of the ctime, and those of the device

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 import resource
 import subprocess
@@ -13,12 +12,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pytest import ExitCode
+from swarm.host.linux import become_subreaper
 
 from tests.suite.plugin import GATE, QUICK
 from tests.suite.results import Result, Results
 from tests.suite.shards import shard_of
-
-_PR_SET_CHILD_SUBREAPER = 36
 
 
 @dataclass(frozen=True)
@@ -93,7 +91,7 @@ def _workers(count: int) -> str:
 
 def _run_with_orphans(command: Sequence[str]) -> int:
     """Adopts and reaps the daemons that the command's tests start, so their CPU time counts as that of our children."""
-    ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    become_subreaper()
     process = subprocess.Popen(command)
     try:
         while (pid := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT).si_pid) != process.pid:

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
 import os
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -20,20 +19,15 @@ from functools import partial
 from pathlib import Path
 from typing import ParamSpec, TypeVar
 
+from swarm.host.linux import checked, libc
+
+from agent.host.mount_calls import MS_BIND, mount, unshare
+
 P = ParamSpec("P")
 T = TypeVar("T")
 
 CLONE_NEWNET = 0x40000000
-MS_BIND = 4096
 MNT_DETACH = 2
-
-_libc = ctypes.CDLL(None, use_errno=True)
-
-
-def _check(result: int, what: str) -> None:
-    if result != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, f"{what}: {os.strerror(number)}")
 
 
 def current_namespace() -> int:
@@ -43,7 +37,7 @@ def current_namespace() -> int:
 
 def enter(descriptor: int) -> None:
     """Moves the calling thread into the namespace."""
-    _check(_libc.setns(descriptor, CLONE_NEWNET), "setns")
+    checked(libc.setns(descriptor, CLONE_NEWNET), "setns")
 
 
 @contextlib.contextmanager
@@ -62,9 +56,8 @@ def create(path: Path) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     path.touch(exist_ok=True)
     try:
-        _check(_libc.unshare(CLONE_NEWNET), "unshare")
-        source = b"/proc/thread-self/ns/net"
-        _check(_libc.mount(source, os.fsencode(path), b"none", MS_BIND, None), f"mount {path}")
+        unshare(CLONE_NEWNET)
+        mount("/proc/thread-self/ns/net", path, "none", MS_BIND)
     except OSError:
         path.unlink(missing_ok=True)
         raise
@@ -73,7 +66,7 @@ def create(path: Path) -> None:
 def delete(path: Path) -> None:
     """Unmounts the namespace at `path`. The kernel frees it when nothing uses it. Does nothing if it is gone."""
     # Mounts can be stacked on the path if an earlier process was killed between two steps.
-    while path.exists() and _libc.umount2(os.fsencode(path), MNT_DETACH) == 0:
+    while path.exists() and libc.umount2(os.fsencode(path), MNT_DETACH) == 0:
         pass
     path.unlink(missing_ok=True)
 

@@ -10,7 +10,8 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 
-from agent.host.mount_calls import last_error, libc
+from swarm.host.linux import checked, libc
+
 from agent.volumes.blocks.ranges import Ranges, common, pieces
 
 PIECE_BYTES = 1 << 20  # a direct read makes the file's writers wait
@@ -55,8 +56,7 @@ def shape(file: int, size: int, holes: Ranges) -> None:
     """Gives a file this size and these holes."""
     os.ftruncate(file, size)
     for start, end in common(holes, data_ranges(file)) if holes else ():
-        if libc.fallocate64(file, _PUNCH_HOLE, ctypes.c_int64(start), ctypes.c_int64(end - start)):
-            raise last_error("fallocate")
+        checked(libc.fallocate64(file, _PUNCH_HOLE, ctypes.c_int64(start), ctypes.c_int64(end - start)), "fallocate")
 
 
 def reflink(old: int, new: int) -> bool:

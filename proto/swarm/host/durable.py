@@ -149,13 +149,12 @@ async def sync_file_system(path: Path) -> None:
 
 def syncfs(path: Path) -> None:
     """Like `sync_file_system`, but it blocks and raises OSError."""
-    import ctypes
+    from swarm.host.linux import checked, libc
 
     _warn_if_on_loop()
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
     try:
-        if ctypes.CDLL(None, use_errno=True).syncfs(descriptor) != 0:
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        checked(libc.syncfs(descriptor))
     finally:
         os.close(descriptor)
 

@@ -41,10 +41,7 @@ class Swarm:
 
     def install_client(self) -> None:
         (programs := self.home / "bin").mkdir(parents=True)
-        (programs / "swarmctl").write_text(
-            f"#!{self.program.interpreter}\nfrom orchestrator.swarmctl import main\nmain()\n"
-        )
-        (programs / "swarmctl").chmod(0o755)
+        (programs / "swarmctl").symlink_to(Path(self.program.interpreter).with_name("swarmctl"))
         (programs / "docker").symlink_to(DOCKER)
 
     def start(self, *command: str, directory: Path, **streams: Any) -> subprocess.Popen[str]:
