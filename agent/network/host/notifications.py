@@ -1,7 +1,7 @@
 """Tells from the kernel's notifications whether another program changed the host's network.
 
 The answer may be a false alarm, so the caller compares the kernel with what it wants. The common changes of this process
-raise none: nftables names the process behind each transaction, and we move an interface to `REMOVAL_GROUP` before we delete it.
+raise none: nftables names the thread behind each transaction, and we move an interface to `REMOVAL_GROUP` before we delete it.
 
 Polling would copy each table every second, and the generation number of nftables also counts our own changes.
 """
@@ -29,7 +29,7 @@ _ALL_ADDRESSES = 0x10 | 0x100
 _ROUTES, _ROUTING_RULES, _IPV4_SETTINGS = 0x40, 0x80, 1 << 23
 _SO_RCVBUFFORCE = 33
 _NEW_GENERATION = 10 << 8 | 15  # the last message of a transaction
-_TABLE_NAME, _PROCESS_NAME = 1, 3
+_TABLE_NAME, _THREAD_NAME = 1, 3
 
 
 class HostChange(enum.Flag):
@@ -43,7 +43,7 @@ class Notifications:
     """Subscribes in the calling thread's namespace. Raises OSError. Call `close` when done."""
 
     def __init__(self) -> None:
-        self._name = Path("/proc/self/comm").read_bytes().removesuffix(b"\n")
+        self._own_threads: set[bytes] = set()
         self._tables: set[str] = set()  # of the transaction whose last message is still to come
         self._devices: dict[int, rtnetlink.Link] = {}  # our bridges and tunnels, as last notified
         with contextlib.ExitStack() as opened:
@@ -56,7 +56,7 @@ class Notifications:
 
     def take(self) -> HostChange:
         """What was changed since the last call. Does not wait."""
-        found = HostChange.NONE
+        found, self._own_threads = HostChange.NONE, _thread_names()
         for source, judge in ((self._links, self._of_link), (self._rules, self._of_rules)):
             for message in _unread(source):
                 found |= HostChange.ANY if message is None else judge(*message)
@@ -69,7 +69,7 @@ class Notifications:
             return HostChange.NONE
         # Our own comparisons may come from the `nft` binary, and must not cause the next one.
         tables, self._tables = [name for name in self._tables if not name.endswith(COPY_SUFFIX)], set()
-        if not tables or values.get(_PROCESS_NAME, b"").rstrip(b"\0") == self._name:
+        if not tables or values.get(_THREAD_NAME, b"").rstrip(b"\0") in self._own_threads:
             return HostChange.NONE
         return HostChange.ANY if any(name.startswith(TABLE) for name in tables) else HostChange.RULESET
 
@@ -110,6 +110,15 @@ def has_unread(*sources: socket.socket) -> bool:
     for source in sources:
         poll.register(source, select.POLLIN)
     return bool(poll.poll(0))
+
+
+def _thread_names() -> set[bytes]:
+    """Returns the kernel's names of this process's threads. Python gives each thread its own since 3.14."""
+    names = set()
+    for thread in Path("/proc/self/task").iterdir():
+        with contextlib.suppress(OSError):  # it has exited
+            names.add((thread / "comm").read_bytes().removesuffix(b"\n"))
+    return names
 
 
 def _subscribe(protocol: int, groups: int, buffer_bytes: int = BUFFER_BYTES) -> socket.socket:
