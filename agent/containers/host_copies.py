@@ -13,6 +13,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarm.host.paths import exists
+
 from agent.host.disk import check_room
 
 MAX_COPIED_BYTES = 100 * 10**6  # of one path
@@ -30,7 +32,7 @@ def copy_host_path(source: Path, target: Path) -> str:
     try:
         status = os.fstat(handle)
         _Copier(status.st_dev).copy(handle, target)
-        reason = "" if target.exists() else "it is not a regular file or directory"
+        reason = "" if exists(target) else "it is not a regular file or directory"
     except (_TooLarge, RecursionError):
         shutil.rmtree(target, ignore_errors=True)
         reason = f"it has more than {MAX_COPIED_BYTES // 10**6} MB or {MAX_COPIED_FILES:,} files"

@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from swarm.basics.errors import InvalidArgument
 from swarm.host.mount_table import read_mounts
-from swarm.host.paths import exists
+from swarm.host.paths import exists, is_dir
 from swarm.host.threads import in_own_thread
 from swarm.specs.syntax.fields import SLAVE
 
@@ -103,4 +103,4 @@ async def examined(subject: str, examine: Callable[[], Result], timeout: float) 
 def within(rootfs: Path, target: str) -> Path | None:
     """The image's directory at `target`, if it has one. Links lead where they do in the container."""
     path = path_in_root(rootfs, target)
-    return path if path is not None and path.is_dir() else None
+    return path if path is not None and is_dir(path) else None

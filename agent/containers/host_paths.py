@@ -18,7 +18,7 @@ from pathlib import Path
 
 from swarm.host import durable
 from swarm.host.mount_table import read_mounts
-from swarm.host.paths import exists
+from swarm.host.paths import exists, is_dir
 
 from agent.host.boot import kernel_boot_id
 from agent.host.file_systems import birth_time
@@ -59,7 +59,7 @@ class ExpectedPaths:
 
     def add(self, path: Path) -> None:
         with suppress(OSError):  # a full disk must not keep a container from starting
-            if not path.is_dir():
+            if not is_dir(path):
                 return
             real, marker = path.resolve(), self._marker(path)
             disk = next(each for each in (real, *real.parents) if each.is_mount())

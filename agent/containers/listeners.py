@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from swarm.host.paths import exists
 from swarm.v1.types_pb2 import Listener
 
 from agent.network.dns.protocol import RESOLVER_ADDRESS
@@ -24,7 +25,7 @@ def read_listeners(pid: int) -> list[Listener] | None:
         with namespaces.visiting(namespace):
             found = {(each.local_port, each.local) for each in list_tcp([LISTEN])}
     except OSError:
-        if namespace.exists():
+        if exists(namespace):
             raise
         return None
     return [Listener(address=address, port=port) for port, address in sorted(found) if address != RESOLVER_ADDRESS]

@@ -320,7 +320,7 @@ class BuildahImages:
         return await self._registries.variants(*self._registry_access(wanted, auth))
 
     def _registry_access(self, wanted: Reference, auth: str) -> tuple[Sequence[PullSource], FindLogin, TlsFiles | None]:
-        tls = self._tls if wanted.registry == self._buildah.default_registry and self._tls.exists() else None
+        tls = self._tls if wanted.registry == self._buildah.default_registry and self._tls.are_stored() else None
 
         async def find_login(registry: str) -> LoginSpec | None:
             if auth and registry == wanted.registry:

@@ -20,6 +20,7 @@ from typing import Protocol
 from swarm.basics.clock import Clock
 from swarm.basics.errors import InUse, SwarmError
 from swarm.basics.names import DISK_FILLING
+from swarm.host.paths import exists
 
 from agent.host.disk import used_percent
 from agent.images.interface import Pruned
@@ -133,7 +134,7 @@ class Cleanup:
 
 
 def _fullest(*places: Path) -> float:
-    return max((used_percent(os.statvfs(place)) for place in places if place.exists()), default=0.0)
+    return max((used_percent(os.statvfs(place)) for place in places if exists(place)), default=0.0)
 
 
 def _rotate_daemon_logs(directory: Path, oldest: float) -> None:
@@ -149,5 +150,5 @@ def _rotate_daemon_logs(directory: Path, oldest: float) -> None:
                     source.seek(-DAEMON_LOG_BYTES, os.SEEK_END)
                     shutil.copyfileobj(source, target)
                 source.truncate(0)
-        if older.exists() and older.stat().st_mtime < oldest:
+        if exists(older) and older.stat().st_mtime < oldest:
             older.unlink()

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from swarm.basics.clock import Clock
 from swarm.host import durable
+from swarm.host.paths import exists
 from swarm.rules.feature_levels import CLEANUP_DELAY
 
 from agent.node import record
@@ -25,8 +26,8 @@ def note_first_start(state: Path) -> None:
 
     Call this before anything else writes to the state directory."""
     with suppress(OSError):  # the disk is full; the host then counts as upgraded
-        if not (state / FILE_NAME).exists():
-            is_upgraded = any((state / name).exists() for name in (record.FILE_NAME, "images"))
+        if not exists(state / FILE_NAME):
+            is_upgraded = any(exists(state / name) for name in (record.FILE_NAME, "images"))
             _store(state, CLEANUP_DELAY if is_upgraded else 0)
 
 

@@ -28,6 +28,7 @@ from swarm.concurrency.retry import Backoff
 from swarm.concurrency.task_groups import first_failure
 from swarm.concurrency.timers import sleep_about
 from swarm.host.labs import give_to_owner
+from swarm.host.paths import is_dir
 from swarm.host.python import python
 from swarm.identity.peers import TlsFiles
 from swarm.network.addresses import split_address
@@ -160,7 +161,7 @@ class DockerSocket:
 
     def _open(self, path: Path) -> socket.socket:
         """A new socket. Raises FailedPrecondition if another process serves the path, or if its directory does not exist."""
-        if not path.parent.is_dir():
+        if not is_dir(path.parent):
             raise FailedPrecondition(f"there is no directory {path.parent}")
         if path.is_socket():
             with socket.socket(socket.AF_UNIX) as probe:

@@ -10,6 +10,7 @@ import contextlib
 from pathlib import Path
 
 from swarm.host import durable
+from swarm.host.paths import exists
 
 FILE_NAME = "ipv6-ports"
 ON, OFF = "on", "off"
@@ -20,7 +21,7 @@ def default(state: Path) -> str:
         if (stored := (state / FILE_NAME).read_text(errors="replace").strip()) in (ON, OFF):
             return stored
     with contextlib.suppress(OSError):  # if the directory is not readable, swarmd reports that later
-        if (state / "node.json").exists() or any(state.glob("engine/containers/*")):
+        if exists(state / "node.json") or any(state.glob("engine/containers/*")):
             return OFF
     return ON
 
@@ -28,5 +29,5 @@ def default(state: Path) -> str:
 def store_default(state: Path) -> None:
     path, value = state / FILE_NAME, default(state)
     with contextlib.suppress(OSError):  # the disk is full; the next start decides again
-        if not path.exists() or not path.stat().st_size:
+        if not exists(path) or not path.stat().st_size:
             durable.write_atomically(path, f"{value}\n".encode(), 0o644)

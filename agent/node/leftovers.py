@@ -9,6 +9,7 @@ import shutil
 
 from swarm.basics.errors import SwarmError
 from swarm.host import durable
+from swarm.host.paths import is_dir
 from swarm.v1.trust_pb2 import TrustRules
 
 from agent.exec import sessions
@@ -70,7 +71,7 @@ async def wipe(parts: NodeParts) -> None:  # noqa: C901
     directories = Directories(parts.options.state, parts.options.run)
     of_tasks = (*directories.files.glob("*"), directories.log_archive, parts.options.run / sessions.DIRECTORY)
     for path in (*(parts.options.state / name for name in _FILES), *of_tasks):
-        if path.is_dir():
+        if is_dir(path):
             await asyncio.to_thread(shutil.rmtree, path, True)
         else:
             await asyncio.to_thread(durable.remove, path)

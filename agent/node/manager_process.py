@@ -24,6 +24,7 @@ from swarm.basics.errors import InternalError, SwarmError
 from swarm.basics.names import CONTROL_SOCKET, MANAGER_ADDRESSES, MANAGER_PROBLEMS
 from swarm.concurrency.retry import Backoff
 from swarm.host.durable import write_atomically
+from swarm.host.paths import exists
 from swarm.v1.node_pb2 import LocalState
 from swarm.v1.types_pb2 import HostProblem, NodeDescription
 
@@ -154,7 +155,7 @@ class ManagerProcess:
     def _write_addresses(self) -> bool:
         """Writes the file with the managers' addresses, and returns whether they have changed."""
         path, data = self._options.run / MANAGER_ADDRESSES, self._addresses().SerializeToString()
-        if data == (path.read_bytes() if path.exists() else b""):
+        if data == (path.read_bytes() if exists(path) else b""):
             return False
         write_atomically(path, data, synced=False)
         return True

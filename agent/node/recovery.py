@@ -19,6 +19,7 @@ from typing import Any
 import grpc
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, ManagerLocked, from_rpc
 from swarm.basics.names import CLUSTER_PORT, ENROLMENT_PORT
+from swarm.host.paths import exists
 from swarm.identity.tokens import parse_token
 from swarm.network.addresses import join_address, split_address, with_default_port
 from swarm.rpc.channels import open_local
@@ -115,7 +116,7 @@ async def rejoin(membership: Membership, request: node.LocalRejoinRequest) -> No
             await _look_for_managers(member, request.addresses)
             return
         # With autolock, the manager has a certificate of its own, which only the unlock key shows.
-        manager, is_locked = member.role.manager, member.tls.locked_manager.exists()
+        manager, is_locked = member.role.manager, exists(member.tls.locked_manager)
         is_cut_off = member.role.has_expired or (token and not member.session.connected_to)
         if not is_cut_off and (not is_locked or manager is None or await _knows_leader(manager)):
             return
@@ -216,7 +217,7 @@ def _manager(membership: Membership, unlock_key: str) -> tuple[JoinedNode, Manag
         raise FailedPrecondition("this node is not part of a swarm")
     if member.role.manager is None:
         raise FailedPrecondition("this node is a worker; do this on a manager")
-    if member.tls.locked_manager.exists() and not unlock_key:
+    if exists(member.tls.locked_manager) and not unlock_key:
         raise ManagerLocked("the files of this manager can only be read with the swarm's unlock key")
     return member, member.role.manager
 

@@ -19,6 +19,7 @@ from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.concurrency.retry import Backoff, keep_trying
 from swarm.concurrency.timers import sleep_about
 from swarm.enrolment.renewal import Renewal
+from swarm.host.paths import exists
 from swarm.identity.peers import Peer, Role, TlsFiles
 from swarm.network.addresses import join_address, split_address
 from swarm.v1 import dispatcher_pb2 as dispatcher
@@ -62,7 +63,7 @@ class NodeRole:
     def current(self) -> Role:
         """The role in the certificate. A locked manager counts as a manager, although its agent has a worker's
         certificate. Raises SwarmError if the certificate is unreadable."""
-        return Role.MANAGER if self._tls.locked_manager.exists() else self._tls.read().peer.role
+        return Role.MANAGER if exists(self._tls.locked_manager) else self._tls.read().peer.role
 
     @property
     def has_expired(self) -> bool:
@@ -111,7 +112,7 @@ class NodeRole:
         A demoted manager first leaves the log. Until then, the managers would only renew its certificate as it is."""
         roles = (_role(node.spec.desired_role or node.role), _role(node.role or node.spec.desired_role))
         leaves_log = roles == (Role.WORKER, Role.MANAGER)
-        if roles == (Role.WORKER, Role.WORKER) and self._tls.locked_manager.exists():  # it was demoted while locked
+        if roles == (Role.WORKER, Role.WORKER) and exists(self._tls.locked_manager):  # it was demoted while locked
             self._tls.locked_manager.unlink()
             self._changed.set()
             self._report_role()

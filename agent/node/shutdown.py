@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING
 
 from swarm.basics.names import RUN_DIRECTORY
 from swarm.host.durable import write_atomically
+from swarm.host.paths import exists
 
 from agent.host import systemd
 from agent.node import children, leaving
@@ -70,7 +71,7 @@ def expect(arguments: Sequence[str], note: Path = NOTE) -> None:
 async def left_to_do(note: Path = NOTE) -> Options | None:
     """For `swarmd --shut-down`: lets a running daemon do the shutdown. If there is none or it dies, returns the options
     with which this process must do it instead."""
-    if not await systemd.is_shutting_down() or not note.exists():
+    if not await systemd.is_shutting_down() or not exists(note):
         return None
     options = parse([*json.loads(note.read_text()), "--shut-down"])
     daemon = children.running_daemon(options.state)
@@ -78,7 +79,7 @@ async def left_to_do(note: Path = NOTE) -> Options | None:
         with daemon:
             daemon.send(signal.SIGTERM)
             await daemon.exited()  # the unit's timeout bounds this
-    return options if note.exists() else None
+    return options if exists(note) else None
 
 
 async def stop_containers(

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from swarm.basics.errors import InvalidArgument, NotFound, ResourceExhausted
 from swarm.concurrency.cancellation import run_shielded
+from swarm.host.paths import exists
 from swarm.images.limits import MAX_ARCHIVE_BYTES
 from swarm.rpc.frames import decompressed
 from swarm.rpc.streams import first_of
@@ -84,7 +85,7 @@ class _LayerFiles:
                 if not size:
                     path.unlink(missing_ok=True)
                     continue
-                if not path.exists() or path.stat().st_size < size:
+                if not exists(path) or path.stat().st_size < size:
                     raise NotFound(f"the start of the layer {diff_id[7:19]} is no longer here; push the image again")
                 with path.open("r+b") as file:
                     file.truncate(size)

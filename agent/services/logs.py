@@ -20,6 +20,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.basics.errors import InvalidArgument, first_error
 from swarm.basics.names import MAX_LOG_TASKS
 from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.host.paths import exists
 from swarm.rules.log_lines import Filter, Line, LineSource, LineWriter, grep_filter, in_order
 from swarm.rules.long_lines import LinePieces, joined
 from swarm.specs.containers.log_drivers import file_limit
@@ -60,7 +61,7 @@ class TaskLog:
 
         Once they are gone, only the last lines are left. Raises OSError."""
         masks, end = Masks.load(secrets), masked_end(self.path)  # in this order, because a release may come between
-        return replace(self, path=end) if end.exists() else replace(self, masks=masks)
+        return replace(self, path=end) if exists(end) else replace(self, masks=masks)
 
     async def lines(self, **limits: Any) -> AsyncGenerator[list[Line], None]:
         """See `agent.logs.reading.read`."""

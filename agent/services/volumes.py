@@ -14,6 +14,7 @@ from swarm.basics.clock import Clock
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError, kind_named
 from swarm.basics.names import is_superseded_volume, is_volume_name
 from swarm.host import durable
+from swarm.host.paths import exists, is_dir
 from swarm.host.restic import Restic
 from swarm.rpc.streams import first_of
 from swarm.rules import volume_versions
@@ -212,7 +213,7 @@ class NodeVolumesService(NodeVolumesServicer):
         volumes, kept = self.volumes, ""
         try:
             volumes.note_restore(name, content)
-            if volumes.path(name).exists() and not is_empty(volumes.path(name)):
+            if exists(volumes.path(name)) and not is_empty(volumes.path(name)):
                 kept = superseded_name(volumes, name, self.clock.wall())
                 volumes.displace(name, content, kept)
             else:
@@ -230,7 +231,7 @@ async def _fetch(
     content, size = directory / CONTENT, 0
     if start.backup_id:
         await Restic(start.repository).restore(start.backup_id, directory)
-        if content.is_symlink() or not content.is_dir():
+        if content.is_symlink() or not is_dir(content):
             raise FailedPrecondition(f"{start.backup_id} is not a backup of a volume; choose another one")
     else:
         content.mkdir(mode=0o755)

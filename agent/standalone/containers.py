@@ -20,6 +20,7 @@ from swarm.basics.clock import timestamp
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.basics.names import is_volume_name
 from swarm.concurrency.cancellation import run_shielded
+from swarm.host.paths import exists
 from swarm.specs.containers.restart_rules import check_restart_rule
 from swarm.specs.images.platforms import check_image_platform
 from swarm.specs.storage.volumes import check_volume_spec, plugin_of
@@ -61,7 +62,7 @@ class StandaloneContainers:
     async def start(self) -> None:
         """Adopts the containers of an earlier process. Until then they seem to be missing, and their names free."""
         marker = self._backends.directories.run_of(ContainerOwner.STANDALONE) / BOOTED
-        booted = not marker.exists()
+        booted = not exists(marker)
         records = await asyncio.to_thread(self._records.load)
         unknown = await asyncio.to_thread(self._records.unknown)
         if records or unknown:

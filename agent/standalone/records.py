@@ -14,6 +14,7 @@ from pathlib import Path
 from google.protobuf.message import DecodeError
 from swarm.basics.errors import ResourceExhausted, is_host_exhausted
 from swarm.host import durable
+from swarm.host.paths import exists
 from swarm.v1.containers_pb2 import LocalContainer
 
 from agent.containers.events import REMOVING
@@ -83,7 +84,7 @@ class Records:
 
     def unknown(self) -> list[str]:
         """The ids of containers that have no record: an earlier process was killed while it created or removed them."""
-        return [path.name for path in self._directory.glob("*") if not (path / "record").exists()]
+        return [path.name for path in self._directory.glob("*") if not exists(path / "record")]
 
     def _path(self, container_id: str) -> Path:
         return self._directory / container_id / "record"

@@ -23,6 +23,7 @@ from pathlib import Path
 from posixpath import normpath
 
 from swarm.basics.errors import SwarmError
+from swarm.host.paths import exists
 from swarm.specs.storage.anonymous import belongs_to, keeps_anonymous_volumes, lasting_name, set_aside_name
 from swarm.specs.storage.volumes import is_directory
 from swarm.specs.storage.writers import holds_data
@@ -57,8 +58,8 @@ def choose(
         target = normpath(volume.target)
         content = None if volume.options.no_copy else host_files.within(rootfs, volume.target)
         has_image_files = content is not None and any(_files(content))
-        is_new = not (has_image_files or store.path(volume.name).exists())
-        if store.path(own := lasting_name(task, target)).exists():
+        is_new = not (has_image_files or exists(store.path(volume.name)))
+        if exists(store.path(own := lasting_name(task, target))):
             choice.names[volume.name] = own
         elif target in inherited and (is_new or inherited[target] in store.used_by(task.id)):
             choice.names[volume.name] = inherited[target]
@@ -160,7 +161,7 @@ class AnonymousVolumes:
         if own.has_image_files:
             # Not the current time: a host that returns late would replace what later tasks have written elsewhere.
             at = await asyncio.to_thread(_last_change, store.path(own.name))
-            while store.path(name := set_aside_name(task, target, at)).exists():
+            while exists(store.path(name := set_aside_name(task, target, at))):
                 at += 1
         else:
             name = lasting_name(task, target)
@@ -181,12 +182,12 @@ class AnonymousVolumes:
             if not own.has_image_files:
                 known.setdefault(target, types.AnonymousVolume(target=target))
         for target, name in _inherited(task).items():
-            if target not in known and store.path(name).exists():
+            if target not in known and exists(store.path(name)):
                 is_unused = not has_stopped and name not in store.used_by(task.id)  # a power cut may empty that list
                 known[target] = types.AnonymousVolume(target=target, name=name, is_unused=is_unused)
         renamed = self._renamed(task) if has_stopped else ()  # the record may be lost
         for target in (*known, *renamed):
-            if store.path(name := lasting_name(task, target)).exists():
+            if exists(store.path(name := lasting_name(task, target))):
                 known[target] = types.AnonymousVolume(target=target, name=name)
 
 

@@ -19,6 +19,7 @@ from pathlib import Path
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import ResourceExhausted, SwarmError
 from swarm.basics.names import SNAPSHOT_LABEL, superseded_volume
+from swarm.host.paths import exists, is_dir
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.storage.writers import written_paths, written_volumes
 from swarm.specs.templates import in_slot
@@ -53,7 +54,7 @@ class DataUpgrade:
         A power cut may have left an older record. But nothing starts before all snapshots are on the disk."""
         templates = () if spec is None else written_volumes(spec)
         names = (in_slot(each, self._task.service_name, self._task.slot) for each in templates)
-        lacks_snapshot = any(not self._store.path(each).exists() for each in self._wanted_snapshots(names).values())
+        lacks_snapshot = any(not exists(self._store.path(each)) for each in self._wanted_snapshots(names).values())
         is_unstarted = lacks_snapshot and recorded.state < types.TASK_STATE_STARTING
         self._may_have_run = self._task.desired_state != types.TASK_STATE_READY and not is_unstarted
 
@@ -63,7 +64,7 @@ class DataUpgrade:
         if not upgrade.takes_snapshot:
             return {}
         named = (name for name in names if "{{" not in name and not name.startswith("anonymous."))
-        local = (name for name in named if store.is_directory(name) and store.path(name).exists())
+        local = (name for name in named if store.is_directory(name) and exists(store.path(name)))
         return {name: superseded_volume(name, upgrade.snapshot_at.seconds) for name in local}
 
     async def begin(self, main: Launch, first: Launch, wait_for_turn: Callable[[], Awaitable[None]]) -> None:
@@ -79,7 +80,7 @@ class DataUpgrade:
         spec = types.ServiceSpec(task=main.spec)
         names = [name for name in sorted(written_volumes(spec)) if not name.startswith("anonymous.")]
         if wanted := self._wanted_snapshots(names):
-            missing = {name: kept for name, kept in wanted.items() if not self._store.path(kept).exists()}
+            missing = {name: kept for name, kept in wanted.items() if not exists(self._store.path(kept))}
             self._may_have_run = not missing  # nothing starts before all snapshots are on the disk
             if missing:
                 await self._take_snapshots(missing, wait_for_turn)
@@ -87,7 +88,7 @@ class DataUpgrade:
         binds = [
             each for each in main.spec.container.mounts if each.type == types.MOUNT_TYPE_BIND and not each.read_only
         ]
-        has_host_directory = await asyncio.to_thread(lambda: any(Path(each.source).is_dir() for each in binds))
+        has_host_directory = await asyncio.to_thread(lambda: any(is_dir(Path(each.source)) for each in binds))
         if list(self._snapshots) == names and not (has_host_directory or self._task.sidecars or partner_of(main.spec)):
             self._namespace = first.paths.network_namespace  # otherwise clients may come through a Unix socket
         if not self._may_have_run:

@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, SwarmError
 from swarm.basics.names import RUNS_STEP
+from swarm.host.paths import exists
 from swarm.specs.containers.task_parts import as_service
 from swarm.v1 import types_pb2 as types
 
@@ -43,7 +44,7 @@ class StepLaunch(TaskLaunch):
     def finds_its_volumes(self) -> bool:
         """Whether it has shared volumes, and all exist."""
         shared = [mount.source for mount in self.spec.container.mounts if mount.volume.shared_as]
-        return bool(shared) and all(self.backends.volumes.path(name).exists() for name in shared)
+        return bool(shared) and all(exists(self.backends.volumes.path(name)) for name in shared)
 
 
 def step_spec(task_id: str, spec: types.ServiceSpec, step: types.ContainerSpec) -> types.ServiceSpec:

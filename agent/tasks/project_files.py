@@ -14,6 +14,7 @@ from itertools import islice
 from pathlib import Path
 
 from swarm.basics.errors import SwarmError
+from swarm.host.paths import is_dir
 from swarm.specs.storage.writers import holds_data, image_volume
 
 from agent.containers.backends import Backends
@@ -41,7 +42,7 @@ def written_file(rootfs: Path, path: str, since: float) -> str:
     """A file with data below `path` that was written after `since`, as the container names it. Empty if there is none."""
     upper, resolved = rootfs.with_name("upper"), path_in_root(rootfs, path) or rootfs / path.lstrip("/")
     try:
-        top = open_beneath(upper if upper.is_dir() else rootfs, str(resolved.relative_to(rootfs)))
+        top = open_beneath(upper if is_dir(upper) else rootfs, str(resolved.relative_to(rootfs)))
     except FileNotFoundError:
         return ""
     try:

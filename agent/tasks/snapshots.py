@@ -14,6 +14,7 @@ from copy import deepcopy
 
 from swarm.basics.errors import SwarmError
 from swarm.basics.names import superseded_volume
+from swarm.host.paths import exists
 from swarm.specs.storage.volumes import is_cache
 from swarm.specs.storage.writers import written_data, written_volumes
 from swarm.v1 import types_pb2 as types
@@ -68,12 +69,12 @@ class ApplicationSnapshots:
         return [
             name
             for name in sorted(written_volumes(spec) & written_data(spec))
-            if store.is_directory(name) and store.path(name).exists() and not store.has_no_files(name)
+            if store.is_directory(name) and exists(store.path(name)) and not store.has_no_files(name)
             if not is_cache(types.VolumeSpec(labels=store.labels(name)))
         ]
 
     def _missing(self) -> list[str]:
-        found = (name for name, kept in self._snapshots.items() if not self._store.path(kept).exists())
+        found = (name for name, kept in self._snapshots.items() if not exists(self._store.path(kept)))
         return [name for name in found if name not in self._problems]
 
     async def _take_missing(self, task_id: str, wait_for_turn: Turn) -> None:

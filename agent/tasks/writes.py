@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from swarm.basics.errors import SwarmError
+from swarm.host.paths import exists
 from swarm.host.threads import in_own_thread
 from swarm.specs.storage.writers import data_directories, holds_data
 from swarm.v1 import types_pb2 as types
@@ -111,7 +112,7 @@ class TaskWrites:
         for volume in settings.volumes_of(launch.id, container, image):
             is_own = volume.name.startswith(settings.anonymous_volume(launch.id, "")) and not volume.options.shared_as
             mount = types.Mount(type=types.MOUNT_TYPE_VOLUME, target=volume.target, volume=volume.options)
-            if is_own and not volume.read_only and holds_data(mount) and volumes.path(volume.name).exists():
+            if is_own and not volume.read_only and holds_data(mount) and exists(volumes.path(volume.name)):
                 yield _DataMount(str(volumes.path(volume.name) / volume.options.subpath), volume.target, is_volume=True)
 
     async def _places(self, mounts: list[_DataMount]) -> AsyncIterator[tuple[WatchedMount, _DataMount]]:

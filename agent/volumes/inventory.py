@@ -19,7 +19,7 @@ from swarm.basics.clock import timestamp
 from swarm.basics.errors import DeadlineExceeded
 from swarm.basics.names import DIFFERING_LABEL
 from swarm.host import durable
-from swarm.host.paths import exists
+from swarm.host.paths import exists, is_dir
 from swarm.specs.storage.volumes import (
     binds,
     bound_path,
@@ -145,7 +145,7 @@ class VolumeInventory(VolumeUses):
         return {name: await self.size(name) for name in local}
 
     def _names(self) -> list[str]:
-        if not self._directory.is_dir():
+        if not is_dir(self._directory):
             return []
         names = (path.name for path in self._directory.iterdir())
         return sorted(name for name in names if not name.startswith(".") and name != _NOT_A_VOLUME)

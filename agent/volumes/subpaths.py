@@ -16,7 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from swarm.basics.errors import FailedPrecondition, NotFound
-from swarm.host.paths import exists
+from swarm.host.paths import exists, is_dir
 
 from agent.host.mount_calls import open_beneath
 from agent.host.mounting import bind, unmount
@@ -118,7 +118,7 @@ def release_subpaths(places: Path) -> None:
     """Unmounts everything at `places`. Removes no directory with content: these are mounts of users' data."""
     for place in places.glob("*"):
         unmount(place)
-        (place.rmdir if place.is_dir() else place.unlink)()
+        (place.rmdir if is_dir(place) else place.unlink)()
     if exists(places):
         places.rmdir()
 

@@ -58,7 +58,7 @@ async def issue_certificate(layout: LabLayout, manager: LabHost, ca_pem: bytes) 
     If another cluster signed the existing certificate, it is replaced, and the registry that uses it is stopped.
     """
     files = TlsFiles(_directory(layout))
-    if files.exists() and files.ca.read_bytes() == ca_pem:
+    if files.are_stored() and files.ca.read_bytes() == ca_pem:
         return
     stop(layout.state_directory)
     program = Path(sys.executable).parent / "swarmctl"

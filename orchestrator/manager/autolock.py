@@ -23,6 +23,7 @@ from swarm.basics.clock import Clock
 from swarm.basics.errors import FailedPrecondition, ManagerLocked, SwarmError
 from swarm.concurrency.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.enrolment.renewal import Renewal, renew_at
+from swarm.host.paths import exists
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Peer, TlsMaterial
 from swarm.rpc.servers import RpcServer
@@ -138,7 +139,7 @@ async def wait_until_unlocked(
     A manager that waits for the unlock key already reports that it is ready. `ready_fd` is then closed, and None is
     returned for it.
     """
-    if not paths.certificates.locked_manager.exists():
+    if not exists(paths.certificates.locked_manager):
         return ManagerKeys(paths), ready_fd
     server, lock = RpcServer(audit=audit), _Lock(paths)
     add_ManagerLockServicer_to_server(lock, server.server)

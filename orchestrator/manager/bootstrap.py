@@ -18,6 +18,7 @@ from swarm.basics.clock import Clock
 from swarm.basics.errors import AlreadyExists, FailedPrecondition, InternalError, InvalidArgument
 from swarm.basics.ids import IdSource
 from swarm.host import durable
+from swarm.host.paths import exists
 from swarm.identity.keys import new_key_and_request
 from swarm.network.addresses import join_address
 from swarm.v1 import store_pb2, types_pb2
@@ -44,7 +45,7 @@ def initialize(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str
     Raises AlreadyExists if this host already belongs to a cluster.
     """
     paths = options.paths
-    if paths.certificates.exists() or paths.raft.exists():
+    if paths.certificates.are_stored() or exists(paths.raft):
         raise AlreadyExists(
             f"{paths.state} holds the state of a swarm already; leave that swarm first (`swarmctl swarm leave`)"
         )
@@ -126,4 +127,4 @@ async def commit_bootstrap(paths: ManagerPaths, store: Store, transactions: Tran
 
 def is_bootstrapping(paths: ManagerPaths) -> bool:
     """Whether this manager is the first one of a cluster whose first transaction is not committed yet."""
-    return paths.bootstrap.exists()
+    return exists(paths.bootstrap)

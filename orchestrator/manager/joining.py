@@ -23,6 +23,7 @@ from swarm.concurrency.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.concurrency.pulse import Pulse
 from swarm.concurrency.retry import Backoff
 from swarm.concurrency.task_groups import first_failure
+from swarm.host.paths import exists
 from swarm.identity.peers import TlsMaterial
 from swarm.network.addresses import join_address, split_address
 from swarm.rules.feature_levels import SUPPORTED
@@ -62,7 +63,7 @@ class Joining:
 
     def reload(self) -> None:
         """Reads the file, if the agent has written one."""
-        if self.file is None or not self.file.exists():
+        if self.file is None or not exists(self.file):
             return
         told, own = LocalState.FromString(self.file.read_bytes()), self.consensus.member.address
         self.others = tuple(told.managers)

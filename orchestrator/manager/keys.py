@@ -19,6 +19,7 @@ from pathlib import Path
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.host import durable
+from swarm.host.paths import exists, is_dir
 from swarm.identity.peers import Role, TlsFiles, TlsMaterial
 
 from orchestrator.core.raft.sealing import Sealed, Sealer
@@ -66,12 +67,12 @@ def data_key(paths: ManagerPaths) -> Path | None:
     could not decrypt an existing log, and would hide that the right key is missing. Without a key, opening an encrypted log
     fails with an error, and an unencrypted log stays unencrypted."""
     key = paths.data_key
-    return key if key.exists() or not has_log(paths) else None
+    return key if exists(key) or not has_log(paths) else None
 
 
 def has_log(paths: ManagerPaths) -> bool:
     """Whether this host has a manager's log."""
-    return paths.raft.is_dir() and any(path.suffix in (".journal", ".snapshot") for path in paths.raft.iterdir())
+    return is_dir(paths.raft) and any(path.suffix in (".journal", ".snapshot") for path in paths.raft.iterdir())
 
 
 class CertificateSource:

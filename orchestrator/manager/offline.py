@@ -30,6 +30,7 @@ from swarm.basics.clock import Clock, timestamp
 from swarm.basics.errors import FailedPrecondition, InternalError, InvalidArgument
 from swarm.basics.ids import IdSource
 from swarm.host.durable import write_atomically
+from swarm.host.paths import exists
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Role
 from swarm.identity.tokens import new_secret
@@ -151,7 +152,7 @@ def _write_marker(options: OfflineOptions, member: Member, ids: IdSource) -> Non
 
 def keys_of(paths: ManagerPaths) -> ManagerKeys:
     """The manager's keys. If they are locked, the unlock key is the first line of stdin."""
-    locked = paths.certificates.locked_manager.exists()
+    locked = exists(paths.certificates.locked_manager)
     return ManagerKeys(paths, unlock_key.parse(sys.stdin.readline()) if locked else b"")
 
 
@@ -200,7 +201,7 @@ def restore(options: OfflineOptions, clock: Clock, ids: IdSource) -> dict[str, A
     _, snapshot = _read(path)
     cluster = require_cluster(snapshot)
     with locked(paths.pid_file):
-        if paths.certificates.exists():
+        if paths.certificates.are_stored():
             member = _member(options, keys := keys_of(paths))
             if keys().peer.cluster_id != cluster.id:
                 raise FailedPrecondition(
@@ -247,7 +248,7 @@ def _put_in_place(made: Path, paths: ManagerPaths) -> None:
 
     A restore that is killed at any point can be repeated. The old log is then either still in its place or moved aside.
     """
-    if paths.raft.exists():
+    if exists(paths.raft):
         replaced = paths.manager / REPLACED
         shutil.rmtree(replaced, ignore_errors=True)
         paths.raft.rename(replaced)

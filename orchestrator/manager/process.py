@@ -30,6 +30,7 @@ from swarm.basics.names import MANAGER_PROBLEMS, MONITORING_PORT
 from swarm.concurrency.supervision import Loop, Supervisor
 from swarm.host import durable, footprint
 from swarm.host.labs import in_lab
+from swarm.host.paths import exists
 from swarm.identity.peers import Role
 from swarm.identity.tokens import new_secret
 from swarm.monitoring.service import MetricsService
@@ -134,7 +135,7 @@ class Manager:
     def __init__(self, options: RunOptions, keys: ManagerKeys, supervisor: Supervisor) -> None:
         """Raises FailedPrecondition if `keys` are not a manager's, HistoryCut if the swarm continued without this one."""
         paths = options.paths
-        if paths.superseded.exists():
+        if exists(paths.superseded):
             raise HistoryCut(paths.superseded.read_text().strip())
         self._options = options
         self._supervisor = supervisor
@@ -452,7 +453,7 @@ class Manager:
             await self._transactions.barrier(timeout=BARRIER_TIMEOUT)
         await commit_bootstrap(paths, self.store, self._transactions)
         await self._migration.run()
-        if paths.recovery.exists():
+        if exists(paths.recovery):
             from orchestrator.manager.offline import commit_cut
 
             await commit_cut(paths, self.store, self._transactions, self.consensus.members(), self._clock.wall())

@@ -25,6 +25,7 @@ from swarm.basics.errors import (
     SwarmError,
 )
 from swarm.host import durable
+from swarm.host.paths import exists
 from swarm.host.process import kill_group, missing_program, start_helper
 from swarm.identity.peers import TlsFiles
 from swarm.text.decoding import decoded
@@ -76,7 +77,7 @@ class Buildah:
 
     def registry_options(self, reference: Reference) -> list[str]:
         """Returns the TLS options for the registry of a reference."""
-        if reference.registry == self.default_registry and self._tls.exists():
+        if reference.registry == self.default_registry and self._tls.are_stored():
             return ["--cert-dir", str(self._certificates())]
         return ["--tls-verify=false"] if reference.is_loopback else []
 
@@ -105,7 +106,7 @@ class Buildah:
 
     def policy_options(self, *, meets_policy: bool = False) -> list[str]:
         """Returns the option for image signatures. Without a policy on the host, unsigned images are accepted."""
-        if not meets_policy and (HOST_CONFIGURATION / "policy.json").exists():
+        if not meets_policy and exists(HOST_CONFIGURATION / "policy.json"):
             return []
         path = self._configuration / "policy.json"
         _write_once(path, json.dumps({"default": [{"type": "insecureAcceptAnything"}]}))
@@ -309,7 +310,7 @@ async def _lines(stream: asyncio.StreamReader) -> AsyncIterator[str]:
 
 def _write_once(path: Path, text: str) -> None:
     with _as_swarm_error(path):
-        if not path.exists() or path.read_text() != text:
+        if not exists(path) or path.read_text() != text:
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             durable.write_atomically(path, text.encode(), synced=False)
 

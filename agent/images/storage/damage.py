@@ -14,6 +14,8 @@ import zlib
 from hashlib import sha256
 from pathlib import Path
 
+from swarm.host.paths import exists
+
 from agent.host.mount_calls import open_in_root
 from agent.images.storage import layer_archives
 from agent.images.storage.layers import ImageRecord, Layer, Layers, chain
@@ -28,7 +30,7 @@ _ALWAYS_UNPACKED = (b"0", b"\0", b"1", b"2")  # the types of files and links; no
 def of_image(layers: Layers, image_id: str) -> str:
     """Checks the configuration, but not the layers. Raises OSError."""
     path = layers.big_data(image_id, f"sha256:{image_id}")
-    return "" if path.exists() and path.read_bytes().strip(b"\0") else "its configuration is missing"
+    return "" if exists(path) and path.read_bytes().strip(b"\0") else "its configuration is missing"
 
 
 def of_chain(layers: Layers, record: ImageRecord) -> str:

@@ -12,6 +12,8 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from swarm.host.paths import exists
+
 from agent.host.disk import text_or_empty
 from agent.images.storage import lists, loans
 from agent.images.storage.layers import ImageRecord, Layers, chain
@@ -56,7 +58,7 @@ def remove(layers: Layers, image_ids: Collection[str], aside: Path) -> int:
 def unlisted(layers: Layers) -> tuple[set[str], set[str]]:
     """The images and layers that have files but are in no list: a power cut interrupted their removal or their arrival."""
     listings = [layers.image_list, *layers.layer_list.parent.glob("*layers.json")]  # newer buildahs have two
-    listed = {entry["id"] for path in listings if path.exists() for entry in json.loads(path.read_bytes() or b"[]")}
+    listed = {entry["id"] for path in listings if exists(path) for entry in json.loads(path.read_bytes() or b"[]")}
     return _ids_beside(layers.image_list) - listed, _ids_beside(layers.layer_directory("any")) - listed
 
 

@@ -26,6 +26,7 @@ from typing import Any
 
 from swarm.basics.errors import InternalError
 from swarm.concurrency.cancellation import run_shielded
+from swarm.host.paths import exists
 
 from agent.images.interface import Image, ImageConfig, ImageDetails, StoredImage
 from agent.images.storage import pins
@@ -166,7 +167,7 @@ class Layers:
 
     def is_deployed(self, image_id: str) -> bool:
         """Whether a deployment, an upload or a task has brought the image here, with or without a name."""
-        return (self._images_directory / image_id / "deployed").exists()
+        return exists(self._images_directory / image_id / "deployed")
 
     def mark_pulled(self, image_id: str) -> None:
         """Records that a user has pulled the image by its digest. Tasks give such names too."""
@@ -174,7 +175,7 @@ class Layers:
             (self._images_directory / image_id / "pulled").touch()
 
     def is_pulled(self, image_id: str) -> bool:
-        return (self._images_directory / image_id / "pulled").exists()
+        return exists(self._images_directory / image_id / "pulled")
 
     def mark_superseded(self, image_id: str) -> None:
         """Records that a build has just taken a tag from the image."""
@@ -366,7 +367,7 @@ class Layers:
         try:
             link = (directory / "link").read_text().strip()
             lower = directory / "lower"
-            below = lower.read_text().strip().split(":") if lower.exists() else []
+            below = lower.read_text().strip().split(":") if exists(lower) else []
         except OSError as error:
             self.suspects.add(layer)
             raise InternalError(f"the layer {layer[:12]} of the image is damaged; pull it again: {error}") from error

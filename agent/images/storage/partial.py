@@ -15,6 +15,7 @@ from pathlib import Path
 
 from swarm.basics.errors import InvalidArgument, ResourceExhausted
 from swarm.concurrency.cancellation import run_shielded
+from swarm.host.paths import exists
 
 from agent.host.disk import disk_error, remove_tree
 
@@ -31,7 +32,7 @@ class PartialImages:
 
     def find(self, key: str) -> Path | None:
         """The directory that `opened` would continue with."""
-        return path if (path := self._unused(key)).exists() else None
+        return path if exists(path := self._unused(key)) else None
 
     @contextlib.asynccontextmanager
     async def opened(self, key: str) -> AsyncIterator[Path]:

@@ -22,6 +22,7 @@ from typing import Any
 
 from swarm.basics.errors import NotFound
 from swarm.host import durable
+from swarm.host.paths import exists
 from swarm.images.documents import digest_of, manifest_of
 
 from agent.images.storage import lists, loans
@@ -162,7 +163,7 @@ def _move_in(layers: Layers, layer: UnpackedLayer, id_: str, parent: str) -> Non
 def _take_out(layers: Layers, id_: str) -> None:
     """Removes the files of a layer, unless it is listed."""
     directory = layers.layer_directory(id_)
-    if directory.exists() and id_ not in layers.sizes():
+    if exists(directory) and id_ not in layers.sizes():
         loans.return_to_lender(layers.own_files(id_))
         with suppress(OSError, ValueError):
             (directory.parent / "l" / (directory / "link").read_text()).unlink()

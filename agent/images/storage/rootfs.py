@@ -25,6 +25,7 @@ from typing import IO
 from swarm.basics.errors import InternalError, NotFound, SwarmError, is_disk_full, is_host_exhausted
 from swarm.host import durable
 from swarm.host.mount_table import mount_points
+from swarm.host.paths import exists, is_dir
 from swarm.host.process import kill_group, run, start_helper
 
 from agent.host import mounting
@@ -54,7 +55,7 @@ class RootFilesystems:
     def place(self, container_id: str) -> Path:
         """The directory of an existing root filesystem."""
         lasting = self._place(container_id, ContainerOwner.STANDALONE)
-        return lasting if lasting.exists() else self._place(container_id, ContainerOwner.TASK)
+        return lasting if exists(lasting) else self._place(container_id, ContainerOwner.TASK)
 
     def _place(self, container_id: str, owner: ContainerOwner) -> Path:
         if not container_id or "/" in container_id or container_id.startswith("."):
@@ -77,10 +78,10 @@ class RootFilesystems:
         options = VOLATILE
         if owner is not ContainerOwner.TASK:
             options = f"{VOLATILE},{PLAIN}" if brief else PLAIN
-        if place.exists():
+        if exists(place):
             if merged.is_mount():
                 return merged
-            if owner is not ContainerOwner.TASK and (place / "image").exists():
+            if owner is not ContainerOwner.TASK and exists(place / "image"):
                 if overlay:
                     await self._mount_overlay(place, record, options)
                 return merged
@@ -151,7 +152,7 @@ class RootFilesystems:
         """Returns the ids of all tasks with a root filesystem, including unmounted ones that a crash of the host left."""
         points = mount_points(self._directory)
         mounted = {point.relative_to(self._directory).parts[0] for point in points}
-        left = {path.name for path in self._directory.iterdir()} if self._directory.is_dir() else set()
+        left = {path.name for path in self._directory.iterdir()} if is_dir(self._directory) else set()
         return mounted | {name for name in left if not name.startswith(".")}
 
     def is_in_use(self, user: str) -> bool:
@@ -176,7 +177,7 @@ class RootFilesystems:
             for image in images:
                 users.setdefault(image, set()).add(build)
         for directory in (self._directory, self._lasting):
-            if not directory.is_dir():
+            if not is_dir(directory):
                 continue
             for place in directory.iterdir():
                 try:
@@ -254,7 +255,7 @@ async def choose_driver(images: Path, probe: Path) -> str:
     Raises SwarmError if this cannot be tested now, for example because the disk is full.
     """
     for driver in ("overlay", "vfs"):
-        if (images / f"{driver}-images").is_dir():
+        if is_dir(images / f"{driver}-images"):
             return driver
     place = probe / ".probe"
     try:

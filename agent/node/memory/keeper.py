@@ -17,6 +17,7 @@ from typing import NamedTuple
 from swarm.basics.clock import timestamp
 from swarm.basics.names import MEMORY_RAN_OUT, NO_MEMORY_RESERVE, some_of
 from swarm.host.labs import memory_in_lab
+from swarm.host.paths import exists
 from swarm.specs.scheduling.schedules import show_time
 from swarm.text.advice import swarmctl
 from swarm.v1.types_pb2 import TASK_STATE_RUNNING, HostProblem, NodeDescription
@@ -86,7 +87,7 @@ class MemoryKeeper:
         """Turns the order off, and lifts the limit. Call this when the host leaves its swarm."""
         with self._lock:
             try:
-                if self._switch.exists():
+                if exists(self._switch):
                     self._parent.protect(0)
                     if self._parent.limit() == self._own_limit():
                         self._parent.set_limit(None)
@@ -106,7 +107,7 @@ class MemoryKeeper:
         with self._lock:
             before, sizes, steps = self._report, memory_sizes(self._proc), 0
             problems = self._ran_out(names, now)
-            if self._switch.exists():
+            if exists(self._switch):
                 used = self._parent.used()
                 if obstacle := self._keep_reserve(rules.limit_of(sizes["MemTotal"]), used, reserved_bytes):
                     problems.append(obstacle)
@@ -120,7 +121,7 @@ class MemoryKeeper:
 
     def _reserve(self, host_bytes: int) -> int:
         """The bytes to keep from containers for the host itself. The memory of a lab's host is all for its containers."""
-        return host_bytes - rules.limit_of(host_bytes) if self._switch.exists() and not memory_in_lab() else 0
+        return host_bytes - rules.limit_of(host_bytes) if exists(self._switch) and not memory_in_lab() else 0
 
     def _own_limit(self) -> int:
         return int(text_or_empty(self._switch) or 0)

@@ -24,6 +24,7 @@ from functools import partial
 from pathlib import Path
 
 from swarm.basics.errors import SwarmError
+from swarm.host.paths import exists
 from swarm.host.python import python
 from swarm.identity.peers import TlsFiles
 from swarm.version import VERSION
@@ -53,7 +54,7 @@ async def replace_outdated(run: Path, state: Path) -> None:
 
     A failure is only logged: an outdated process beats none."""
     run, start = run.absolute(), python()
-    running = await asyncio.to_thread(_running, run, TlsFiles(state / "certificates").locked_manager.exists())
+    running = await asyncio.to_thread(_running, run, exists(TlsFiles(state / "certificates").locked_manager))
 
     async def replace(module: str, succeed: Succeed | None, stop_timeout: float) -> None:
         marks = running.get(module, {})

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
+from swarm.host.paths import is_dir, is_file
 from swarm.specs.storage.volumes import DRIVER, is_driver_name
 
 from agent.host.disk import text_or_empty
@@ -18,7 +19,7 @@ def discover(directories: Iterable[Path]) -> dict[str, Endpoint]:
     found: dict[str, Endpoint] = {}
     for directory in directories:
         for path in sorted(directory.glob("*")):
-            files = [path / f"{path.name}.{kind}" for kind in ("sock", "spec", "json")] if path.is_dir() else [path]
+            files = [path / f"{path.name}.{kind}" for kind in ("sock", "spec", "json")] if is_dir(path) else [path]
             for endpoint in filter(None, map(_endpoint, files)):
                 if is_driver_name(endpoint.name) and endpoint.name != DRIVER and len(found) < MAX_FOUND:
                     found.setdefault(endpoint.name, endpoint)
@@ -28,9 +29,9 @@ def discover(directories: Iterable[Path]) -> dict[str, Endpoint]:
 def _endpoint(path: Path) -> Endpoint | None:
     if path.suffix == ".sock" and path.is_socket():
         return Endpoint(path.stem, f"unix://{path}")
-    if path.suffix == ".spec" and path.is_file():
+    if path.suffix == ".spec" and is_file(path):
         return Endpoint(path.stem, text_or_empty(path).strip())
-    if path.suffix == ".json" and path.is_file():
+    if path.suffix == ".json" and is_file(path):
         fields = parse_object(text_or_empty(path).encode()) or {}
         tls = fields.get("tlsconfig")
         return Endpoint(path.stem, str(fields.get("addr", "")), tls if isinstance(tls, dict) else {})

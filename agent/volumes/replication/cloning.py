@@ -12,7 +12,7 @@ from swarm.basics.errors import AlreadyExists, DeadlineExceeded, FailedPrecondit
 from swarm.basics.names import STACK_LABEL
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host import durable
-from swarm.host.paths import exists
+from swarm.host.paths import exists, is_dir
 from swarm.host.restic import Restic
 from swarm.v1.control_pb2 import Backup, BackupRepository
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
@@ -117,7 +117,7 @@ async def _restore(repository: BackupRepository, backup_id: str, place: Path) ->
     if not backups:
         raise FailedPrecondition(f"the volume {repository.volume} has no backup yet; wait for the first one")
     await within_room(place, restic.restore(backups[-1].id, place))
-    if (place / CONTENT).is_symlink() or not (place / CONTENT).is_dir():
+    if (place / CONTENT).is_symlink() or not is_dir(place / CONTENT):
         raise FailedPrecondition(f"{backups[-1].id} is not a backup of the volume {repository.volume}; remove it")
     return backups[-1]
 

@@ -12,7 +12,7 @@ import asyncio
 from swarm.basics.clock import Clock, seconds_of
 from swarm.basics.errors import Conflict, FailedPrecondition
 from swarm.basics.names import superseded_volume
-from swarm.host.paths import exists
+from swarm.host.paths import exists, is_dir
 from swarm.rules import volume_versions
 from swarm.rules.volume_versions import ContentsSource, Relation
 from swarm.v1 import types_pb2 as types
@@ -149,8 +149,8 @@ def _check_still_here(store: VolumeStore, volume: types.Volume, own: About | Non
     place = store.path(volume.spec.name)
     is_current = own is not None and own.volume_id == volume.id and own.generation >= volume.home.generation
     is_unknown = own is None or not own.volume_id
-    was_put_back = is_unknown and place.is_dir() and not is_empty(place)
-    if not (place.is_dir() and (is_current or was_put_back)):
+    was_put_back = is_unknown and is_dir(place) and not is_empty(place)
+    if not (is_dir(place) and (is_current or was_put_back)):
         raise FailedPrecondition(
             f"the volume {volume.spec.name} is missing on this node; `swarmctl status` says what to do"
         )

@@ -83,7 +83,7 @@ def _checked(context: Context) -> Context:
         return context
     if not _needs_certificate(context.host):
         raise InvalidArgument("--tls is for a manager's network port; leave it out, or write --host HOST:PORT")
-    if not TlsFiles(Path(context.tls)).exists():
+    if not TlsFiles(Path(context.tls)).are_stored():
         raise InvalidArgument(
             f"--tls {context.tls} lacks node.key, node.pem or ca.pem; `swarmctl cert issue` writes them"
         )

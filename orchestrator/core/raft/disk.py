@@ -13,6 +13,7 @@ from typing import Protocol
 
 from swarm.basics.errors import ResourceExhausted, is_disk_full
 from swarm.host import durable
+from swarm.host.paths import is_file
 
 
 class DiskFull(ResourceExhausted):
@@ -112,7 +113,7 @@ class LocalDirectory:
         self.path = path
 
     def names(self) -> list[str]:
-        return sorted(entry.name for entry in self.path.iterdir() if entry.is_file())
+        return sorted(entry.name for entry in self.path.iterdir() if is_file(entry))
 
     def open(self, name: str, *, create: bool = False) -> LocalFile:
         return LocalFile(self.path / name, create=create)

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument
-from swarm.host.paths import exists
+from swarm.host.paths import exists, is_dir, is_file
 from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.consensus import Member, StateMachine
@@ -56,7 +56,7 @@ def force_new_cluster(
     Raises FailedPrecondition if there is no log or `member` does not belong to it, and InternalError if files are
     damaged.
     """
-    if not state_directory.is_dir() or not any(state_directory.glob("*.journal")):
+    if not is_dir(state_directory) or not any(state_directory.glob("*.journal")):
         raise FailedPrecondition(f"{state_directory} holds no log; recover on a host that was a manager")
     directory = LocalDirectory(state_directory)
     sealer = sealer_from(data_key)
@@ -132,7 +132,7 @@ def export(
 
 def inspect(path: Path) -> SnapshotSummary:
     """Reads and checks a whole snapshot file. Raises InvalidArgument if it is missing or not a valid snapshot."""
-    if not path.is_file():
+    if not is_file(path):
         raise InvalidArgument(f"there is no file {path}")
     store = SnapshotStore(LocalDirectory(path.parent))
     try:

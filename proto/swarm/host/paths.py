@@ -1,23 +1,37 @@
-"""Asks whether a path exists, without taking an error of the disk for a no."""
+"""Asks whether a path exists, without taking an error of the disk for a no.
+
+From Python 3.14 on, the methods of `Path` say False for every error. Data could then count as gone, and be replaced or removed.
+These functions raise OSError if the answer is unknown.
+"""
 
 from __future__ import annotations
 
 import errno
+import stat
 from pathlib import Path
 
 _MISSING = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 
 def exists(path: Path) -> bool:
-    """Whether the file exists.
+    return _mode(path) is not None
 
-    Raises OSError if that is unknown. From Python 3.14 on, `Path.exists` says False then, so data could count as gone."""
+
+def is_dir(path: Path) -> bool:
+    return stat.S_ISDIR(_mode(path) or 0)
+
+
+def is_file(path: Path) -> bool:
+    return stat.S_ISREG(_mode(path) or 0)
+
+
+def _mode(path: Path) -> int | None:
+    """Returns the mode of the file that the path leads to, or None if there is none."""
     try:
-        path.stat()
+        return path.stat().st_mode
     except OSError as error:
         if error.errno not in _MISSING:
             raise
-        return False
+        return None
     except ValueError:  # no path has a zero byte
-        return False
-    return True
+        return None

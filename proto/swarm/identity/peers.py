@@ -25,6 +25,7 @@ from swarm.basics.errors import (
     is_disk_full,
 )
 from swarm.host import durable
+from swarm.host.paths import exists
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -233,8 +234,8 @@ class TlsFiles:
         the other files."""
         return self.directory / "manager.locked"
 
-    def exists(self) -> bool:
-        return self.key.exists() and self.certificate.exists() and self.ca.exists()
+    def are_stored(self) -> bool:
+        return exists(self.key) and exists(self.certificate) and exists(self.ca)
 
     def write(self, key_pem: bytes, certificate_pem: bytes, ca_pem: bytes) -> None:
         """Replaces key, certificate and CA certificate in one step that survives a crash. Raises ResourceExhausted

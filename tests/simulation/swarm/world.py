@@ -214,7 +214,7 @@ class World:
     async def swarmctl(self, user, *arguments, stdin="", patience=PATIENCE):
         """Runs a command on the laptop, as an administrator with this name."""
         certificates = TlsFiles(self.directory / "users" / user)
-        if not certificates.exists():
+        if not certificates.are_stored():
             self._certify(certificates, Subject(user, Role.ADMIN))
         target = Target(",".join(self.hosts[name].address for name in MANAGERS), str(certificates.directory))
         command = Command(list(map(str, arguments)), target, stdin)

@@ -105,7 +105,7 @@ class Node:
 
     def begin(self) -> tuple[JoinedNode, Session]:
         """Takes up the membership. Without a certificate the node is a worker."""
-        if not self.tls.exists():
+        if not self.tls.are_stored():
             self.certify(WORKER)
         member = self.membership.begin(NodeRecord("n1", "c1", "127.0.0.1", listen_address="127.0.0.1", agent_port=0))
         assert isinstance(member.session, Session)

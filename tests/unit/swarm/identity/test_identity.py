@@ -11,9 +11,9 @@ from swarm.identity.peers import TlsFiles, TlsMaterial
 
 def test_files_are_written_and_read_back(tmp_path: Path) -> None:
     files = TlsFiles(tmp_path / "certificates")
-    assert not files.exists()
+    assert not files.are_stored()
     files.write(b"key", b"certificate", b"ca")
-    assert files.exists()
+    assert files.are_stored()
     assert files.read() == TlsMaterial(b"key", b"certificate", b"ca")
     assert (tmp_path / "certificates" / "node.pem").read_bytes() == b"certificate"
     assert files.directory.stat().st_mode & 0o777 == 0o700

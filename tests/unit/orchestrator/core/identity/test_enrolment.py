@@ -301,7 +301,7 @@ async def test_a_token_of_another_cluster_is_noticed_before_the_secret_is_shown(
     async with running() as (_, manager), running("c2") as (other, _):
         with pytest.raises(Unauthenticated, match="belongs to another cluster than the join token"):
             await joining(manager, other.token(), tmp_path)
-        assert not TlsFiles(tmp_path / "host2").exists()
+        assert not TlsFiles(tmp_path / "host2").are_stored()
 
 
 async def test_a_rotated_token_is_refused(tmp_path: Path) -> None:
