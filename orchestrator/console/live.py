@@ -11,6 +11,7 @@ import json
 import re
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from itertools import islice
 from typing import Any, NamedTuple
 
 from swarm.basics.errors import CertificateOutdated, NotFound, OutcomeUnknown, PermissionDenied, SwarmError, Unavailable
@@ -97,13 +98,22 @@ async def line_events(
     """Sends lines as they come, and together if there are many. `in_thread` runs a blocking function.
 
     Raises the error if the connection to the managers is lost."""
-    lines: asyncio.Queue[LiveItem | SwarmError | None] = asyncio.Queue(MAX_LINES)  # the last item marks the end
+    lines: asyncio.Queue[LiveItem | SwarmError | None] = asyncio.Queue()  # the last item marks the end
+    loop = asyncio.get_running_loop()
+
+    def read_batch() -> bool:
+        """Passes lines on without waiting for the loop, which is slow on a busy host. Returns whether more may follow."""
+        count = 0
+        for line in islice(source, MAX_LINES):
+            loop.call_soon_threadsafe(lines.put_nowait, line)
+            count += 1
+        return count == MAX_LINES
 
     async def read() -> None:
         end: SwarmError | None = None
         try:
-            while (line := await in_thread(next, source, None)) is not None:
-                await lines.put(line)
+            while await in_thread(read_batch):
+                await lines.join()  # a slow browser slows the reading
         except (Unavailable, OutcomeUnknown, CertificateOutdated) as error:
             end = error
         except SwarmError as error:
@@ -123,6 +133,8 @@ async def line_events(
             await asyncio.sleep(BATCH_DELAY)
             while not lines.empty():
                 found.append(lines.get_nowait())
+            for _ in found:
+                lines.task_done()
             new = [line for line in found if isinstance(line, LiveItem)]
             position = max((line.position for line in new), default=0)
             yield _event({"lines": [line.html for line in new], "ended": found[-1] is None}, position)
