@@ -35,6 +35,9 @@ class LiveItem(NamedTuple):
     position: int = 0  # 0: that of the line before
 
 
+_Lines = asyncio.Queue[LiveItem | SwarmError | None]  # the last item marks the end
+
+
 def changes(before: Page | None, after: Page) -> dict[str, Any]:
     """The children of regions that are new or different, by region. `order` is there if children came, went or moved."""
     old = {} if before is None else before.regions()
@@ -98,29 +101,8 @@ async def line_events(
     """Sends lines as they come, and together if there are many. `in_thread` runs a blocking function.
 
     Raises the error if the connection to the managers is lost."""
-    lines: asyncio.Queue[LiveItem | SwarmError | None] = asyncio.Queue()  # the last item marks the end
-    loop = asyncio.get_running_loop()
-
-    def read_batch() -> bool:
-        """Passes lines on without waiting for the loop, which is slow on a busy host. Returns whether more may follow."""
-        count = 0
-        for line in islice(source, MAX_LINES):
-            loop.call_soon_threadsafe(lines.put_nowait, line)
-            count += 1
-        return count == MAX_LINES
-
-    async def read() -> None:
-        end: SwarmError | None = None
-        try:
-            while await in_thread(read_batch):
-                await lines.join()  # a slow browser slows the reading
-        except (Unavailable, OutcomeUnknown, CertificateOutdated) as error:
-            end = error
-        except SwarmError as error:
-            await lines.put(LiveItem(tag("li", prose(str(error)), class_="problem")))
-        await lines.put(end)
-
-    reading = asyncio.create_task(read())
+    lines: _Lines = asyncio.Queue()
+    reading = asyncio.create_task(_read_into(lines, source, in_thread))
     try:
         yield _event({"repeats": True})
         while True:
@@ -144,6 +126,28 @@ async def line_events(
                 return
     finally:
         reading.cancel()
+
+
+async def _read_into(lines: _Lines, source: Iterator[LiveItem], in_thread: Callable[..., Awaitable[Any]]) -> None:
+    """Reads in batches, because a turn of a thread for each line is slow. A line does not wait for its batch to fill."""
+    loop = asyncio.get_running_loop()
+
+    def read_batch() -> int:
+        count = 0
+        for line in islice(source, MAX_LINES):
+            loop.call_soon_threadsafe(lines.put_nowait, line)
+            count += 1
+        return count
+
+    end: SwarmError | None = None
+    try:
+        while await in_thread(read_batch) == MAX_LINES:
+            await lines.join()  # a slow browser slows the reading
+    except (Unavailable, OutcomeUnknown, CertificateOutdated) as error:
+        end = error
+    except SwarmError as error:
+        lines.put_nowait(LiveItem(tag("li", prose(str(error)), class_="problem")))
+    lines.put_nowait(end)
 
 
 def _event(content: dict[str, Any], position: int = 0) -> bytes:
