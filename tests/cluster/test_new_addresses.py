@@ -142,6 +142,8 @@ def test_managers_that_all_moved_find_each_other_after_one_command() -> None:
             lab.kill(name)
         addresses = [site.boot_elsewhere(name) for name in site.addresses]
         eventually(lambda: f"swarmctl swarm rejoin {addresses[1]} ADDRESS" in site.says("status", node="m2"))
+        for name in ("m1", "m3"):  # the search ends with the election, and misses a manager that starts later
+            eventually(lambda name=name: "no leader" in lab.run("node", "ls", node=name).stderr)
         lab.swarmctl("swarm", "rejoin", *addresses, node="m2")
         eventually(site.is_whole)
         assert {node["id"] for node in lab.nodes().values()} == ids
@@ -160,6 +162,8 @@ def test_status_says_what_the_firewall_must_allow() -> None:
         site.lab.swarmctl("swarm", "update", "--firewall")
         for name in site.addresses:
             eventually(partial(site.has_firewall, name))
+        # Until w1 has updated its rules, it sends from its old address. Replies to that would let it in without help.
+        site.ip("m1", f"neighbour replace {site.addresses['w1']} lladdr 02:00:00:00:00:01 dev eth0")
         new = site.move("w1")
         eventually(lambda: f"--allow-from {new}" in site.says("info", node="w1"))
         site.follow_advice("swarm update --allow-from")
