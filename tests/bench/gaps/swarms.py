@@ -18,6 +18,7 @@ from tests.bench.ours import Ours
 from tests.bench.reporting import say
 from tests.bench.subject import TIMEOUT, wait
 from tests.support.lab import TestLab, isolate
+from tests.support.waiting import eventually
 
 
 class Host(NamedTuple):
@@ -132,7 +133,8 @@ class DockersSwarm(DockerSwarm):
         return found is not None and "ManagerStatus" not in found
 
     def _node_id(self, host: Host) -> str:
-        return str(self._get(int(host.name), "/info")["Swarm"]["NodeID"])
+        """Docker gives no answer while that manager looks for its leader."""
+        return str(eventually(partial(self._get, int(host.name), "/info"), timeout=TIMEOUT)["Swarm"]["NodeID"])
 
 
 Swarm = OurSwarm | DockersSwarm

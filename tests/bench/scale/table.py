@@ -148,7 +148,7 @@ def asking_all_nodes(swarm, words):
 
 def first_lines(swarm, tasks):
     """What a user at a terminal waits for."""
-    for words in ("service logs --tail 10 web", "system df", "system prune --force", "stats --no-stream"):
+    for words in ("service logs --tail 10 web", "system df", "system prune --force", "stats --no-stream web"):
         first, *_ = swarm.timed(swarm.leader(), *words.split(), terminal=True)
         yield f"first line of {words.partition(' -')[0]}, s", first
 
