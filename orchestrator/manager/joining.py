@@ -6,6 +6,7 @@ If it is still a member, the request changes nothing.
 
 If all managers have moved, one of them must get the new addresses from its agent. Those that it asks learn its address,
 and ask it in turn. That is enough for an election, after which the leader records each address as usual.
+A manager may start at its new address after that election, so the addresses are kept until no member is missing.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ log = logging.getLogger(__name__)
 
 JOIN_TIMEOUT = 30.0  # seconds for one attempt to become a member, which is repeated until it succeeds
 LEADERLESS_TIMEOUT = 6.0  # seconds without a leader after which a manager asks the others to add it again
+SEARCH_TIMEOUT = 3.0  # seconds for asking at an address where a missing member may be
 _JOIN_BACKOFF = Backoff(first=0.5, maximum=10.0)
 
 
@@ -58,6 +60,7 @@ class Joining:
         self._changed = Pulse()
         self._is_urgent = False  # ask even if the log names this manager; after a move, that entry may be uncommitted
         self._was_named = False
+        self._unclaimed: set[str] = set()  # addresses from the agent that no member of the log has
         self.consensus.on_leadership(lambda _: self._changed.beat())
         self.consensus.on_members(lambda _: self._changed.beat())
 
@@ -67,6 +70,7 @@ class Joining:
             return
         told, own = LocalState.FromString(self.file.read_bytes()), self.consensus.member.address
         self.others = tuple(told.managers)
+        self._note_unclaimed()
         if (address := join_address(told.address, split_address(own)[1])) != own:
             log.warning("this manager moves from %s to %s", own, address)
             self.consensus.move(address)
@@ -75,12 +79,31 @@ class Joining:
 
     async def run(self) -> None:
         """Keeps this manager a member of the log, until cancelled."""
+        self._note_unclaimed()
         self.reload()
-        while True:
-            async with first_failure() as group:
+        async with first_failure() as group:
+            group.create_task(self._find_missing_members())
+            while True:
                 staying = group.create_task(self._stay_member())
                 await self._until_news()
                 await cancel_and_wait(staying)
+
+    def _note_unclaimed(self) -> None:
+        self._unclaimed.update(self.others)
+        self._unclaimed -= {each.address for each in (self.consensus.member, *self.consensus.members())}
+
+    async def _find_missing_members(self) -> None:
+        """Asks at the unclaimed addresses while a member is missing. If it is there, it learns this manager's address."""
+        while True:
+            await self._changed.wait_until(lambda: bool(self._unclaimed))
+            await asyncio.sleep(self.leaderless_timeout)
+            self._note_unclaimed()
+            if all(each.reachable for each in self.consensus.status().members):
+                self._unclaimed.clear()
+            for address in sorted(self._unclaimed):
+                with contextlib.suppress(SwarmError):
+                    await self._ask_at([address], SEARCH_TIMEOUT)
+                raise_if_cancelled()
 
     async def _until_news(self) -> None:
         """Waits until there is a better way to ask than the one that a request in progress has."""
@@ -128,8 +151,10 @@ class Joining:
 
     async def _ask(self) -> None:
         """Adds this manager to the log, or updates its address and its log there."""
-        member = self.consensus.member
         if self.consensus.leadership().ready:
-            await self.consensus.add_member(member, timeout=JOIN_TIMEOUT)
+            await self.consensus.add_member(self.consensus.member, timeout=JOIN_TIMEOUT)
         elif others := self._addresses():
-            await join_cluster(others, self.tls(), member, JOIN_TIMEOUT, feature_level=SUPPORTED)
+            await self._ask_at(others, JOIN_TIMEOUT)
+
+    async def _ask_at(self, addresses: Sequence[str], timeout: float) -> None:
+        await join_cluster(addresses, self.tls(), self.consensus.member, timeout, feature_level=SUPPORTED)

@@ -50,9 +50,12 @@ class Site:
             "swarm_firewall" in subprocess.run(command, capture_output=True, text=True, check=True, timeout=20).stdout
         )
 
+    def next_address(self, name: str) -> str:
+        return str(ip_address(self.addresses[name]) + 50)
+
     def move(self, name: str, address: str = "") -> str:
         old = self.addresses[name]
-        new = self.addresses[name] = address or str(ip_address(old) + 50)
+        new = self.addresses[name] = address or self.next_address(name)
         length = 64 if ":" in old else 24
         self.ip(name, f"address del {old}/{length} dev eth0")
         self.ip(name, f"address add {new}/{length} dev eth0 valid_lft 3600 preferred_lft 3600")
@@ -63,7 +66,7 @@ class Site:
         host = self.lab.host(name)
         asyncio.run(wiring.wire_host(self.lab.layout, host))
         self.isolate(name)
-        new, self.addresses[name] = str(ip_address(self.addresses[name]) + 50), host.address
+        new, self.addresses[name] = self.next_address(name), host.address
         self.move(name, new)
         asyncio.run(hosts.start_daemon(host))
         return new
@@ -140,11 +143,11 @@ def test_managers_that_all_moved_find_each_other_after_one_command() -> None:
         lab, ids = site.lab, {node["id"] for node in site.lab.nodes().values()}
         for name in site.addresses:
             lab.kill(name)
-        addresses = [site.boot_elsewhere(name) for name in site.addresses]
+        addresses = [site.boot_elsewhere(name) for name in ("m1", "m2")]
         eventually(lambda: f"swarmctl swarm rejoin {addresses[1]} ADDRESS" in site.says("status", node="m2"))
-        for name in ("m1", "m3"):  # the search ends with the election, and misses a manager that starts later
-            eventually(lambda name=name: "no leader" in lab.run("node", "ls", node=name).stderr)
-        lab.swarmctl("swarm", "rejoin", *addresses, node="m2")
+        lab.swarmctl("swarm", "rejoin", *addresses, site.next_address("m3"), node="m2")
+        eventually(lambda: lab.run("node", "ls", node="m1").returncode == 0)
+        site.boot_elsewhere("m3")  # after the election
         eventually(site.is_whole)
         assert {node["id"] for node in lab.nodes().values()} == ids
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 
 import pytest
 from swarm.basics.errors import SwarmError
@@ -25,18 +25,24 @@ async def loops(lab: Lab) -> AsyncIterator[list[asyncio.Task[None]]]:
     await cancel_and_wait(*running)
 
 
-async def start_all(lab: Lab, loops: list[asyncio.Task[None]], addresses: list[str], *, tell_first: bool) -> None:
-    """Stops all managers, and starts one at each address, or at a new one for an empty string."""
+async def move_all(lab: Lab, addresses: list[str]) -> None:
+    """Stops all managers, and gives one each address, or a new one for an empty string."""
     for manager in lab.managers:
         await manager.stop()
     lab.managers = [Manager(lab, old.name, address=new) for old, new in zip(lab.managers, addresses, strict=False)]
-    told = [each.address for each in lab.managers] if tell_first else []
+
+
+async def start(manager: Manager, loops: list[asyncio.Task[None]], told: Sequence[Manager] = ()) -> None:
+    await manager.start()
+    others = [each.address for each in told]
+    joining = Joining(manager.node, others, lambda: manager.tls, random.Random(1), leaderless_timeout=2)
+    loops.append(asyncio.create_task(joining.run()))
+
+
+async def start_all(lab: Lab, loops: list[asyncio.Task[None]], addresses: list[str]) -> None:
+    await move_all(lab, addresses)
     for manager in lab.managers:
-        await manager.start()
-        others = told if manager is lab.managers[0] else []
-        loops.append(
-            asyncio.create_task(Joining(manager.node, others, lambda m=manager: m.tls, random.Random(1)).run())
-        )
+        await start(manager, loops)
 
 
 async def assert_recorded(lab: Lab, before: dict[str, str]) -> None:
@@ -60,7 +66,7 @@ async def test_a_member_that_the_majority_needs_moves_by_itself(lab: Lab, loops:
     (first, _, _), before = await grow(lab)
     await lab.managers[1].stop()
     await lab.managers[0].node.add_member(lab.managers[0].member, timeout=20)
-    await start_all(lab, loops, [first, ""], tell_first=False)
+    await start_all(lab, loops, [first, ""])
     await assert_recorded(lab, before)
 
 
@@ -74,12 +80,19 @@ async def test_a_leader_knows_that_it_has_moved_until_that_is_committed(lab: Lab
 
 
 async def test_one_member_that_knows_all_new_addresses_is_enough(lab: Lab, loops: list[asyncio.Task[None]]) -> None:
+    """Also for a member that starts after the election."""
     _, before = await grow(lab)
-    await start_all(lab, loops, ["", "", ""], tell_first=True)
+    await move_all(lab, ["", "", ""])
+    first, second, late = lab.managers
+    await start(first, loops, told=lab.managers)
+    await start(second, loops)
+    await until(lambda: {first.node.member, second.node.member} <= set(first.node.members()))
+    await until(lambda: not first.node.status().moved_to and not second.node.status().moved_to)
+    await start(late, loops)
     await assert_recorded(lab, before)
 
 
 async def test_members_that_exchange_their_addresses_need_no_help(lab: Lab, loops: list[asyncio.Task[None]]) -> None:
     (first, second, third), before = await grow(lab)
-    await start_all(lab, loops, [second, third, first], tell_first=False)
+    await start_all(lab, loops, [second, third, first])
     await assert_recorded(lab, before)
