@@ -14,7 +14,7 @@ from orchestrator.lab.layout import load
 from tests.support import postgres, production, programs
 from tests.support.examples import base_image
 from tests.support.lab import TestLab, temporary_lab
-from tests.support.manual import block_of, text_of
+from tests.support.manual import BLOCK, block_of, text_of
 from tests.support.transcripts import Page, in_lab
 from tests.support.waiting import eventually
 
@@ -37,6 +37,17 @@ if grep -q " /var/lib/postgresql/data " /proc/mounts; then
     exit 1
 fi
 exec postgres-server
+"""
+DATABASE = """
+services:
+  db:
+    image: postgres:15
+    environment: {POSTGRES_PASSWORD_FILE: /etc/hostname}
+    volumes: ["data:/var/lib/postgresql/data"]
+    healthcheck: {test: pg_isready -h 127.0.0.1, start_period: 10m, start_interval: 1s}
+    deploy: {placement: {constraints: [node.labels.db==yes]}}
+volumes:
+  data: {x-copies: {count: 1, every: 1h}}
 """
 CLIENT = (
     "import sys, urllib.request as r; print(r.urlopen(sys.argv[1], *map(str.encode, sys.argv[2:])).read().decode())"
@@ -168,3 +179,29 @@ def test_the_shop_returns_after_a_mistake_and_after_the_loss_of_everything(tmp_p
         eventually(lambda: "never" not in lab.swarmctl("status"), timeout=120, period=1)
         page.example()
         assert page.is_done() and failure.is_done()
+
+
+def test_the_rows_of_a_host_that_returns_can_be_read(tmp_path: Path) -> None:
+    """The row is written after the last copy, so only the host that dies has it."""
+    (tmp_path / "compose.yaml").write_text(DATABASE)
+    section = text_of("docs/guides/troubleshooting.md#a-host-is-down").partition("### The host returns")[2]
+    with temporary_lab(1, 1) as lab:
+        lab.swarmctl("image", "import", "--quiet", str(base_image()), "examples", timeout=600)
+        add_postgres(lab, tmp_path / "postgres15", 15, 'CMD ["postgres-server"]')
+        lab.swarmctl("node", "update", "--label-add", "db=yes", "w1")
+        lab.swarmctl("stack", "deploy", "-c", str(tmp_path / "compose.yaml"), "shop", timeout=600)
+        lab.swarmctl("node", "update", "--label-add", "db=yes", "m1")
+        eventually(lambda: lab.json("volume", "inspect", "shop_data")[0]["copies"], timeout=120, period=1)
+        lab.swarmctl("exec", "shop_db", "psql", "-c", "CREATE TABLE orders AS SELECT 'umbrella' AS item")
+        lab.kill("w1")
+        eventually(lambda: lab.swarmctl("volume", "promote", "--force", "shop_data"))
+        lab.wait_running("shop_db", 1, timeout=120)
+        lab.start("w1")
+        eventually(lambda: "volume backup --node w1" in lab.run("status").stdout, timeout=120, period=1)
+
+        commands = "".join(BLOCK.findall(section)).replace("m3", "w1")
+        assert in_lab(lab.name, tmp_path)(f"set -e\n{commands}").returncode == 0
+        assert "umbrella" in (tmp_path / "lost.sql").read_text()
+        lab.swarmctl("volume", "rm", "--node", "w1", "shop_data")
+        eventually(lambda: "volume backup" not in lab.run("status").stdout)
+        assert lab.running("shop_db")
