@@ -13,7 +13,8 @@ import enum
 import errno
 import select
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import cache, partial
 from pathlib import Path
 
 from agent.network.kernel import rtnetlink
@@ -43,7 +44,6 @@ class Notifications:
     """Subscribes in the calling thread's namespace. Raises OSError. Call `close` when done."""
 
     def __init__(self) -> None:
-        self._own_threads: set[bytes] = set()
         self._tables: set[str] = set()  # of the transaction whose last message is still to come
         self._devices: dict[int, rtnetlink.Link] = {}  # our bridges and tunnels, as last notified
         with contextlib.ExitStack() as opened:
@@ -56,20 +56,20 @@ class Notifications:
 
     def take(self) -> HostChange:
         """What was changed since the last call. Does not wait."""
-        found, self._own_threads = HostChange.NONE, _thread_names()
-        for source, judge in ((self._links, self._of_link), (self._rules, self._of_rules)):
+        found, of_rules = HostChange.NONE, partial(self._of_rules, cache(_thread_names))
+        for source, judge in ((self._links, self._of_link), (self._rules, of_rules)):
             for message in _unread(source):
                 found |= HostChange.ANY if message is None else judge(*message)
         return found
 
-    def _of_rules(self, kind: int, body: bytes) -> HostChange:
+    def _of_rules(self, own_threads: Callable[[], set[bytes]], kind: int, body: bytes) -> HostChange:
         values = attributes(body[4:])
         if kind != _NEW_GENERATION:
             self._tables.add(values.get(_TABLE_NAME, b"").rstrip(b"\0").decode(errors="replace"))
             return HostChange.NONE
         # Our own comparisons may come from the `nft` binary, and must not cause the next one.
         tables, self._tables = [name for name in self._tables if not name.endswith(COPY_SUFFIX)], set()
-        if not tables or values.get(_THREAD_NAME, b"").rstrip(b"\0") in self._own_threads:
+        if not tables or values.get(_THREAD_NAME, b"").rstrip(b"\0") in own_threads():
             return HostChange.NONE
         return HostChange.ANY if any(name.startswith(TABLE) for name in tables) else HostChange.RULESET
 
