@@ -34,7 +34,7 @@ from swarm.basics.errors import (
     SwarmError,
 )
 from swarm.host import copying, footprint
-from swarm.host.linux import checked, libc
+from swarm.host.linux import CLONE_NEWNS, setns
 from swarm.host.unpacking import EXACT, SHARED, Unpacker
 
 from agent.host import mount_calls
@@ -55,7 +55,7 @@ def enter_process(pid: int, cgroup: str) -> None:
         if cgroup not in file.read():
             raise ProcessLookupError(errno.ESRCH, "the container has exited")
     sys.meta_path.clear()
-    checked(libc.setns(namespace, mount_calls.CLONE_NEWNS), "the container's mount namespace")
+    setns(namespace, CLONE_NEWNS)
     os.fchdir(root)
     os.chroot(".")
 

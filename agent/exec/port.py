@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import os
 import socket
 import sys
 import threading
 
-_CLONE_NEWNET = 0x40000000  # setns(2)
+from swarm.host.linux import CLONE_NEWNET, setns
+
 _PIECE = 64 << 10  # bytes
 CONNECT_TIMEOUT = 10.0  # seconds
 
 
 def main() -> None:
     namespace, port = sys.argv[1], int(sys.argv[2])
-    if ctypes.CDLL(None).setns(os.open(namespace, os.O_RDONLY), _CLONE_NEWNET) != 0:
-        sys.exit("Error: the task's network cannot be entered")
+    try:
+        setns(os.open(namespace, os.O_RDONLY), CLONE_NEWNET)
+    except OSError as error:
+        sys.exit(f"Error: the task's network cannot be entered: {error.strerror}")
     try:
         connection = socket.create_connection(("127.0.0.1", port), timeout=CONNECT_TIMEOUT)
     except OSError as error:

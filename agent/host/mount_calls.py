@@ -9,10 +9,10 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from swarm.host.linux import checked, libc, syscall
+from swarm.host.linux import CLONE_NEWNS, checked, libc, syscall
 
-CLONE_FS, CLONE_NEWNS = 0x200, 0x20000  # from linux/sched.h
 MS_RDONLY, MS_REMOUNT, MS_BIND, MS_REC, MS_PRIVATE = 1, 32, 4096, 16384, 1 << 18  # from sys/mount.h
+MNT_DETACH = 2
 MAX_OPTIONS = 4095  # bytes: one page without the terminating zero
 # from asm-generic/unistd.h, linux/fcntl.h and linux/mount.h
 _OPEN_TREE, _MOVE_MOUNT, _FSOPEN, _FSCONFIG, _FSMOUNT, _MOUNT_SETATTR = 428, 429, 430, 431, 432, 442

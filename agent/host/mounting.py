@@ -8,7 +8,6 @@ directory without affecting the rest of the process.
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import errno
 import os
 from collections.abc import Iterable, Sequence
@@ -18,12 +17,12 @@ from functools import partial
 from pathlib import Path
 
 from swarm.basics.errors import FailedPrecondition, InternalError, SwarmError
-from swarm.host.linux import libc
+from swarm.host.linux import CLONE_FS, checked, libc
 from swarm.host.mount_table import Mount, mount_points, read_mounts
 
 from agent.host.disk import disk_error
 from agent.host.mount_calls import (
-    CLONE_FS,
+    MNT_DETACH,
     MS_BIND,
     MS_PRIVATE,
     attach_tree,
@@ -33,7 +32,7 @@ from agent.host.mount_calls import (
     unshare,
 )
 
-MNT_DETACH, MS_SHARED = 2, 1 << 20  # from sys/mount.h
+MS_SHARED = 1 << 20  # from sys/mount.h
 MS_PROTECTED = 2 | 4 | 8  # nosuid, nodev, noexec
 
 
@@ -103,13 +102,11 @@ def propagate_again(directory: Path) -> None:
 
 def unmount(target: Path) -> None:
     """Unmounts a filesystem, if one is mounted. If it is in use, the kernel removes it when its last user has closed it."""
-    if libc.umount2(os.fsencode(target), 0) == 0:
-        return
-    number = ctypes.get_errno()
-    if number == errno.EBUSY and libc.umount2(os.fsencode(target), MNT_DETACH) == 0:
-        return
-    if number not in (errno.EINVAL, errno.ENOENT):
-        raise OSError(number, os.strerror(number), str(target))
+    try:
+        checked(libc.umount2(os.fsencode(target), MNT_DETACH), target)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.ENOENT):
+            raise
 
 
 def unmount_below(directory: Path) -> None:

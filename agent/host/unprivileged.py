@@ -6,14 +6,14 @@ The code may be installed below a directory that only root can enter, such as /r
 path are opened first, and those that the new user cannot reach by name are searched through their descriptors.
 """
 
-import ctypes
 import os
 import runpy
 import sys
 from pathlib import Path
 
+from swarm.host import linux
+
 NOBODY = 65534
-_PR_SET_DUMPABLE, _PR_SET_NO_NEW_PRIVS = 4, 38  # prctl(2)
 
 
 def main() -> None:
@@ -23,9 +23,8 @@ def main() -> None:
     os.setgroups([])
     os.setresgid(NOBODY, NOBODY, NOBODY)
     os.setresuid(NOBODY, NOBODY, NOBODY)
-    for option, value in ((_PR_SET_DUMPABLE, 0), (_PR_SET_NO_NEW_PRIVS, 1)):
-        if ctypes.CDLL(None, use_errno=True).prctl(option, value, 0, 0, 0):
-            raise OSError(ctypes.get_errno(), "prctl failed")
+    linux.hide_memory()
+    linux.forbid_new_privileges()
     detours = {path: f"/proc/self/fd/{number}" for path, number in opened.items() if not os.access(path, os.R_OK)}
     for paths in searched:
         paths[:] = [detours.get(path, path) for path in paths]

@@ -6,21 +6,19 @@ secret or an image. The descriptor `error` gets the sentence with which the comm
 
 from __future__ import annotations
 
-import ctypes
 import json
 import os
 import sys
 
+from swarm.host import linux
 from swarm.identity.peers import TlsMaterial
 
 from orchestrator.cli.main import run
 from orchestrator.client.target import Target
 
-_SET_DUMPABLE = 4  # prctl(2)
-
 
 def main() -> None:
-    ctypes.CDLL(None).prctl(_SET_DUMPABLE, 0, 0, 0, 0)  # programs that the command starts cannot read its memory
+    linux.hide_memory()  # from the programs that the command starts
     job = json.load(sys.stdin)
     del os.environ["PYTHONPATH"]
     os.environ.update(job["variables"])

@@ -6,7 +6,6 @@ as the agent does. It prints the medians of the thread's CPU time, in user space
 
 from __future__ import annotations
 
-import ctypes
 import resource
 import socket
 import statistics
@@ -16,6 +15,7 @@ from contextlib import closing
 from itertools import pairwise
 
 from pyroute2 import DiagSocket, IPRoute, NFCTSocket
+from swarm.host.linux import CLONE_NEWNET, libc
 
 from agent.network.container.rules import rebalancing, task_tables
 from agent.network.host import devices
@@ -40,7 +40,7 @@ def compare(name: str, ours: Callable[[int], object], theirs: Callable[[int], ob
 
 
 def unshare() -> int:
-    if ctypes.CDLL(None).unshare(namespaces.CLONE_NEWNET):
+    if libc.unshare(CLONE_NEWNET):
         raise SystemExit("this benchmark needs root")
     return namespaces.current_namespace()
 

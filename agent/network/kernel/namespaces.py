@@ -19,15 +19,12 @@ from functools import partial
 from pathlib import Path
 from typing import ParamSpec, TypeVar
 
-from swarm.host.linux import checked, libc
+from swarm.host.linux import CLONE_NEWNET, libc, setns
 
-from agent.host.mount_calls import MS_BIND, mount, unshare
+from agent.host.mount_calls import MNT_DETACH, MS_BIND, mount, unshare
 
 P = ParamSpec("P")
 T = TypeVar("T")
-
-CLONE_NEWNET = 0x40000000
-MNT_DETACH = 2
 
 
 def current_namespace() -> int:
@@ -37,7 +34,7 @@ def current_namespace() -> int:
 
 def enter(descriptor: int) -> None:
     """Moves the calling thread into the namespace."""
-    checked(libc.setns(descriptor, CLONE_NEWNET), "setns")
+    setns(descriptor, CLONE_NEWNET)
 
 
 @contextlib.contextmanager

@@ -5,9 +5,10 @@ Daemons also import heavy libraries and whole features inside the function that 
 
 from __future__ import annotations
 
-import ctypes
 import gc
 import sys
+
+from swarm.host.linux import libc
 
 # mallopt(3)
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
@@ -23,7 +24,7 @@ _FULL_PERIOD = 600.0  # seconds between two full collections, at most
 def release_free_memory() -> None:
     """Returns free heap pages to the system. Call it after a burst of work; it takes under a millisecond if few
     pages are free."""
-    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    trim = getattr(libc, "malloc_trim", None)
     if trim is not None:
         trim(0)
 
@@ -55,7 +56,7 @@ def bound_heaps() -> None:
     gRPC has many threads that need little memory. Call it before any thread starts.
 
     glibc's environment variables would depend on who starts the daemon, and would pass to HAProxy and all other children."""
-    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)  # musl has no mallopt, and no heaps per thread
+    mallopt = getattr(libc, "mallopt", None)  # musl has no mallopt, and no heaps per thread
     if mallopt is not None:
         mallopt(_M_ARENA_MAX, 1)
         mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)

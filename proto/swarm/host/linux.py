@@ -10,11 +10,12 @@ import ctypes
 import os
 
 P_PIDFD = 3  # waitid(2)
+CLONE_FS, CLONE_NEWNS, CLONE_NEWNET = 0x200, 0x20000, 0x40000000  # linux/sched.h
 F_ADD_SEALS, ALL_SEALS = 1033, 0b1111  # fcntl(2): no change of the content, the size or the seals
 
 _MFD_CLOEXEC, _MFD_ALLOW_SEALING = 1, 2
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN, _CLOSE_RANGE, _PIDFD_GETFD = 424, 434, 436, 438  # the same on amd64 and arm64
-_PR_SET_CHILD_SUBREAPER = 36  # prctl(2)
+_PR_SET_DUMPABLE, _PR_SET_CHILD_SUBREAPER, _PR_SET_NO_NEW_PRIVS = 4, 36, 38  # prctl(2)
 
 libc = ctypes.CDLL(None, use_errno=True)
 
@@ -36,6 +37,21 @@ def syscall(number: int, *arguments: object) -> int:
 def become_subreaper() -> None:
     """Makes the orphans among the descendants of this process its own children."""
     checked(libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0), "prctl")
+
+
+def hide_memory() -> None:
+    """Keeps other processes of the same user from reading the memory of this one."""
+    checked(libc.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0), "prctl")
+
+
+def forbid_new_privileges() -> None:
+    """Keeps this process and its descendants from gaining rights, such as through a setuid program."""
+    checked(libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "prctl")
+
+
+def setns(namespace: int, kind: int) -> None:
+    """Moves the calling thread into the namespace of a descriptor. `kind` is one of the `CLONE_NEW` flags."""
+    checked(libc.setns(namespace, kind), "setns")
 
 
 def pidfd_open(pid: int) -> int:
