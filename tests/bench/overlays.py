@@ -2,10 +2,12 @@
 
 iperf3 runs in the containers' network namespaces. The overlays alternate in each round. The kernel needs WireGuard and ESP;
 if it lacks them, `python -m tests.machines tests.bench.overlays` runs this in an emulated machine.
+`--without-docker` needs neither, and then measures `wireguard-go`.
 """
 
 from __future__ import annotations
 
+import argparse
 import contextlib
 import json
 import os
@@ -81,40 +83,46 @@ def transfer(overlay: Overlay, streams: int) -> tuple[float, float]:
 
 
 @contextlib.contextmanager
-def prepared() -> Iterator[list[Overlay]]:
+def prepared(*, with_docker: bool) -> Iterator[list[Overlay]]:
     with contextlib.ExitStack() as stack:
-        docker = DockerSwarm(2, 1)
-        stack.callback(docker.down)
-        docker.up()
+        if with_docker:
+            docker = DockerSwarm(2, 1)
+            stack.callback(docker.down)
+            docker.up()
         lab = stack.enter_context(temporary_lab(1, 1, with_registry=False))
         swarmctl = partial(lab.swarmctl, timeout=TIMEOUT)
         swarmctl("swarm", "update", "--dispatcher-heartbeat", "60s")  # for a slow machine
         lab.import_busybox("idle", "sleep")
         found = overlays("swarmctl", 1, swarmctl, "idle")
-        found += overlays("docker", 2, partial(docker.docker, 1), "--no-resolve-image", IMAGE)
+        if with_docker:
+            found += overlays("docker", 2, partial(docker.docker, 1), "--no-resolve-image", IMAGE)
         for overlay in found:
             command = inside(overlay.server, "iperf3", "--server", "--bind", overlay.address)
             stack.callback(stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL)).kill)
             eventually(partial(transfer, overlay, 1), timeout=TIMEOUT, period=1)
-        stack.enter_context(docker.paused())  # so that the CPU time is that of the transfers
+        if with_docker:
+            stack.enter_context(docker.paused())  # so that the CPU time is that of the transfers
         for host, manager in (("m1", True), ("m1", False), ("w1", False)):
             stack.enter_context(lab.paused(host, manager=manager))
         yield found
 
 
-def main(runs: int = 9) -> None:
-    with prepared() as found:
+def main(runs: int = 9, *, with_docker: bool = True) -> None:
+    base = "docker encrypted" if with_docker else "swarmctl plain"
+    with prepared(with_docker=with_docker) as found:
         for streams in STREAMS:
             rounds = [{each.name: transfer(each, streams) for each in found} for _ in range(runs)]
             print(f"{streams} connections, medians of {runs} rounds; the ratios are taken within each round")
             for name in rounds[0]:
                 rates, costs = zip(*(each[name] for each in rounds), strict=True)
-                ratios = [each[name][0] / each["docker encrypted"][0] for each in rounds]
+                ratios = [each[name][0] / each[base][0] for each in rounds]
                 print(
                     f"{name:20}{statistics.median(rates):8.0f} Mbit/s{statistics.median(costs):8.1f} ms of CPU/MB"
-                    f"{statistics.median(ratios):8.2f} times Docker's encrypted ({min(ratios):.2f} to {max(ratios):.2f})"
+                    f"{statistics.median(ratios):8.2f} times {base} ({min(ratios):.2f} to {max(ratios):.2f})"
                 )
 
 
 if __name__ == "__main__":
-    main()
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--without-docker", action="store_true")
+    main(with_docker=not parser.parse_args().without_docker)
