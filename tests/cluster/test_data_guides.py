@@ -202,6 +202,6 @@ def test_the_rows_of_a_host_that_returns_can_be_read(tmp_path: Path) -> None:
         commands = "".join(BLOCK.findall(section)).replace("m3", "w1")
         assert in_lab(lab.name, tmp_path)(f"set -e\n{commands}").returncode == 0
         assert "umbrella" in (tmp_path / "lost.sql").read_text()
-        lab.swarmctl("volume", "rm", "--node", "w1", "shop_data")
+        lab.refused("volume", "rm", "--node", "m1", "shop_data")
         eventually(lambda: "volume backup" not in lab.run("status").stdout)
         assert lab.running("shop_db")

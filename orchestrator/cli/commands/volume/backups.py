@@ -23,6 +23,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.cli import completion
 from orchestrator.cli.commands.volume.copies import confirm_off, wait_for_promotion, warn_of_quorum
 from orchestrator.cli.commands.volume.stopping import VolumeUsers, to_restart
 from orchestrator.cli.commands.volume.volumes import Name, Node
@@ -172,7 +173,10 @@ def _chosen(found: Sequence[control.Backup], at: str, volume: str) -> control.Ba
 def restore(  # noqa: C901
     context: typer.Context,
     volume: Name,
-    node: Node = "",
+    node: Annotated[
+        str,
+        typer.Option("--node", metavar="NODE", help="Restore on this node", autocompletion=completion.names_of("node")),
+    ] = "",
     *,
     at: Annotated[
         str,

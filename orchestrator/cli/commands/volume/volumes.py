@@ -215,6 +215,8 @@ def rm(
 ) -> None:
     """Remove volumes and all data in them. Tasks and services must not use them.
 
+    --node also removes the files that a move or a failover has left on a node, while services use the volume elsewhere.
+
     For a pattern it removes only the pattern, and no volume."""
     managers = session(context).control()
 
