@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from swarm.host import logs
+from swarm.host.readiness import announce_ready
 
 from agent.runtime import cgroups
 
@@ -126,8 +127,7 @@ def main() -> None:
             Path("/proc/self/oom_score_adj").write_text("-1000")
         logs.set_up(name="swarm-guard")
         log.info("the lease guard runs as process %d", os.getpid())
-        os.write(ready, b"ready\n")
-        os.close(ready)
+        announce_ready(ready)
         asyncio.run(guard(run, lambda: bool(caught)))
 
 

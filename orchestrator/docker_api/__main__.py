@@ -25,6 +25,7 @@ import sys
 from pathlib import Path
 
 from swarm.host import footprint, logs
+from swarm.host.readiness import announce_ready
 
 OPTIONS = dict(zip(sys.argv[1::2], sys.argv[2::2], strict=False))
 IDLE = 300.0  # seconds without clients until the process exits
@@ -52,8 +53,7 @@ async def serve() -> None:
 
         over_tls = TlsListener(server, managers, TlsFiles(Path(OPTIONS["--tls"])), Path(OPTIONS["--authority"]))
         await over_tls.start(_socket("--tls-fd"))
-    os.write(ready, b"ready\n")
-    os.close(ready)
+    announce_ready(ready)
     logging.getLogger(__package__).info("Docker's API runs as process %d", os.getpid())
     waiting = asyncio.create_task(server.unused(IDLE))
     signal.signal(signal.SIGTERM, lambda *_: waiting.get_loop().call_soon_threadsafe(waiting.cancel))

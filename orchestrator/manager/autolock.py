@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import random
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -24,6 +23,7 @@ from swarm.basics.errors import FailedPrecondition, ManagerLocked, SwarmError
 from swarm.concurrency.cancellation import cancel_and_wait, raise_if_cancelled
 from swarm.enrolment.renewal import Renewal, renew_at
 from swarm.host.paths import exists
+from swarm.host.readiness import announce_ready
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Peer, TlsMaterial
 from swarm.rpc.servers import RpcServer
@@ -153,16 +153,6 @@ async def wait_until_unlocked(
         return await lock.keys, None
     finally:
         await server.stop()
-
-
-def announce_ready(descriptor: int) -> None:
-    """Reports through `descriptor` that this manager is ready, and closes it."""
-    try:
-        os.write(descriptor, b"ready\n")
-    except BrokenPipeError:
-        log.info("the process that started this manager has exited")
-    finally:
-        os.close(descriptor)
 
 
 class _Lock(ManagerLockServicer):

@@ -31,6 +31,7 @@ from swarm.concurrency.supervision import Loop, Supervisor
 from swarm.host import durable, footprint
 from swarm.host.labs import in_lab
 from swarm.host.paths import exists
+from swarm.host.readiness import announce_ready
 from swarm.identity.peers import Role
 from swarm.identity.tokens import new_secret
 from swarm.monitoring.service import MetricsService
@@ -98,7 +99,7 @@ from orchestrator.features.findings.observer import Observer
 from orchestrator.features.https.keeper import CertificateKeeper
 from orchestrator.features.https.records import RecordKeeper
 from orchestrator.features.notifications.notifier import Notifier
-from orchestrator.manager.autolock import AutoLock, NotLocked, announce_ready
+from orchestrator.manager.autolock import AutoLock, NotLocked
 from orchestrator.manager.autoscaler import Autoscaler
 from orchestrator.manager.backups import Backups
 from orchestrator.manager.bootstrap import ClusterLost, commit_bootstrap, is_bootstrapping

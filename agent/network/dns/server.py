@@ -32,6 +32,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from swarm.host.readiness import announce_ready
+
 from agent.network.dns.demand import Demand
 from agent.network.dns.protocol import (
     PID,
@@ -371,9 +373,7 @@ async def serve(run_dir: Path, resolv_conf: Path, ready_fd: int | None = None) -
         path = run_dir / SOCKET
         listener = resolver.clients.serve_connections(_listen_for_agent(path), resolver.converse)
         if ready_fd is not None:
-            with contextlib.suppress(BrokenPipeError):  # the parent process has gone
-                os.write(ready_fd, b"ready\n")
-            os.close(ready_fd)
+            announce_ready(ready_fd)
         log.info("the resolver runs as process %d", os.getpid())
         await resolver.stopping.wait()
         listener.close()

@@ -22,6 +22,7 @@ import sys
 from pathlib import Path
 
 from swarm.host import footprint, logs
+from swarm.host.readiness import announce_ready
 from swarm.network.addresses import join_address
 
 from agent.network.ipv6.datagrams import Datagrams
@@ -51,8 +52,7 @@ class Relay:
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGTERM, self._stop)
         server = await asyncio.start_unix_server(self._answer, self._path, limit=MAX_MESSAGE)
-        os.write(ready_fd, b"ready\n")
-        os.close(ready_fd)
+        announce_ready(ready_fd)
         while not self._stopping.is_set():
             self._datagrams.expire(loop.time())
             with contextlib.suppress(TimeoutError):

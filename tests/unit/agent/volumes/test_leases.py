@@ -236,6 +236,16 @@ async def test_the_guard_keeps_killing_a_container_whose_cgroup_cannot_be_read(
     assert (group / "cgroup.kill").read_text() == "1"
 
 
+def test_a_guard_runs_although_swarmd_has_exited_during_its_start(tmp_path: Path) -> None:
+    waiting, ready = os.pipe()
+    os.close(waiting)
+    guard.write(tmp_path, {})
+    command = python("-m", guard.MODULE, str(tmp_path), "--ready-fd", str(ready))
+    done = subprocess.run(command, pass_fds=[ready], capture_output=True, timeout=60, check=False)
+    os.close(ready)
+    assert done.returncode == 0, done.stderr
+
+
 async def test_a_second_guard_exits(tmp_path: Path) -> None:
     with (tmp_path / guard.LOCK).open("a") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)

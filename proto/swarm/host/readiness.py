@@ -1,0 +1,13 @@
+"""Lets a process that outlives `swarmd` report that it has started."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+
+
+def announce_ready(descriptor: int) -> None:
+    """Writes a line to the descriptor of `--ready-fd`, and closes it. Whoever waited there may have exited, or given up."""
+    with contextlib.suppress(BrokenPipeError):
+        os.write(descriptor, b"ready\n")
+    os.close(descriptor)
