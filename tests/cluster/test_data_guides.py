@@ -197,6 +197,7 @@ def test_the_rows_of_a_host_that_returns_can_be_read(tmp_path: Path) -> None:
         eventually(lambda: lab.swarmctl("volume", "promote", "--force", "shop_data"))
         lab.wait_running("shop_db", 1, timeout=120)
         lab.start("w1")
+        lab.wait_ready("w1")
         eventually(lambda: "volume backup --node w1" in lab.run("status").stdout, timeout=120, period=1)
 
         commands = "".join(BLOCK.findall(section)).replace("m3", "w1")
