@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import random
 from copy import deepcopy
 
-from swarm.basics.errors import FailedPrecondition, ManagerLocked, Unavailable
+from swarm.basics.errors import Conflict, FailedPrecondition, ManagerLocked, Unavailable
+from swarm.concurrency.retry import retry
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import InitRequest, LeaveRequest, RecoverRequest
 
+from orchestrator.client.calls import CONFLICTS
 from orchestrator.docker import swarm_objects, swarm_specs
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
@@ -81,9 +84,15 @@ async def _recover(call: Call, request: InitRequest) -> str:
         recovered = await call.node.membership.Recover(recovery, timeout=MEMBERSHIP_TIMEOUT)
     except ManagerLocked as error:
         raise FailedPrecondition(f"{error}; `swarmctl swarm recover --force` asks for it") from error
-    cluster = await lookup.cluster(call.managers)  # waits until it leads
-    if (spec := swarm_specs.recovered_spec(cluster.spec, request.spec)) != cluster.spec:
-        await call.managers.control.UpdateCluster(control.UpdateClusterRequest(spec=spec, version=cluster.meta.version))
+
+    async def change_settings() -> None:
+        cluster = await lookup.cluster(call.managers)  # waits until it leads
+        if (spec := swarm_specs.recovered_spec(cluster.spec, request.spec)) != cluster.spec:
+            change = control.UpdateClusterRequest(spec=spec, version=cluster.meta.version)
+            await call.managers.control.UpdateCluster(change)
+
+    # The new leader changes the swarm too, to record the recovery.
+    await retry(change_settings, backoff=CONFLICTS, rng=random.Random(), on=(Conflict,))
     return recovered.node_id
 
 

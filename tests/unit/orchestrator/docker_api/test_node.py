@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 from swarm.basics.clock import timestamp
-from swarm.basics.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable
+from swarm.basics.errors import AlreadyExists, Conflict, FailedPrecondition, NotFound, Unavailable
 from swarm.identity.peers import Peer, Role
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
@@ -407,3 +407,17 @@ async def test_bad_times_and_line_counts_of_logs_are_refused(api: Any, query: st
     await created(api)
     status, refusal = await ask(api, "GET", f"/containers/web/logs?stdout=1&{query}")
     assert status == 400 and refusal["message"].startswith(query.partition("=")[0])
+
+
+async def test_a_recovery_changes_the_settings_although_the_new_leader_writes_meanwhile(host: Any) -> None:
+    host.membership = AsyncMock()
+    host.membership.GetState.return_value = node.LocalState(state="active")
+    host.membership.Recover.return_value = node.RecoverResponse(node_id="m1")
+    managers = AsyncMock()
+    managers.control.GetCluster.side_effect = [
+        SimpleNamespace(cluster=types.Cluster(meta=types.Meta(version=version))) for version in (25, 42)
+    ]
+    managers.control.UpdateCluster.side_effect = [Conflict("changed in the meantime"), None]
+    body = {"ForceNewCluster": True, "Spec": {"Orchestration": {"TaskHistoryRetentionLimit": 7}}}
+    assert await ask(api_of_node(managers, host), "POST", "/swarm/init", body) == (200, "m1")
+    assert managers.control.UpdateCluster.call_args.args[0].version == 42
