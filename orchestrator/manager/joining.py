@@ -6,7 +6,7 @@ If it is still a member, the request changes nothing.
 
 If all managers have moved, one of them must get the new addresses from its agent. Those that it asks learn its address,
 and ask it in turn. That is enough for an election, after which the leader records each address as usual.
-A manager may start at its new address after that election, so the addresses are kept until no member is missing.
+A manager may start at its new address after that election, so this one keeps the addresses until it reaches all members.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ log = logging.getLogger(__name__)
 
 JOIN_TIMEOUT = 30.0  # seconds for one attempt to become a member, which is repeated until it succeeds
 LEADERLESS_TIMEOUT = 6.0  # seconds without a leader after which a manager asks the others to add it again
-SEARCH_TIMEOUT = 3.0  # seconds for asking at an address where a missing member may be
+SEARCH_TIMEOUT = 3.0  # seconds that the search for a missing member waits at each address
 _JOIN_BACKOFF = Backoff(first=0.5, maximum=10.0)
 
 
@@ -93,7 +93,9 @@ class Joining:
         self._unclaimed -= {each.address for each in (self.consensus.member, *self.consensus.members())}
 
     async def _find_missing_members(self) -> None:
-        """Asks at the unclaimed addresses while a member is missing. If it is there, it learns this manager's address."""
+        """Sends a request to join to each unclaimed address, for as long as a member is unreachable.
+
+        If that member has moved there, the request tells it where this manager is."""
         while True:
             await self._changed.wait_until(lambda: bool(self._unclaimed))
             await asyncio.sleep(self.leaderless_timeout)

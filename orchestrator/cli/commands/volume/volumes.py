@@ -215,7 +215,7 @@ def rm(
 ) -> None:
     """Remove volumes and all data in them. Tasks and services must not use them.
 
-    --node also removes the files that a move or a failover has left on a node, while services use the volume elsewhere.
+    If a move or a failover has left old files on a node, --node removes them while services use the volume elsewhere.
 
     For a pattern it removes only the pattern, and no volume."""
     managers = session(context).control()
