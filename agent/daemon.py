@@ -7,8 +7,6 @@ Neither the socket nor the agent port responds before the engine has adopted the
 wait in the kernel's queue meanwhile, so no service has to wait itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,8 +1,6 @@
 """The entry point of `swarmd`, the node daemon: options, logging, the lock on the state directory, and the parts
 that do I/O."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

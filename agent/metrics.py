@@ -3,8 +3,6 @@
 Most values are read from the agent's state and the containers' cgroups on request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

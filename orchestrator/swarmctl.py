@@ -4,8 +4,6 @@ Importing takes longer than some commands. Ctrl-C ends the process meanwhile as 
 all is there, commands end it themselves (and say what continues in the background).
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

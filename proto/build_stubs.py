@@ -4,8 +4,6 @@ Used in two ways: as hatchling's build hook (an installation from source always 
 (``python proto/build_stubs.py``) while one works on the ``.proto`` files.  The results are never edited or committed.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

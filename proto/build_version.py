@@ -6,8 +6,6 @@ Hatchling asks for it when it builds. In a checkout, ``./dev`` runs this file to
 a host without git), the newest source file counts.
 """
 
-from __future__ import annotations
-
 import subprocess
 import time
 from pathlib import Path
@@ -31,7 +29,7 @@ def _commit_time(root: Path) -> int:
     command = ["git", "-c", f"safe.directory={root}", "-C", str(root), "log", "-1", "--format=%ct"]
     try:
         return int(subprocess.run(command, capture_output=True, check=True, timeout=60).stdout)
-    except (OSError, ValueError, subprocess.SubprocessError):
+    except OSError, ValueError, subprocess.SubprocessError:
         return 0
 
 
@@ -39,7 +37,7 @@ def _archive_time(root: Path) -> int:
     """The commit time that git has written into its archive, or 0 if no such archive was unpacked here."""
     try:
         return int((root / "proto" / "archive-time").read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
 
 

@@ -3,8 +3,6 @@
 .venv/bin/python -m tests.command_reference
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

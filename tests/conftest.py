@@ -1,7 +1,5 @@
 """Options of the whole test suite, and the summary of the simulations."""
 
-from __future__ import annotations
-
 import gc
 import os
 import resource

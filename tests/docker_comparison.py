@@ -7,8 +7,6 @@ What Docker has is kept in docker_commands.json, so the first form needs no Dock
 reason in MISSING.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

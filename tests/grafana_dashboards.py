@@ -3,8 +3,6 @@
 python -m tests.grafana_dashboards
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from string import ascii_uppercase

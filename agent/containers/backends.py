@@ -1,7 +1,5 @@
 """The parts of the node that containers use."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Mapping

@@ -7,8 +7,6 @@ and `remove`. After each change of its record it calls `publish`.
 Clients see only what was published. So a client that gets an event, or whose `stop` returns, finds the new state.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
@@ -18,7 +16,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from swarm.basics import ids
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, NotFound, SwarmError
@@ -47,7 +45,6 @@ from agent.runtime.spec.users import identity
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 KILL_TIMEOUT = 20.0  # seconds from SIGKILL to the exit
 VIEW_TIMEOUT = 5.0  # seconds from the clean-up until the controller publishes the exit
@@ -333,7 +330,7 @@ class Container:
         if self._shipping is not None:
             await cancel_and_wait(self._shipping)
 
-    async def retry(self, problem: str, operation: Callable[[], Awaitable[T]], *on: type[Exception]) -> T:
+    async def retry[T](self, problem: str, operation: Callable[[], Awaitable[T]], *on: type[Exception]) -> T:
         """Repeats the operation until it succeeds, and logs each failure."""
         return await keep_trying(
             operation,

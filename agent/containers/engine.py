@@ -1,7 +1,5 @@
 """The table of all containers of this node, and how users find one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from swarm.audit.calls import note_name

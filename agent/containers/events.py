@@ -1,7 +1,5 @@
 """The node's event feed, for containers, images, networks and volumes. Events have Docker's names."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

@@ -4,8 +4,6 @@ The agent connects inside the container's network namespace, so Prometheus needs
 only the given port there, whatever the exporter responds. It does not parse the page, so types and help texts stay.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import zlib

@@ -7,8 +7,6 @@ Unlike Docker, we probe early and often during the first interval, and count onl
 is ready after 300 ms serves at once. A slow one still has its whole first interval.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -4,8 +4,6 @@ A read-only mount is not enough for that: sockets, FIFOs, devices and file locks
 with the host, and has only directories, regular files and links.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat
@@ -33,7 +31,7 @@ def copy_host_path(source: Path, target: Path) -> str:
         status = os.fstat(handle)
         _Copier(status.st_dev).copy(handle, target)
         reason = "" if exists(target) else "it is not a regular file or directory"
-    except (_TooLarge, RecursionError):
+    except _TooLarge, RecursionError:
         shutil.rmtree(target, ignore_errors=True)
         reason = f"it has more than {MAX_COPIED_BYTES // 10**6} MB or {MAX_COPIED_FILES:,} files"
     finally:

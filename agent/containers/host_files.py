@@ -3,13 +3,10 @@
 The /etc files are on disk, because containers may write to them, and /run is small and shared by all daemons.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import TypeVar
 
 from swarm.basics.errors import InvalidArgument
 from swarm.host.mount_table import read_mounts
@@ -21,8 +18,6 @@ from agent.containers.settings import ETC_FILES
 from agent.host.mounting import propagation_at
 from agent.network.interface import ContainerNetwork
 from agent.runtime.spec.users import path_in_root
-
-Result = TypeVar("Result")
 
 
 def reserve_etc(directory: Path) -> None:
@@ -86,7 +81,7 @@ def propagation_problem(source: Path, propagation: str) -> str:
     )
 
 
-async def examined(subject: str, examine: Callable[[], Result], timeout: float) -> Result:
+async def examined[Result](subject: str, examine: Callable[[], Result], timeout: float) -> Result:
     """Calls `examine` in a thread that can be abandoned: it hangs forever if its path is on a file server that is gone.
 
     Raises InvalidArgument."""

@@ -5,8 +5,6 @@ longer mounted and only an older directory is left in its place. Creating or tou
 All methods block, and hang if the directory is on a file server that is gone.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os
@@ -83,7 +81,7 @@ class ExpectedPaths:
         marker = self._marker(path)
         try:
             used_at, (disk, boot_id) = marker.stat().st_mtime_ns, json.loads(marker.read_bytes())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         if boot_id and boot_id != self.boot_id():
             return None

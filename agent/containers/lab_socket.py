@@ -1,7 +1,5 @@
 """Gives a lab's containers their own host's Docker API. The hosts of a lab see the machine's files, and so its Docker."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterator
 from dataclasses import dataclass, replace

@@ -8,8 +8,6 @@ time, because creating the container is the slowest step. After a failure the pi
 removes them, just as after a crash.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ The kernel reports this without a connection, so the program logs nothing and it
 show whether a socket on `::` refuses IPv4. /proc/net/tcp would be far slower: it walks the connections of the whole host.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from swarm.host.paths import exists

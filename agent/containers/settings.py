@@ -4,8 +4,6 @@ This module has the defaults (PATH, grace period, health intervals), and decides
 reads no files; the caller passes the paths of volumes and `/etc` files.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, fields

@@ -11,8 +11,6 @@ releases them and leads back to IDLE, from any state. An IDLE container has only
 A pair of state and event that is not in the table is a bug, and raises.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 

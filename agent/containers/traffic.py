@@ -4,8 +4,6 @@ Loopback does not count, so neither do health checks and DNS. Nor does a handsha
 opens its port for a moment before it rejects a flag. The last TCP segment of each message has the flag PSH.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from swarm.host.process import run

@@ -3,8 +3,6 @@
 A check always goes to the container's own loopback address. The host of its URL is only the Host header.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -5,8 +5,6 @@ in which nothing watched, one search goes by the times of the files. It cannot t
 time short: it says until when nothing was missed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

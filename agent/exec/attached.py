@@ -4,8 +4,6 @@ Others may be attached too, and the container keeps running without us. But whil
 container wait for us. So a client that reads nothing for `stall_timeout` seconds is disconnected.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

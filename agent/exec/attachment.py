@@ -6,8 +6,6 @@ exit code. It does not forward SIGHUP, which only means that the client has gone
 It reads the log instead of the monitor's socket, because a slow reader of that socket blocks the container.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

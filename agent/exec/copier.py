@@ -11,8 +11,6 @@ The tar archive is on standard input or output, unless the orders name a pipe. T
   keeps the owners. Errors go to standard error.
 """
 
-from __future__ import annotations
-
 import bz2  # noqa: F401 – tarfile imports these when it needs them, and then the container's files would come first
 import errno
 import gzip  # noqa: F401

@@ -5,8 +5,6 @@ root has more capabilities. With SYS_PTRACE that protection is gone: the task co
 of the host. Unless AppArmor forbids that, the command then gets a process namespace of its own.
 """
 
-from __future__ import annotations
-
 from agent.runtime.interface import Program
 
 _SHELL = ("sh", "-c", 'cd /proc/1/root; command -v bash >/dev/null && exec bash || exec "${SHELL:-sh}"')

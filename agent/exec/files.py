@@ -1,7 +1,5 @@
 """Copies files from and to containers in any state. `copier` does the work in its own process."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
@@ -63,7 +61,7 @@ def copier(view: FileView | ProcessView, action: str, path: str, **options: obje
 
 async def read(
     view: FileView | ProcessView, path: str, *, only_status: bool, pipe: str = ""
-) -> AsyncGenerator[containers.FileChunk, None]:
+) -> AsyncGenerator[containers.FileChunk]:
     """Yields the status of a file, then a tar archive of it, unless `pipe` gets that. Raises NotFound, InvalidArgument."""
     async with _running(copier(view, "status" if only_status else "read", path, pipe=pipe)) as process:
         assert process.stdout is not None
@@ -102,7 +100,7 @@ async def write(
                 process.stdin.write(piece)
                 await process.stdin.drain()
             process.stdin.close()
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             pass  # it says why
         await _response(process.stdout, None if pipe else _WRITE_TIMEOUT)  # with a pipe, the caller has the deadline
 

@@ -12,8 +12,6 @@ Each command waits until its holder has started, and imports are most of that ti
 `select`: asyncio takes longer to import than all the rest.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl
@@ -231,7 +229,7 @@ class CommandHolder:
             frames = self._conversation.hear(data)
         except BlockingIOError:
             return
-        except (OSError, BrokenConversation):
+        except OSError, BrokenConversation:
             data, frames = b"", []
         if not data:
             self._lose()

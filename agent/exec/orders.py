@@ -1,7 +1,5 @@
 """The configuration that the agent passes to a `holder`. It uses neither `json` nor `typing`, which take long to import."""
 
-from __future__ import annotations
-
 import marshal
 
 LISTENER = 3  # file descriptor of the socket

@@ -1,7 +1,5 @@
 """Connects its standard streams to a TCP port inside a container: `port NAMESPACE PORT`. One process per connection."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

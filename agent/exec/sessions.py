@@ -5,8 +5,6 @@ with the same id gets the same command, even after the agent restarted. The hold
 when it exits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -47,7 +45,7 @@ class ExecSessions:
         """Connects to a session. Returns None if it does not exist. Raises InvalidArgument if the id is malformed."""
         try:
             return await asyncio.open_unix_connection(str(self._path(session_id)))
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             return None
 
     async def begin(

@@ -1,7 +1,5 @@
 """Tells one boot of a host from the next. Files that were never synced can be trusted only within a boot."""
 
-from __future__ import annotations
-
 import secrets
 from contextlib import suppress
 from pathlib import Path

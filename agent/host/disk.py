@@ -1,7 +1,5 @@
 """Shared helpers for files: full disks, scratch directories, removing and exchanging directory trees."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -10,7 +8,7 @@ import tempfile
 from collections.abc import AsyncIterator, Coroutine, Sequence
 from itertools import zip_longest
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from swarm.basics.errors import InternalError, ResourceExhausted, SwarmError, is_disk_full
 from swarm.concurrency.cancellation import run_shielded, stopped
@@ -18,7 +16,6 @@ from swarm.host.linux import checked, libc
 from swarm.host.process import CommandFailed, run
 from swarm.host.python import python
 
-T = TypeVar("T")
 SizeRule = Literal["sizes", "data", "apart", "files"]  # see the functions of these names in `trees`
 
 MAKE_ROOM = "free some space, `swarmctl image prune` helps"
@@ -55,7 +52,7 @@ def check_room(place: Path, coming: int = 0) -> None:
         raise ResourceExhausted(f"there is not enough space on the disk of this node; {MAKE_ROOM}")
 
 
-async def within_room(place: Path, work: Coroutine[Any, Any, T]) -> T:
+async def within_room[T](place: Path, work: Coroutine[Any, Any, T]) -> T:
     """Runs work that writes to `place`. Cancels it and raises ResourceExhausted before it uses the disk's reserve."""
     task = asyncio.create_task(work)
     try:

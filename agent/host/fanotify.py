@@ -6,8 +6,6 @@ for any number of files. It sees no removal or renaming of a file, and a write t
 All marks share one group, because a host allows only 128 of those by default.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os

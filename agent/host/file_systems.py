@@ -1,7 +1,5 @@
 """Says whether a file system is local or shared between hosts, and reads when a file was created."""
 
-from __future__ import annotations
-
 import ctypes
 import struct
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 It does not report what changed: every event means "check again".
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """The kernel's tables that ordinary use can fill. If one is full, connections or starts fail, and only `dmesg` says why."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

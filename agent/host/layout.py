@@ -1,7 +1,5 @@
 """The paths of containers below the directories STATE and RUN. STATE survives a reboot, and RUN does not."""
 
-from __future__ import annotations
-
 import enum
 import os
 from dataclasses import dataclass
@@ -91,7 +89,7 @@ class Directories:
             return ContainerOwner.PLUGIN
         try:
             os.stat(f"{self.containers(ContainerOwner.STANDALONE)}/{container_id}")  # noqa: PTH116 – a Path is slow to build
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return ContainerOwner.TASK
         return ContainerOwner.STANDALONE
 

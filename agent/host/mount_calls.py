@@ -1,7 +1,5 @@
 """mount(2) and unshare(2) through the C library. Short-lived processes use this module, so it imports little."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

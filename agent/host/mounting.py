@@ -5,8 +5,6 @@ short paths relative to the store's directory. A dedicated thread makes these mo
 directory without affecting the rest of the process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -10,8 +10,6 @@ If this check fails for lack of descriptors or memory, `find` raises an error. I
 exited, because callers would then treat a running container as dead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -340,7 +338,7 @@ def _content(path: Path) -> bytes:
     """Returns the content of a file, or b"" if the file (or its process in /proc) does not exist."""
     try:
         return path.read_bytes()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return b""
     except OSError as error:
         raise InternalError(f"{path} cannot be read: {error.strerror}") from error

@@ -1,7 +1,5 @@
 """What `swarmd` must know of systemd. On a host without it, there is no unit and no shutdown."""
 
-from __future__ import annotations
-
 import logging
 import os
 from pathlib import Path

@@ -4,8 +4,6 @@ Containers wrote these trees. So the walk follows no symbolic link, and its dept
 nor by the number of descriptors. It runs as a process, which `disk` can kill at a deadline, and so it imports little.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -1,14 +1,13 @@
 """Reads archives of images in the format of `docker save`: one tar file with several images."""
 
-from __future__ import annotations
-
 import json
 import lzma
 import posixpath
 import re
-import sys
+import tarfile
 import zlib
 from collections.abc import Mapping
+from compression.zstd import ZstdError
 from gzip import BadGzipFile
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
@@ -18,13 +17,6 @@ from swarm.basics.errors import InvalidArgument, ResourceExhausted, SwarmError
 from agent.host.disk import check_room, disk_error
 from agent.images.contexts import StrictMember
 from agent.images.messages import explain
-
-if sys.version_info >= (3, 14):
-    import tarfile
-
-    from compression.zstd import ZstdError
-else:
-    from backports.zstd import ZstdError, tarfile
 
 _LIST = "manifest.json"
 _INDEX = "index.json"  # of OCI's format

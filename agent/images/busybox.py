@@ -1,7 +1,5 @@
 """Packs this host's busybox as a root filesystem, so that `doctor --full` needs no registry on any architecture."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

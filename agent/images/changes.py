@@ -1,7 +1,5 @@
 """How a container's files differ from its image."""
 
-from __future__ import annotations
-
 import enum
 import os
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Writes the `differences` of a tree from its image as the archive of a layer."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import tarfile

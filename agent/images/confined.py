@@ -5,8 +5,6 @@ So each call starts an unprivileged process that sees only one directory and has
 It returns its result as JSON.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

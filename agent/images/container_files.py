@@ -3,8 +3,6 @@
 A committed image shares the layers of the container's image and gets one more.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
@@ -90,7 +88,7 @@ class ContainerFiles:
             raise NotFound(f"the image of container {container_id} is not on this node any more")
         return layers.details(record)
 
-    async def export(self, container_id: str, output: IO[bytes] | None = None) -> AsyncGenerator[bytes, None]:
+    async def export(self, container_id: str, output: IO[bytes] | None = None) -> AsyncGenerator[bytes]:
         """See `ImageStore`."""
         root = await self._mount(container_id)
         async with aclosing(archive_of(root, f"container {container_id}", output)) as archive:

@@ -5,12 +5,11 @@ Modes and links stay as they are, also links that lead out of the context: a bui
 runs in a process that sees only the target directory (`confined`).
 """
 
-from __future__ import annotations
-
 import lzma
 import os
-import sys
+import tarfile
 import zlib
+from compression.zstd import ZstdError
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -19,13 +18,6 @@ from swarm.builds.limits import MAX_CONTEXT_BYTES
 from swarm.host.unpacking import EXACT, Unpacker, UnsafeArchive
 
 from agent.host.disk import check_room
-
-if sys.version_info >= (3, 14):
-    import tarfile
-
-    from compression.zstd import ZstdError
-else:
-    from backports.zstd import ZstdError, tarfile
 
 MAX_MEMBERS = 500_000
 MAX_DEPTH = 255  # nested directories

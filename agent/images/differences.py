@@ -6,8 +6,6 @@ An overlay keeps what the container wrote in the directory `upper`. A deleted fi
 This process mounts the image in a private mount namespace.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import sys
@@ -77,7 +75,7 @@ def _compare(
 def _status(path: str) -> os.stat_result | None:
     try:
         return os.lstat(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
 
 

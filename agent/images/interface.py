@@ -1,7 +1,5 @@
 """The interface between the agent and an image store."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
@@ -217,7 +215,7 @@ class ImageStore(Protocol):
         """Returns how the container's files differ from its image, sorted by path."""
         ...
 
-    def export(self, container_id: str, output: IO[bytes] | None = None) -> AsyncGenerator[bytes, None]:
+    def export(self, container_id: str, output: IO[bytes] | None = None) -> AsyncGenerator[bytes]:
         """Yields a tar archive of the whole root filesystem, without volumes. With `output`, see `rootfs.archive_of`."""
         ...
 
@@ -337,6 +335,6 @@ class ImageStore(Protocol):
         """Adds an image from its configuration and the archives of its missing layers. Returns its id. Raises NotFound."""
         ...
 
-    def save(self, references: Sequence[str]) -> AsyncGenerator[bytes, None]:
+    def save(self, references: Sequence[str]) -> AsyncGenerator[bytes]:
         """Yields one archive of the images in Docker's format, in pieces of at most 1 MiB."""
         ...

@@ -3,8 +3,6 @@
 It reports a copy only if it has arrived and is not confirmed yet, or if it is confirmed and gone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

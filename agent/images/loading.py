@@ -4,8 +4,6 @@ A sandbox finds the parts of each image in the archive, and the missing layers a
 sync and one change of names.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

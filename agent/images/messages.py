@@ -1,7 +1,5 @@
 """Translates buildah's output for users: cleans up its progress messages and turns its failures into SwarmErrors."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Sends images out of the swarm: to a registry, or as an archive. Neither gets patches (`flattening`)."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
@@ -31,7 +29,7 @@ class Outgoing:
         self._storage, self._buildah = storage, storage.buildah
         self._reserve, self._discard = reserve, discard
 
-    async def push(self, stored_id: str, reference: str, auth: str) -> AsyncGenerator[str, None]:
+    async def push(self, stored_id: str, reference: str, auth: str) -> AsyncGenerator[str]:
         """Yields progress, and last a `PushResult`. `stored_id` is hexadecimal."""
         wanted = self._storage.reference(reference)
         digest_file = self._buildah.temporary / f"digest-{secrets.token_hex(16)}"
@@ -73,7 +71,7 @@ class Outgoing:
         finally:
             await run_shielded(self._discard(user))
 
-    async def save(self, references: Sequence[str]) -> AsyncGenerator[bytes, None]:
+    async def save(self, references: Sequence[str]) -> AsyncGenerator[bytes]:
         """See `ImageStore`. It reserves the images, because the prune lock must not wait for a slow reader."""
         if not references:
             raise InvalidArgument("name at least one image to save")

@@ -7,8 +7,6 @@ few seconds and tries to connect to the registry itself. If that fails too, it a
 could serve the image. It never aborts a pull because a registry is slow.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re
@@ -112,8 +110,8 @@ class Pulls:
 
 
 async def watched(
-    lines: AsyncGenerator[str, None], wanted: Reference, probe: Probe, *, stall_timeout: float = STALL_TIMEOUT
-) -> AsyncGenerator[PullStep, None]:
+    lines: AsyncGenerator[str], wanted: Reference, probe: Probe, *, stall_timeout: float = STALL_TIMEOUT
+) -> AsyncGenerator[PullStep]:
     """Yields the output of a pull and its problems. Raises Unavailable if `probe` cannot reach the registry."""
     subject = f"image {wanted}"
     answered, problem = False, ""
@@ -146,7 +144,7 @@ async def watched(
                     yield PullStep(problem="")
 
 
-async def _next(lines: AsyncGenerator[str, None]) -> str | None:
+async def _next(lines: AsyncGenerator[str]) -> str | None:
     return await anext(lines, None)
 
 

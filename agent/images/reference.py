@@ -4,8 +4,6 @@ A short name, without a host, refers to the cluster's default registry, or to Do
 Hub, `web` means `library/web`. Without a tag or digest, the tag is `latest`.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from dataclasses import dataclass

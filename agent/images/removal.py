@@ -4,8 +4,6 @@ Many images go in small steps. A step holds the store's locks only while it move
 between two steps, and while the files are deleted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """Makes an image from the tar archives of a root filesystem, for `image import` and plugins. Each becomes a layer."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import json

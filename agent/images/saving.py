@@ -3,8 +3,6 @@
 Configurations and layers are written byte for byte, so an image keeps its id. Each file is in the archive once.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
 from typing import Any
@@ -30,7 +28,7 @@ def chosen(layers: Layers, texts: Sequence[str], parse: lookup.Parse) -> Mapping
     return images
 
 
-def archive_of(layers: Layers, images: Mapping[str, Names]) -> AsyncGenerator[bytes, None]:
+def archive_of(layers: Layers, images: Mapping[str, Names]) -> AsyncGenerator[bytes]:
     """Yields the archive in pieces of at most PIECE_BYTES. Reserve the images first. Raises SwarmError."""
     return layer_archives.on_threads(layer_archives.in_pieces(_parts(layers, images)), bytes)
 

@@ -10,8 +10,6 @@ Two rules always hold:
 * The layers below a container's root filesystem are never removed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re
@@ -20,7 +18,7 @@ from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import cache, cached_property, partial
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, TypeVar
+from typing import IO, TYPE_CHECKING, Any
 
 from swarm.basics.errors import (
     FailedPrecondition,
@@ -76,7 +74,6 @@ from agent.images.teams.access import TeamAccess
 if TYPE_CHECKING:
     from agent.images.registry.client import FindLogin, Registries
 
-T = TypeVar("T")
 _BARE_ID = re.compile(r"[0-9a-f]{64}")  # the last line of buildah's output
 
 
@@ -277,7 +274,7 @@ class BuildahImages:
     async def changes(self, container_id: str) -> list[ChangedPath]:
         return await self._files.changes(container_id)
 
-    def export(self, container_id: str, output: IO[bytes] | None = None) -> AsyncGenerator[bytes, None]:
+    def export(self, container_id: str, output: IO[bytes] | None = None) -> AsyncGenerator[bytes]:
         return self._files.export(container_id, output)
 
     async def commit(
@@ -303,7 +300,7 @@ class BuildahImages:
     async def _signatures(self, reference: str, auth: str) -> tuple[str, list[Signature]]:
         return await self._ask(self._registries.signatures, self.storage.reference(reference), auth)
 
-    async def _ask(self, question: Callable[..., Awaitable[T]], wanted: Reference, auth: str) -> T:
+    async def _ask[T](self, question: Callable[..., Awaitable[T]], wanted: Reference, auth: str) -> T:
         """Calls a method of `Registries`, and again with other credentials if the registry refuses these."""
         try:
             return await question(*self._registry_access(wanted, auth))
@@ -402,7 +399,7 @@ class BuildahImages:
                 if architecture or not (architecture := also_runs(os.uname().machine)):
                     raise
 
-    async def _pull_once(self, wanted: Reference, auth: str, architecture: str) -> AsyncGenerator[PullStep, None]:
+    async def _pull_once(self, wanted: Reference, auth: str, architecture: str) -> AsyncGenerator[PullStep]:
         with self._buildah.auth_file(await self.logins.file(wanted.registry, auth)) as credentials:
             words = ["pull", "--policy", "always", *RETRY_OPTIONS, *self._buildah.policy_options()]
             words += ["--arch", architecture] if architecture else []
@@ -413,7 +410,7 @@ class BuildahImages:
                     yield step
         await self.storage.sync()
 
-    async def _pull_for_team(self, wanted: Reference, auth: str, team: str) -> AsyncGenerator[PullStep, None]:
+    async def _pull_for_team(self, wanted: Reference, auth: str, team: str) -> AsyncGenerator[PullStep]:
         from agent.images.teams.pulling import TeamPull  # loads zstd
 
         async def pull(on_progress: OnProgress) -> None:
@@ -587,7 +584,7 @@ class BuildahImages:
             layers.record_use(image_id.removeprefix("sha256:"))
             return image_id
 
-    def save(self, references: Sequence[str]) -> AsyncGenerator[bytes, None]:
+    def save(self, references: Sequence[str]) -> AsyncGenerator[bytes]:
         return self._outgoing.save(references)
 
 

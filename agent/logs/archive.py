@@ -4,8 +4,6 @@ Each log has a directory with its files and a description. The description is wr
 the leftover of a crash. The disk is the only state. `retention` decides how long a log stays.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -81,7 +79,7 @@ class LogArchive:
     def _read(self, task_id: str) -> ArchivedLog | None:
         try:
             found = ArchivedLog.FromString((self._directory / task_id / _DESCRIPTION).read_bytes())
-        except (FileNotFoundError, NotADirectoryError, DecodeError):
+        except FileNotFoundError, NotADirectoryError, DecodeError:
             return None
         return found if found.task_id == task_id else None
 

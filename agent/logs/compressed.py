@@ -4,8 +4,6 @@ A file is a series of gzip members (RFC 1952). Each holds BLOCK bytes of the log
 header has the length of that member and the uncompressed size of the file. So a reader unpacks only the blocks that it needs.
 """
 
-from __future__ import annotations
-
 import gzip
 import io
 import os
@@ -52,7 +50,7 @@ class DecompressingReader(io.RawIOBase):
         start, end = self._starts[index : index + 2]
         try:
             return gzip.decompress(os.pread(self.fileno(), end - start, start))
-        except (gzip.BadGzipFile, EOFError, zlib.error):
+        except gzip.BadGzipFile, EOFError, zlib.error:
             return b""
 
     def readinto(self, buffer: Any) -> int:

@@ -1,7 +1,5 @@
 """Connections to log servers. Each one opens on first use, and again after a failure."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -6,8 +6,6 @@ by opening `log.tmp` and renaming it to `log`. So that this deletes nothing, bot
 `log.N.gz` replaces `log.N` when it is complete. If both exist, the plain file counts.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

@@ -3,8 +3,6 @@
 Each line is one message, `[tag, time, record]`. With `fluentd-request-ack` the server confirms each message.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """The log driver `journald`: entries in the journal's native protocol (systemd.io/JOURNAL_NATIVE_PROTOCOL)."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -4,8 +4,6 @@ The very last line often says little: a stack trace or a marked SQL statement fo
 after stderr. So a line that names an error wins, if it was printed together with the last one.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

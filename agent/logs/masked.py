@@ -4,8 +4,6 @@ The masks go with the secrets when a container is released, and its log stays. S
 log of their own, next to the real one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from datetime import UTC, datetime

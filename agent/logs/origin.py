@@ -1,7 +1,5 @@
 """The origin of log lines, for log servers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -8,8 +8,6 @@ A log consists of several files (`agent.logs.files`). A reader opens newer files
 lines unless it falls very far behind. inotify notifies it when to read again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -195,7 +193,7 @@ async def read(
     until_ns: int | None = None,
     follow: bool = False,
     exited: asyncio.Event | None = None,
-) -> AsyncGenerator[list[LogLine], None]:
+) -> AsyncGenerator[list[LogLine]]:
     """Yields the lines of a log in batches, oldest first. Yields nothing if the file does not exist.
 
     `since_ns` and `until_ns` limit the time of the lines; both ends are included. `tail` limits the existing lines to

@@ -7,8 +7,6 @@ A log is *protected* if no later task of its slot was healthy for as long. Prote
 first. So a crash loop cannot push out the log of the last healthy task.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass

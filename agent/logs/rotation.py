@@ -12,8 +12,6 @@ A process for each container could rotate exactly, but would cost memory and sta
 output.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -71,7 +69,7 @@ class Rotation:
         try:
             stored = json.loads(file.read_text())
             return Rotation(Path(stored["path"]), stored["limit"], stored["files"], stored.get("compress", False))
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return None
         except OSError as error:
             raise InternalError(f"{file} cannot be read: {error.strerror}") from error

@@ -5,8 +5,6 @@ repeated after a failure. The position is stored beside the log, so a restarted 
 last lines. Lines are lost only if the server is unreachable until rotation has deleted them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -107,7 +105,7 @@ def _read_position(path: Path) -> tuple[Position, int]:
     try:
         inode, offset = json.loads(path.read_text())
         return Position(int(inode), int(offset)), path.stat().st_mtime_ns
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return Position(0, 0), 0
 
 

@@ -1,7 +1,5 @@
 """The log driver `syslog`: RFC 3164 and RFC 5424 over UDP, TCP, TLS or the host's own socket."""
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl

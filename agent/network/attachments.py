@@ -5,8 +5,6 @@ again when its request is gone. The responses come with the node's settings. Oth
 names like those of a task.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 

@@ -4,8 +4,6 @@ Once a second the watch reads the kernel's notifications and a few files in /pro
 keepers, which compare the kernel with what they programmed and repair it. All that one round repaired is one report.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -8,8 +8,6 @@ Two things do wait: the acknowledgement that lets a withdrawn task stop (`after_
 withdrawn address (`released`, and `agent.network.holders`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -4,8 +4,6 @@ Without its endpoint, this host has no route, rule or name for that task. All el
 A task of the same service is not held back, because it is a right destination for these flows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

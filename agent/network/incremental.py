@@ -6,22 +6,15 @@ of its size.
 With a list of changes instead, each reader would have to handle skipped views and failed steps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from itertools import chain
-from typing import Any, Generic, TypeVar, TypeVarTuple
-
-K = TypeVar("K")
-V = TypeVar("V")
-SourceT = TypeVar("SourceT")
-Arguments = TypeVarTuple("Arguments")
+from typing import Any
 
 SHARDS = 64
 _ABSENT: Any = object()
 
 
-class ShardedDict(MutableMapping[K, V]):  # noqa: PLW1641
+class ShardedDict[K, V](MutableMapping[K, V]):  # noqa: PLW1641
     """A dict without order whose copies are cheap to make and to compare. `ShardedDict(other)` makes one.
 
     Copies share their shards. A write replaces one shard and never modifies it.
@@ -64,7 +57,7 @@ class ShardedDict(MutableMapping[K, V]):  # noqa: PLW1641
         return f"ShardedDict({dict(self)})"
 
 
-def changed_keys(old: Mapping[K, V], new: Mapping[K, V]) -> Iterator[K]:
+def changed_keys[K, V](old: Mapping[K, V], new: Mapping[K, V]) -> Iterator[K]:
     """The keys that were removed, added, or given another value."""
     if isinstance(old, ShardedDict) and isinstance(new, ShardedDict):
         for before, after in zip(old.shards, new.shards, strict=True):
@@ -75,7 +68,7 @@ def changed_keys(old: Mapping[K, V], new: Mapping[K, V]) -> Iterator[K]:
         yield from (key for key, value in new.items() if (was := old.get(key, _ABSENT)) is not value and was != value)
 
 
-class Incremental(Generic[SourceT, K, V, *Arguments]):
+class Incremental[SourceT, K, V, *Arguments]:
     """A pure function that merges `entries(source, *arguments)` of all sources into one table.
 
     While the arguments stay the same, it asks only for the entries of the sources that changed since the last call.

@@ -5,8 +5,6 @@ view twice changes nothing. The kernel's tables and the resolver
 hold everything that traffic needs, so traffic continues while the agent is down.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ We recognise our interfaces by their alias: never change or remove one that is n
 networks have an alias and a table of their own. So leaving a swarm does not touch them.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 from pathlib import Path

@@ -13,8 +13,6 @@ One gateway address per network. The bridge on every host has the same address. 
 network, and no extra one for the outside.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections import ChainMap
 from collections.abc import Mapping

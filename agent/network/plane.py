@@ -11,8 +11,6 @@ The plane lives as long as the agent. A membership brings views, and `clear` rem
 containers and their networks are not part of any view: `bridge.plane` adds what they need.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Programs nftables tables of the host, and finds what other programs changed in them."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import InternalError
 
 from agent.network.container import interfaces

@@ -1,7 +1,5 @@
 """All networks of the swarm as one node must set them up. A view is a pure function of the node's assignments."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 

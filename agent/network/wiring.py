@@ -4,8 +4,6 @@ The first interface on a network that is not internal carries the default route,
 priority. The ingress interface comes last, so that eth0 is a network that the service asked for.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Keeps the agent port open, through which managers and other nodes call this one. It follows the node's address."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

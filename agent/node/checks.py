@@ -1,7 +1,5 @@
 """The checks of `swarmctl doctor` on this host. Each finding comes with advice."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
@@ -92,7 +90,7 @@ async def _manager_port(address: str) -> list[Finding]:
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT):
             _, writer = await asyncio.open_connection(host.strip("[]"), int(port))
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         problem = f"the manager at {address} cannot be reached"
         return [finding("managers", problem, f"start it, or open TCP port {port} between the hosts")]
     writer.close()

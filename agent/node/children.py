@@ -4,8 +4,6 @@ The monitors of containers are orphans on purpose. Normally PID 1 adopts and rea
 the daemon makes itself a child subreaper.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl
@@ -82,7 +80,7 @@ def running_daemon(state: Path) -> processes.Handle | None:
 
     try:
         return processes.find(processes.read_pid(lock), has_lock)
-    except (FileNotFoundError, ProcessLookupError):  # it has just exited
+    except FileNotFoundError, ProcessLookupError:  # it has just exited
         return None
 
 

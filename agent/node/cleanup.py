@@ -5,8 +5,6 @@ of exited tasks, and the older part of the daemons' logs. A host in no swarm has
 On an upgraded host, the limits of age and number begin late (`cleanup_delay`). A short disk is freed at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -4,8 +4,6 @@ The first start of `swarmd` stores how long they wait: `CLEANUP_DELAY` on a host
 one. Only the time that `swarmd` runs counts. So neither a wrong clock nor a year without power ends the delay early.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How a node describes itself: resources, versions, and the address at which others reach it."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import ipaddress

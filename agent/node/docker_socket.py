@@ -8,8 +8,6 @@ Containers such as Traefik mount the socket's file. If a new `swarmd` made a new
 that only sleeps keeps the socket open, and the next `swarmd` takes it from there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -220,7 +218,7 @@ class DockerSocket:
         """The process that keeps the socket, and its descriptor there."""
         try:
             pid, descriptor = map(int, (self._options.run / KEEPER).read_text().split())
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return None, 0
         return processes.find(pid, lambda each: processes.command_line(each)[:2] == list(_KEEP)), descriptor
 

@@ -5,8 +5,6 @@ disk is full. `swarmctl doctor` calls the same functions. A reported problem has
 gone, so that a disk at the limit does not cause a report every few seconds.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection, Iterable, Iterator

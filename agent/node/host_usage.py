@@ -1,7 +1,5 @@
 """Reads the CPU, memory and disk usage of the whole host. This takes at most a millisecond."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -4,8 +4,6 @@ A new host does. A host that ran containers with an earlier release does not, be
 only IPv4. The first start decides, and stores the result.
 """
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

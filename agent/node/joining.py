@@ -6,8 +6,6 @@ Users say that a host is behind NAT; we only warn. A translated source does not 
 have a VPN or forwarded ports.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import ipaddress

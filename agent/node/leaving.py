@@ -4,8 +4,6 @@ Without a leaving manager, the others must still have a quorum. They also must b
 `refusal` checks both.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

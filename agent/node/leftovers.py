@@ -1,7 +1,5 @@
 """Removes what a membership leaves on its host. Images and volumes belong to the user and stay."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

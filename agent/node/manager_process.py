@@ -7,8 +7,6 @@ STATE/logs/manager.log.
 It gets new addresses without a restart, which would lock a manager with autolock: SIGHUP makes it read RUN/manager.addresses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl
@@ -197,7 +195,7 @@ class ManagerProcess:
                     process = processes.adopt(int(file.read()))
                 else:
                     return None
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return None
         if process is not None:
             log.info("took over the running manager, process %d", process.pid)

@@ -4,8 +4,6 @@ If `run` is cancelled because the daemon stops, containers, networks, resolver a
 restart, the node first resumes what is on its disk. Only then does it open a session.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

@@ -1,8 +1,6 @@
 """The node's membership in a swarm. It resumes at the daemon's start, and begins or ends on request, one change at a
 time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Runs the manager's offline commands, which work on its files: `init`, `recover`, `restore`, `rejoin` and `inspect`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

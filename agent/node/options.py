@@ -1,7 +1,5 @@
 """The options of `swarmd`."""
 
-from __future__ import annotations
-
 import argparse
 import ipaddress
 import os

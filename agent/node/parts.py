@@ -1,7 +1,5 @@
 """The parts that the daemon passes to each membership."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Sequence

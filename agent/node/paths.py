@@ -5,8 +5,6 @@ report one that is down. Each round tries one neighbour and the paths that faile
 about nodes that are down.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import heapq

@@ -1,7 +1,5 @@
 """Watches which published ports this node cannot open, because programs of the host use them."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

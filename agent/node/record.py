@@ -1,7 +1,5 @@
 """The file node.json. It stores a node's membership, so that the node can resume it after a restart."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Sequence
 from dataclasses import asdict, dataclass, fields, replace

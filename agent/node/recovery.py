@@ -5,8 +5,6 @@ manager before that, and starts it afterwards. It refuses to recover or restore 
 would split a healthy swarm in two.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

@@ -4,13 +4,10 @@ The certificate decides the role. If the managers want another role, the node re
 or stops its manager.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import shutil
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import SwarmError, Unauthenticated, Unavailable
@@ -33,7 +30,6 @@ from agent.session.client import SessionClient
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 EXPIRED = "this node's certificate has expired; if the clock is right, run `swarmctl swarm rejoin`"
 DATE_CHECK_INTERVAL = 30.0  # seconds
@@ -206,7 +202,7 @@ class NodeRole:
     async def _stop(self, manager: ManagerProcess) -> None:
         await self._keep_trying(manager.stop, "the manager cannot be stopped; trying again: %s")
 
-    async def _keep_trying(self, operation: Callable[[], Awaitable[T]], message: str) -> T:
+    async def _keep_trying[T](self, operation: Callable[[], Awaitable[T]], message: str) -> T:
         return await keep_trying(
             operation, lambda error: log.error(message, error), rng=self._parts.rng, sleep=self._parts.sleep
         )

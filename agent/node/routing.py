@@ -1,7 +1,5 @@
 """What a node must know of its host's routes: the networks that overlays must avoid, and its address behind 1:1 NAT."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterator, Sequence

@@ -13,8 +13,6 @@ A real drain would move volumes, and overwrite the operator's availability. Repl
 names an order, so that an unattended reboot does not take a single replica down.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Finds out why this node gets no session with a manager, for `info`, `doctor` and the log."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

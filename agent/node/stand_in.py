@@ -4,8 +4,6 @@ Docker's socket stays open without `swarmd` (`docker_socket`), so clients would 
 So this process responds only after a delay, and exits as soon as a `swarmd` serves or the socket is given up.
 """
 
-from __future__ import annotations
-
 import json
 import select
 import socket

@@ -5,8 +5,6 @@ Containers and the proxy keep running. The next `swarmd` replaces the other proc
 A host in no swarm leaves restarts to its operator, as Docker does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -4,8 +4,6 @@ The history stays on this host until a manager asks for it, so it causes no traf
 it outlives a crash. The file is written anew once an hour.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import defaultdict
@@ -150,6 +148,6 @@ def _load(file: Path) -> dict[int, dict[str, bytes]]:
             _add(hours, began, minute.histories)
         for hour in hours.values():
             UsageHistory.FromString(b"".join(hour.values()))
-    except (OSError, DecodeError):
+    except OSError, DecodeError:
         return {}
     return hours

@@ -1,7 +1,5 @@
 """Finds an old kernel, and old or broken programs. `swarmd` still starts, and says so in its log, `status` and `doctor`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

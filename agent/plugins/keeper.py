@@ -4,8 +4,6 @@ Their settings are secret, so they are stored only below RUN. A restarted agent 
 reboot, they start when a session brings them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import re

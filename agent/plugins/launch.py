@@ -3,8 +3,6 @@
 As in Docker, a plugin runs as root, without a system call filter or an AppArmor profile.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import AbstractAsyncContextManager, nullcontext

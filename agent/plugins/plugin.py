@@ -1,7 +1,5 @@
 """One managed plugin on this node: starts its container, restarts it after an exit, and reports its state."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import signal

@@ -3,8 +3,6 @@
 The order keeps every route served: new tasks come first, and old ones leave last.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 

@@ -16,8 +16,6 @@ The `Host` need not match the TLS name. Browsers reuse an HTTP/2 connection for 
 balancers for all sites. No guard depends on the TLS name.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ The process is not root, and gets no key of the node. It inherits a socket that 
 it gets a line with its settings, which it must answer. It exits when its input closes, so it never outlives `swarmd`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

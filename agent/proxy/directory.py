@@ -3,8 +3,6 @@
 HAProxy reads them before it gives up its privileges. The functions block, and raise OSError.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

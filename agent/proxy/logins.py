@@ -5,8 +5,6 @@ request needs neither the console nor a manager, and a login ends when its entry
 more for each request, and would still need a list of the revoked ones.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from urllib.parse import quote

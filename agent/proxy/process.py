@@ -4,8 +4,6 @@ There is no master process, because it would stay root. Each process has a socke
 `PID.sock`. When another process has taken over, the name becomes `PID.old`. A new agent finds them by these names.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

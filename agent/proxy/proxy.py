@@ -5,8 +5,6 @@ is the answer to everything else: a change that has no command, a command that f
 state is not known. While reloads fail, the running process still gets the changes of tasks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -303,7 +301,7 @@ class Proxy:
         else:
             try:
                 await self._reload(process.find(self._directory.path, process.ACTIVE))
-            except (SwarmError, OSError):
+            except SwarmError, OSError:
                 untouched = commands is None and self._process is running
                 if applied and untouched and (partial := applied.with_tasks_of(wanted)) != wanted:
                     await self._change(applied, partial, partial.files())  # also restores files that HAProxy can load

@@ -1,7 +1,5 @@
 """The responses that HAProxy makes itself. Pure."""
 
-from __future__ import annotations
-
 
 def error_file(status: str, body: str, content_type: str = "text/plain") -> str:
     """An HTTP response as an error file of HAProxy, which sends the body as it is."""

@@ -4,8 +4,6 @@ The managers validate what users write, but all text is checked again here befor
 HAProxy refuses would stop all routes. So a bad part is left out, and named in `Sites.problems`.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """All that the managers assigned to the proxy of this node."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field

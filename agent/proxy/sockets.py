@@ -1,7 +1,5 @@
 """Sockets in HAProxy's root directory, to which it connects."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Iterator

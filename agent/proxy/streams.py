@@ -5,8 +5,6 @@ task, and the agent shuts that connection down. The runtime API cannot do this, 
 For the same reason, the table's last reading is kept in a file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

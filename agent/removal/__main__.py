@@ -1,7 +1,5 @@
 """Takes the options of `swarmd`, and `--volumes`. Prints a sentence for each thing that stays."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Removes our mounts, directories and sockets."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import socket

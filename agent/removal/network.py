@@ -1,7 +1,5 @@
 """Removes our interfaces, routes, nftables tables and firewall rules, and sets the sysctls back."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing, suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Stops the containers and processes that outlive `swarmd`, and removes their cgroups."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -5,8 +5,6 @@ and the system call filter. Even a container with extra capabilities cannot moun
 trace or signal processes outside.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ A file names the devices of one kind, and the edits of a container that each nee
 after their updates, so `CdiFiles` looks for changes at each use.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence

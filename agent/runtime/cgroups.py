@@ -8,8 +8,6 @@ This module also moves monitors out of the agent's own group. An init system tha
 in that group.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

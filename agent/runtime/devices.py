@@ -1,7 +1,5 @@
 """Finds the host devices that a container gets in addition to the default ones."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterable, Iterator

@@ -8,8 +8,6 @@ if it holds our pipe open, as it does with crun.
 Health checks use this instead of a holder process, which would cost a Python interpreter for each check.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

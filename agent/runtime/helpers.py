@@ -4,8 +4,6 @@ In the unit, `systemctl status` lists them and the unit's limits apply. But syst
 remains of a crash, and warns of each at the next start. So they wait in a cgroup of their own meanwhile.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Detects what this host offers to containers: capabilities, resource limits, the OCI runtime, an init binary."""
 
-from __future__ import annotations
-
 import logging
 import os
 import resource

@@ -1,7 +1,5 @@
 """The interface between the agent and a container runtime. Other packages handle images, networks and task states."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass, field

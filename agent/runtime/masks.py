@@ -8,8 +8,6 @@ Programs seldom print a whole secret. So each of its lines is hidden separately,
 That covers the password in a URL or in a configuration file. This module calls these lines and values the secret's *parts*.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager

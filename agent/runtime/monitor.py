@@ -7,8 +7,6 @@ Two pipes connect us with conmon. On the first it reports the container's pid, o
 second it waits until we have moved it out of the agent's cgroup.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -260,7 +258,7 @@ def _pid(report: bytes, files: MonitorFiles) -> int:
     try:
         fields = json.loads(report)
         pid, message = int(fields.get("data", fields.get("pid", -1))), str(fields.get("message", ""))
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         pid, message = -1, ""
     if pid > 0:
         return pid

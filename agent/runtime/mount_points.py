@@ -1,7 +1,5 @@
 """Creates the mount points that lie in read-only bind mounts. The OCI runtime creates the others, but cannot write there."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -10,8 +10,6 @@ This process keeps no state about containers in memory. A restarted agent finds 
 Standalone containers have the same layout below STATE/engine and RUN/e.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import signal

@@ -3,8 +3,6 @@
 Signals, waiting and removal use pidfds and files, because starting the OCI runtime for each of them would be slow.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

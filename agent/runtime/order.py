@@ -7,8 +7,6 @@ The kernel adds a process's share of the memory, 0 to 1000, to its OOM score. So
 the scale allows. Otherwise a large database would be killed before a small build.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Reads and limits the memory of the cgroup that holds all containers, on version 1 and 2."""
 
-from __future__ import annotations
-
 from agent.host.disk import text_or_empty
 from agent.runtime import cgroups
 

@@ -4,8 +4,6 @@ Its first process waits at a named pipe, `exec.fifo`. For a container without ho
 removes that pipe. So we do it ourselves, because starting a program would take longer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

@@ -5,8 +5,6 @@ health checks. The bundle's config.json has only the references. While the OCI r
 a link to a complete copy on the tmpfs.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager

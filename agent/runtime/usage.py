@@ -1,7 +1,5 @@
 """Reads a container's resource usage and its processes from cgroups and /proc."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Writes uploaded archives to files, up to a size limit, and opens the pipes through which local callers take archives."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

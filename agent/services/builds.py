@@ -1,7 +1,5 @@
 """Serves `Images.Solve`: connects the builder with the client, and pushes the image afterwards."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, nullcontext
@@ -43,7 +41,7 @@ class Builds:
     network: Callable[[str], AbstractAsyncContextManager[Path | None]]
     push: Callable[[str, str], AsyncIterator[ImageProgress]]
 
-    async def solve(self, requests: AsyncIterator[BuildInput]) -> AsyncGenerator[BuildOutput, None]:
+    async def solve(self, requests: AsyncIterator[BuildInput]) -> AsyncGenerator[BuildOutput]:
         options = (await first_of(requests, "options")).options
         if options.push and (not options.tags or options.output != BuildOptions.OUTPUT_IMAGE):
             raise InvalidArgument("only an image with a name can be pushed; give it one with --tag")
@@ -78,7 +76,7 @@ class Builds:
             result.digest = result.digests[0]
         await conversation.send(BuildOutput(result=result))
 
-    async def _build(self, options: BuildOptions, client: BuildClient) -> AsyncGenerator[BuildOutput, None]:
+    async def _build(self, options: BuildOptions, client: BuildClient) -> AsyncGenerator[BuildOutput]:
         """Runs the builder in the network that the options name. Does not push."""
         async with (
             self.network(options.network) if options.network else nullcontext() as network,

@@ -4,8 +4,6 @@ A call that every container supports goes to the engine. The others go to `Stand
 containers of tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import aclosing, nullcontext
 from typing import Any

@@ -1,7 +1,5 @@
 """The gRPC service `ImagePeers`: sends images of this node to other nodes, if the leader allows it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator
@@ -111,7 +109,7 @@ async def _send_files(layers: Layers, diff_id: str, send: _Send, requests: Async
                 await _send_pieces(sending.contents(layers, diff_id, files, answer.skipped_bytes), send)
 
 
-async def _send_pieces(pieces: Generator[bytes, None, None], send: _Send) -> None:
+async def _send_pieces(pieces: Generator[bytes], send: _Send) -> None:
     async with aclosing(layer_archives.on_threads(pieces, _frame)) as frames:
         async for frame in frames:
             await send(FetchImageResponse(piece=frame))

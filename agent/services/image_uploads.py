@@ -4,8 +4,6 @@ The layers wait outside the store until all have arrived and match their digests
 image continues it, but only for the same teams: a member must prove that it has a layer.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import suppress

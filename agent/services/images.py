@@ -1,7 +1,5 @@
 """The gRPC service `Images`: builds, pulls, pushes and moves images on this node. Local users and managers call it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

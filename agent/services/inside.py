@@ -1,7 +1,5 @@
 """The gRPC service `NodeInside`: runs commands in this node's containers, attaches to them, copies files, forwards ports."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The gRPC service `LocalNode` on the daemon's socket: this node's state, and init, join, leave, recover, restore."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarm.v1 import node_pb2 as node

@@ -4,8 +4,6 @@ Existing lines are sorted strictly by time. New lines are sent as soon as they a
 together are sorted.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
@@ -63,7 +61,7 @@ class TaskLog:
         masks, end = Masks.load(secrets), masked_end(self.path)  # in this order, because a release may come between
         return replace(self, path=end) if exists(end) else replace(self, masks=masks)
 
-    async def lines(self, **limits: Any) -> AsyncGenerator[list[Line], None]:
+    async def lines(self, **limits: Any) -> AsyncGenerator[list[Line]]:
         """See `agent.logs.reading.read`."""
         sources = {
             (name, whole): LineSource(self.task_id, self.name, self.node_id, stream=stream, whole=whole)
@@ -83,7 +81,7 @@ class Searched:
     log: Log
     keep: Filter
 
-    async def lines(self, *, tail: int | None = None, **limits: Any) -> AsyncGenerator[list[Line], None]:
+    async def lines(self, *, tail: int | None = None, **limits: Any) -> AsyncGenerator[list[Line]]:
         """The lines that match the search. `tail` counts the kept lines only, so it needs the whole log."""
         if tail == 0:
             return
@@ -97,7 +95,7 @@ class Searched:
         if newest:
             yield list(chain.from_iterable(newest))
 
-    async def _matches(self, limits: Mapping[str, Any]) -> AsyncGenerator[list[list[Line]], None]:
+    async def _matches(self, limits: Mapping[str, Any]) -> AsyncGenerator[list[list[Line]]]:
         """Yields the matching lines in batches, each line as its pieces."""
         pieces = LinePieces()
         async with aclosing(self.log.lines(**limits)) as batches:
@@ -169,7 +167,7 @@ class NodeAgentService(NodeAgentServicer):
             logs = [Searched(log, keep) for log in logs]
         return logs
 
-    async def TaskLogs(self, request: node.TaskLogsRequest, context: Any) -> AsyncGenerator[control.LogRecord, None]:  # noqa: C901
+    async def TaskLogs(self, request: node.TaskLogsRequest, context: Any) -> AsyncGenerator[control.LogRecord]:  # noqa: C901
         if len(request.task_ids) > MAX_LOG_TASKS:
             raise InvalidArgument(f"the logs of at most {MAX_LOG_TASKS} tasks can be asked for at once")
         if context is not None:  # a read through the session has none
@@ -221,9 +219,7 @@ def _nanoseconds(value: Timestamp) -> int:
     return value.seconds * 10**9 + value.nanos
 
 
-async def merged(
-    logs: Sequence[Log], *, tail: int | None, since: int | None, until: int
-) -> AsyncGenerator[list[Line], None]:
+async def merged(logs: Sequence[Log], *, tail: int | None, since: int | None, until: int) -> AsyncGenerator[list[Line]]:
     """Yields the existing lines of all logs, sorted by time. `tail` limits the lines of each task."""
     readers = [log.lines(tail=tail, since_ns=since, until_ns=until) for log in logs]
     try:
@@ -236,7 +232,7 @@ async def merged(
 
 async def following(
     logs: Sequence[Log], since: int, until: int | None, *, queue_size: int = QUEUE_BATCHES
-) -> AsyncGenerator[list[Line], None]:
+) -> AsyncGenerator[list[Line]]:
     """Yields lines written since `since`, until all containers have exited.
 
     The first batch is empty. From then on the logs are open, so rotation takes no lines while the caller does other work."""

@@ -1,7 +1,5 @@
 """The gRPC service `NodeSystem`: the disk space, ports and problems of this host."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Mapping

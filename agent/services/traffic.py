@@ -1,7 +1,5 @@
 """The gRPC service `NodeProxy`: what this node's proxy has counted."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarm.rules.traffic import WINDOW

@@ -1,7 +1,5 @@
 """The gRPC service `NodeUsage`: this node's part of a service's usage history, and the way to its exporters and Prometheus."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The gRPC service `NodeVolumes`: lists, removes, backs up and restores this node's volumes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing
@@ -112,7 +110,7 @@ class NodeVolumesService(NodeVolumesServicer):
                 label.CopyFrom(request.set)
                 yield
 
-        async def back_up(frozen: Frozen) -> AsyncGenerator[node.BackUpTogetherResponse, None]:
+        async def back_up(frozen: Frozen) -> AsyncGenerator[node.BackUpTogetherResponse]:
             yield node.BackUpTogetherResponse(results=await backups.make(repositories, frozen, label))
 
         waits = node.BackUpTogetherResponse(waits=True)
@@ -134,9 +132,7 @@ class NodeVolumesService(NodeVolumesServicer):
             async for response in responses:
                 yield response
 
-    def _clone(
-        self, request: node.CloneVolumesRequest, frozen: Frozen
-    ) -> AsyncGenerator[node.CloneVolumesResponse, None]:
+    def _clone(self, request: node.CloneVolumesRequest, frozen: Frozen) -> AsyncGenerator[node.CloneVolumesResponse]:
         from agent.volumes.replication.cloning import clone
         from agent.volumes.upgrades import keep_for_release
 
@@ -161,7 +157,7 @@ class NodeVolumesService(NodeVolumesServicer):
             damage = await within_room(cache, restic.read_back(request.part, request.parts, cache))
         return node.CheckBackupsResponse(damage=damage)
 
-    async def _backup(self, start: control.VolumeTransfer.Start) -> AsyncGenerator[control.VolumeTransfer, None]:
+    async def _backup(self, start: control.VolumeTransfer.Start) -> AsyncGenerator[control.VolumeTransfer]:
         size, name = 0, _checked(start.name)
         if start.HasField("copy_at"):
             files = earlier_copy(self.volumes, name, start.copy_at)
@@ -175,7 +171,7 @@ class NodeVolumesService(NodeVolumesServicer):
 
     async def _restore(
         self, start: control.VolumeTransfer.Start, requests: AsyncIterator[control.VolumeTransfer]
-    ) -> AsyncGenerator[control.VolumeTransfer, None]:
+    ) -> AsyncGenerator[control.VolumeTransfer]:
         """Unpacks the whole archive first and then replaces the volume, so an incomplete archive changes nothing."""
         volumes = self.volumes
         async with volumes.at_rest(_checked(start.name)), volumes.scratch() as directory:
@@ -185,7 +181,7 @@ class NodeVolumesService(NodeVolumesServicer):
 
     async def _restore_staged(
         self, start: control.VolumeTransfer.Start, requests: AsyncIterator[control.VolumeTransfer]
-    ) -> AsyncGenerator[control.VolumeTransfer, None]:
+    ) -> AsyncGenerator[control.VolumeTransfer]:
         """Fetches the contents while tasks may run, waits until the caller has stopped them, and keeps the old contents."""
         volumes, name = self.volumes, _checked(start.name)
         async with volumes.scratch() as directory:

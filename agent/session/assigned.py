@@ -5,8 +5,6 @@ Networks come first, because tasks wait for them and managers wait for our ackno
 While the disk hangs, only the networks and the proxy follow the assignments, so that they lead to the tasks of other nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -14,8 +14,6 @@ know the node. A single manager may only lag behind. But a majority committed th
 the node has committed its removal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Compares this host's clock with that of the manager that began the session."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from swarm.basics.clock import Clock

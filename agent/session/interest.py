@@ -1,7 +1,5 @@
 """Reports to the managers which large services this host uses, so that they send all endpoints of these services."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping, Set

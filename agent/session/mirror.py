@@ -6,14 +6,12 @@ an old snapshot, cannot undo newer assignments. `revision` grows only if the dat
 task updates do not touch the network.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
 from dataclasses import dataclass
 from itertools import groupby, islice
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 from swarm.basics.errors import SwarmError, Unavailable
@@ -38,7 +36,6 @@ _KINDS: dict[str, dispatcher.AssignedKind.ValueType] = {
     "mesh": dispatcher.ASSIGNED_KIND_MESH,
     "other": dispatcher.ASSIGNED_KIND_OTHER,
 }
-MessageT = TypeVar("MessageT", bound=Message)
 _PROGRAMMED = frozenset({"network", "endpoint", "service", "peer", "large_service", "mesh"})
 _FEW = 16  # endpoints; managers do not count a service of this size as large
 
@@ -201,14 +198,14 @@ class Mirror:
             its.update(mine)
         return copy
 
-    def find(self, type_: type[MessageT], id_: str) -> MessageT | None:
+    def find[MessageT: Message](self, type_: type[MessageT], id_: str) -> MessageT | None:
         """An object that a task of this node uses, for example `find(types.Secret, id)`. None if it has not arrived
         yet."""
         carrier = self.others.get(f"{type_.DESCRIPTOR.full_name}/{id_}")
         found = unpacked(carrier.other) if carrier is not None else None
         return found if isinstance(found, type_) else None
 
-    def every(self, type_: type[MessageT]) -> list[MessageT]:
+    def every[MessageT: Message](self, type_: type[MessageT]) -> list[MessageT]:
         """All objects of a type, for example `every(types.Volume)`."""
         prefix = f"{type_.DESCRIPTOR.full_name}/"
         found = (unpacked(carrier.other) for key, carrier in self.others.items() if key.startswith(prefix))
@@ -276,7 +273,7 @@ def _not_serving(endpoint: dispatcher.Endpoint) -> dispatcher.Endpoint:
     return changed
 
 
-def _by_network(table: Mapping[str, MessageT]) -> dict[str, tuple[MessageT, ...]]:
+def _by_network[MessageT: Message](table: Mapping[str, MessageT]) -> dict[str, tuple[MessageT, ...]]:
     groups = groupby(sorted(table), key=lambda key: key.partition("/")[0])
     return {network_id: tuple(map(table.__getitem__, keys)) for network_id, keys in groups}
 

@@ -10,8 +10,6 @@ reason and run on other nodes. The file must go because a restarted agent would 
 it. Without a file, it waits for a manager's assignments first.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -9,8 +9,6 @@ in a burst the loop pauses between views, and works a fifth of the time. The fir
 A stopping task waits for the view that withdraws it. So a pause before that view lasts only as long as the last view took.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

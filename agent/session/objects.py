@@ -1,11 +1,10 @@
 """The objects that this node's tasks use, for example secrets."""
 
-from __future__ import annotations
-
+from google.protobuf.message import Message
 from swarm.concurrency.pulse import Pulse
 from swarm.v1 import types_pb2 as types
 
-from agent.session.mirror import MessageT, Mirror, NotOnNode
+from agent.session.mirror import Mirror, NotOnNode
 
 
 class NamedObjects:
@@ -21,7 +20,7 @@ class NamedObjects:
         self._mirror, self._complete = mirror, complete
         self._changed.beat()
 
-    async def get(self, type_: type[MessageT], id_: str, timeout: float) -> MessageT:
+    async def get[MessageT: Message](self, type_: type[MessageT], id_: str, timeout: float) -> MessageT:
         """Waits for an object, for example `get(types.Secret, id, 20.0)`. Raises Unavailable after `timeout`
         seconds."""
         await self._changed.wait_until(lambda: self._mirror.find(type_, id_) is not None, timeout)
@@ -34,7 +33,7 @@ class NamedObjects:
         named = (volume for volume in self._mirror.every(types.Volume) if volume.spec.name == name)
         return max(named, key=lambda volume: volume.HasField("namesake"), default=None)
 
-    async def find(self, type_: type[MessageT], id_: str, timeout: float) -> MessageT | None:
+    async def find[MessageT: Message](self, type_: type[MessageT], id_: str, timeout: float) -> MessageT | None:
         """Returns an object that need not exist. After a restart, waits up to `timeout` seconds for the managers."""
         await self._changed.wait_until(lambda: self._complete, timeout)  # without managers, use what this node has
         return self._mirror.find(type_, id_)

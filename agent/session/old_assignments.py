@@ -4,8 +4,6 @@ Those releases hide from early agents what they would expose. Ports with a `host
 fields of `AssignedObject`. A route with a login has an entry in `allow` that is no subnet, and that would close the route.
 """
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 from swarm.v1.dispatcher_pb2 import AssignedObject

@@ -7,8 +7,6 @@ batches may be unacknowledged. So a busy leader gets fewer and larger batches. S
 In a large swarm the outbox has only one batch in flight, and tasks that start together are reported together.
 """
 
-from __future__ import annotations
-
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 

@@ -4,8 +4,6 @@ The node acknowledges an index only when its proxy sends no further request to t
 that hangs holds the acknowledgements back for a limited time, and never holds back the networks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ A read that fails, or whose result is too large, is declined. The manager then c
 result there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque
@@ -22,7 +20,7 @@ log = logging.getLogger(__name__)
 
 MAX_RUNNING = 32
 
-Handler = Callable[[Any, None], Awaitable[Message] | AsyncGenerator[Message, None]]  # a method of a servicer
+Handler = Callable[[Any, None], Awaitable[Message] | AsyncGenerator[Message]]  # a method of a servicer
 Handlers = Mapping[Read[Any, Any], Handler]
 
 
@@ -69,7 +67,7 @@ class Reads:
         try:
             async with asyncio.timeout(asked.timeout) as deadline:
                 send(ReadResult.OUTCOME_DONE, await _responses(handler, read.request.FromString(asked.request)))
-        except (SwarmError, TimeoutError):
+        except SwarmError, TimeoutError:
             send(ReadResult.OUTCOME_TIMED_OUT if deadline.expired() else ReadResult.OUTCOME_DECLINED)
         except Exception:
             log.exception("%s failed", asked.method)

@@ -14,8 +14,6 @@ get an answer from managers that are all slow.
 A node that returns from a gap in the network is refused until the managers have committed its return. So it asks again soon.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ Only the leader can tell a busy node from a dead one, and it soon passes over a 
 Without a session no watermark can arrive, and the wait is short.
 """
 
-from __future__ import annotations
-
 from swarm.concurrency.pulse import Pulse
 
 SHORT_WAIT = 2.0  # seconds

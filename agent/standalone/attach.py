@@ -1,7 +1,5 @@
 """Clients that attach to a container, or wait for its next start."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Updates the limits, restart policy and networks of a standalone container, and commits it to an image."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Collection

@@ -4,8 +4,6 @@
 is removed, and a removal that has begun continues.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

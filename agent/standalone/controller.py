@@ -4,8 +4,6 @@ The container starts and exits as often as users and its restart policy want. Be
 Its record has everything that a later agent process must know, and is also the view that clients see.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

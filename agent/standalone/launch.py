@@ -1,7 +1,5 @@
 """What a standalone container adds to the engine's start sequence: local networks, ports and access to the host."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager, nullcontext

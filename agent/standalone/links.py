@@ -1,7 +1,5 @@
 """The variables that `--link` gives a container in the network `bridge`. Old images read their database's password there."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from swarm.basics.errors import NotFound

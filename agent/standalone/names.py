@@ -1,7 +1,5 @@
 """Checks and generates the names of standalone containers. Pure."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Container, Mapping

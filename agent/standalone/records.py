@@ -4,8 +4,6 @@ Exits, restarts and health checks are too frequent to wait for the disk. So a po
 `record.synced` keeps the last one that was synced.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager

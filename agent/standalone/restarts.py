@@ -1,7 +1,5 @@
 """Decides whether a container that has exited is restarted. Pure."""
 
-from __future__ import annotations
-
 from swarm.specs.containers.restart_rules import ALWAYS, ON_FAILURE, UNLESS_STOPPED
 from swarm.v1.containers_pb2 import LocalContainer
 

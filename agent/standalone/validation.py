@@ -4,8 +4,6 @@ The runtime builds the OCI specification once, so the rules are those of the sta
 still change before the start is checked only then: binaries of the host, networks, other containers, the files and their users.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace

@@ -9,8 +9,6 @@ If the image ships files at the path, each task gets those. Then a written volum
 All names follow from the task and the path. So a look can be repeated at any time, also after a power cut.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

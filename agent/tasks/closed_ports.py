@@ -4,8 +4,6 @@ The node's description has only these tasks, so healthy ones cost the managers n
 problem: only they know that a task of an earlier revision is reached at another port.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

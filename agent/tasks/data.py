@@ -8,8 +8,6 @@ no other container had its volumes. Some of this evidence is in memory. So after
 count as changed, and stay as they are.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable

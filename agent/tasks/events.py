@@ -5,8 +5,6 @@ Events are facts that the worker observed; commands are work for it to do. Both 
 the events of a task reproduces its history exactly.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Turns the error of a task's job into an event for its machine. The class of the error gives the cause."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 

@@ -4,8 +4,6 @@ All tasks of a node share one tmpfs with a directory for each task. A container 
 Nothing is stored on disk. After a restart of the host, the managers send the content again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import io

@@ -1,7 +1,5 @@
 """One GET request in HTTP/2 without TLS, for its status alone."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Iterable

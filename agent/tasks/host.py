@@ -1,7 +1,5 @@
 """The dependencies of a task's worker, and the limits and counters that all tasks of a node share."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Container

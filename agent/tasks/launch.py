@@ -1,7 +1,5 @@
 """What a task adds to the engine's start sequence: its image pull, the swarm's networks, declared volumes and secrets."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator

@@ -14,8 +14,6 @@ A task that has run may restart in place (`restarts`). Its outcome then waits, a
 A (phase, event) pair that is neither in the table nor in `_IGNORED` is a bug, and raises.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 So the client misses no output. And the command never runs twice, because no client attaches to a task's replacement.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

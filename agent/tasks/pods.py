@@ -4,8 +4,6 @@ The task reports for the whole pod: it is ready only while all its sidecars are.
 its first task, and stay while a restart may continue with them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 

@@ -8,8 +8,6 @@ In a first deployment only the deployment waits for the published ports. The tas
 closed on purpose, and other services may need its other ports.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 

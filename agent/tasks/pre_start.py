@@ -5,8 +5,6 @@ and the task's clean-up removes it. Steps run before the task is STARTING, and l
 they begin again. A restart that continues with shared volumes leaves out the steps that have filled them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -87,7 +85,7 @@ class Steps:
             position = f"{number} of {len(steps)}"
             try:
                 await self._run(step, position)
-            except (ContainerEnded, NoLease):  # the step has not begun
+            except ContainerEnded, NoLease:  # the step has not begun
                 raise
             except SwarmError as error:
                 raise StepFailed(f"pre-start step {position}: {error}") from error

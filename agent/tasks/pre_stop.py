@@ -3,8 +3,6 @@
 The hook counts against the grace period, and its failure does not prevent the stop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -3,8 +3,6 @@
 The next task lacks that data, so `status` reports it. The upper directory of an overlay has only what the task has changed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import stat

@@ -7,8 +7,6 @@ Nor is a database's new version, unless the user has set its timeout, because it
 to open a port. If it listens and is still not ready, it reports an error, which pauses its update.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, replace

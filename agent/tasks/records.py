@@ -8,8 +8,6 @@ the record is damaged, the agent uses the status that the managers have. The fin
 place, because it may be the only proof that a job has finished.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

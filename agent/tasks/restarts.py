@@ -8,8 +8,6 @@ A node cannot tell a lost quorum from a partition. In a partition, the managers 
 that a successor could share data with. The task stops as soon as the node learns of its successor.
 """
 
-from __future__ import annotations
-
 import logging
 from copy import deepcopy
 

@@ -5,8 +5,6 @@ the tasks' addresses on the ingress network. It asks an old task each time, beca
 order `stop-first` that task is gone when the new one starts, so the answer from before its stop counts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Sequence

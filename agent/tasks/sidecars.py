@@ -5,8 +5,6 @@ partner, and the sidecar stops with it. A loose sidecar chooses one, fails when 
 A file beside the sidecar's log names the partner's process for a later agent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -103,5 +101,5 @@ def recorded(task_id: str, directories: Directories) -> Partner | None:
     try:
         partner_id, pid = (directories.container(task_id, ContainerOwner.TASK) / _FILE).read_text().split()
         return Partner(partner_id, int(pid))
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return None

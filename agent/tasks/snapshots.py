@@ -4,8 +4,6 @@ Unlike that of a database (`data`), it never fails the task, and is never restor
 All tasks of one release get the same time for it, so the first one takes it for all.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping

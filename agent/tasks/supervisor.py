@@ -7,8 +7,6 @@ that the managers still need.
 Assignments from the disk start no task, because the managers may have replaced it while the host was off.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

@@ -1,7 +1,5 @@
 """Keeps the size limits of teams on their volumes, and reports which limits their services have met on this node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress

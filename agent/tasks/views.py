@@ -1,7 +1,5 @@
 """How a task appears to the node's clients, and in the archive of logs. `status` is newer than what the managers know."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from copy import deepcopy
 from pathlib import Path

@@ -5,8 +5,6 @@ stopping) run as separate jobs that finish with an event. The clean-up cancels a
 because the agent process exits, the container keeps running.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -4,8 +4,6 @@ The managers keep a slot with that data. An update or a drain may follow right a
 and the final status has all of them. For an anonymous volume it only wakes `anonymous`, which looks at the files.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ Releases up to level 10 could ignore such a difference, so a service may have ru
 Only a task that has run with the volume makes its options accepted. So no request that a node has refused ever gets the volume.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import logging

@@ -1,7 +1,5 @@
 """Streams a volume as a tar archive. Neither side holds more than a few chunks in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil
@@ -23,7 +21,7 @@ _QUIET = "--warning=no-file-ignored", "--warning=no-timestamp", "--warning=no-un
 _KEEP = ("--numeric-owner", "--acls", "--xattrs", "--xattrs-include=*")
 
 
-async def pack(directory: Path) -> AsyncGenerator[bytes, None]:
+async def pack(directory: Path) -> AsyncGenerator[bytes]:
     """The archive of a directory's content. Raises InternalError if a file cannot be read."""
     async with _tar("--create", "--sparse", *_KEEP, "--directory", str(directory), ".") as tar:
         assert tar.process.stdout is not None

@@ -15,8 +15,6 @@ The copies of a set wait in `incoming` until all have arrived. STATE/volumes/.co
 exchanged, so that a node that loses power can exchange the rest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -451,7 +449,7 @@ def read_about(path: Path) -> About | None:
     """Reads the metadata of a volume's contents. None if they have none."""
     try:
         return About.FromString(path.read_bytes())
-    except (OSError, DecodeError):
+    except OSError, DecodeError:
         return None
 
 

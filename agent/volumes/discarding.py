@@ -1,7 +1,5 @@
 """Removes the anonymous volumes that the managers have discarded (`Node.discarded`)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable

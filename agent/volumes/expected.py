@@ -4,8 +4,6 @@ STATE/volumes may be a separate disk, which can be replaced or fail to mount. So
 empty file for each volume. A volume is missing if it has a marker but no directory. Removing a volume removes its marker.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from contextlib import suppress

@@ -8,8 +8,6 @@ one nanosecond. Then rsync compares the contents.
 The lists are files, because a volume can have millions of entries.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import os

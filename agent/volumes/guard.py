@@ -11,8 +11,6 @@ catch, the guard stays until the leases have expired and the containers are gone
 This module imports little, because the process stays in memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import json

@@ -4,8 +4,6 @@ A new version is on the disk before the writes that it stands for. Contents that
 copied, so their version does not advance. All methods read or write files; those that write raise OSError.
 """
 
-from __future__ import annotations
-
 import secrets
 import threading
 from collections.abc import Callable, Iterator, Sequence

@@ -4,8 +4,6 @@ A volume is the directory STATE/volumes/NAME. Beside it, `.NAME.spec` holds its 
 used and how it came to be. This module takes no locks, and changes no volume's contents: `store` does that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

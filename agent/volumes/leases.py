@@ -4,8 +4,6 @@ Each heartbeat requests them. A separate process (`guard`) gets a list of the co
 them when it expires. If the guard cannot start, this process does its work. No container may start without its leases.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -12,8 +12,6 @@ little.
 inotify and fanotify would be quicker, but they miss writes to mapped files, which would silently damage a database's copy.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

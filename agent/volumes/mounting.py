@@ -4,8 +4,6 @@ The options may contain the password of a file server, and every user of a host 
 them in a file in memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

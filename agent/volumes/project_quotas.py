@@ -4,8 +4,6 @@ The kernel counts the files that carry a project's id, and new files inherit it 
 directory's inode, so nothing is stored, and a directory that replaces a volume is a new project.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import os

@@ -4,8 +4,6 @@ A change withdraws the report at once, and the manager asks the node until there
 command before it did. Only changes by other programs take until the next scan.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field

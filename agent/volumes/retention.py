@@ -7,8 +7,6 @@
 Each copy takes the space of the files that changed since, so there are only a few.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -8,8 +8,6 @@ have one among the descriptors of all processes.
   with O_DIRECT counts as being written for some time after each change.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import stat

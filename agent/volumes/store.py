@@ -10,15 +10,12 @@ The node reports the volumes that it used last. So a service that is created aga
 down.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
 from swarm.basics.clock import timestamp
@@ -58,8 +55,6 @@ RELEASE_TIMEOUT = 10.0  # for tasks that are stopping
 SHARED_PREFIX = "shared-"  # of the last part in the name of an anonymous volume that sidecars mount too
 SCRATCH = ".scratch"  # volumes that are being created or removed; emptied when swarmd starts
 _NOT_INHERITED = (FRESH_LABEL, "com.docker.compose.", "com.docker.volume.")  # a snapshot must not pass for its volume
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -402,7 +397,7 @@ class VolumeStore(VolumeInventory):
                 await stack.enter_async_context(self._lock(name))
             yield
 
-    async def change(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def change[**P, T](self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Runs `replace`, `rename`, `keep` or a function that calls them, on a thread and to its end."""
         try:
             return await run_shielded(asyncio.to_thread(work, *args, **kwargs))

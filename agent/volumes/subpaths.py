@@ -5,8 +5,6 @@ get a directory of the host. So this module follows only links that stay inside 
 that no container can change. The runtime mounts it from there.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -5,8 +5,6 @@ time UNVERIFIED. So rsync never skips them. It writes each anew, and takes only 
 match the sender's. If a file still has that time after a pass, the sender no longer has it, and it is removed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -4,8 +4,6 @@ A snapshot is an ordinary volume, `NAME.before-TIME`. It returns as a copy and n
 it whole. Its label has a fingerprint of its files: a snapshot to which a user has written is never pruned.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import math

@@ -1,7 +1,5 @@
 """Records which containers use which volumes. Each container's directory has its list, so a restarted agent still knows."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from swarm.host import durable

@@ -3,8 +3,6 @@
 A private key never leaves the managers. A caller who may deploy a stack gets the data key of one file, and decrypts the file.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

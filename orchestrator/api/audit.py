@@ -1,7 +1,5 @@
 """Lists the audit log. `orchestrator.core.store.audit` keeps it. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase

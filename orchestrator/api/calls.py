@@ -6,13 +6,11 @@ If a read has `stale` set, this manager responds from its own replica without co
 request id) gets the first response again. This happens before any checks, which would fail because of the first attempt.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 from google.protobuf.message import Message
@@ -48,27 +46,25 @@ WRITE_TIMEOUT = 10.0  # seconds to commit
 _WRITERS = cpu_threads("writer")
 CONFLICTS = Backoff(first=0.005, attempts=5)
 
-ObjectT = TypeVar("ObjectT", bound=StoreObject)
-ShownT = TypeVar(
-    "ShownT",
-    control_pb2.ListNodesResponse,
-    control_pb2.GetNodeResponse,
-    control_pb2.ListDeparturesResponse,
-    control_pb2.ListServicesResponse,
-    control_pb2.GetServiceResponse,
-    control_pb2.ListRevisionsResponse,
-    control_pb2.ListTasksResponse,
-    control_pb2.GetTaskResponse,
-    control_pb2.ListNetworksResponse,
-    control_pb2.GetNetworkResponse,
-    control_pb2.ListObjectsResponse,
-    control_pb2.ListRoutesResponse,
-    control_pb2.ObjectResponse,
-    control_pb2.GetStackResponse,
-)
 _Read = control_pb2.ListRequest | control_pb2.ListTasksRequest | control_pb2.GetRequest
 Decide = Callable[[Snapshot], list[Change]]
 Context = grpc.aio.ServicerContext[Any, Any]
+type Shown = (
+    control_pb2.ListNodesResponse
+    | control_pb2.GetNodeResponse
+    | control_pb2.ListDeparturesResponse
+    | control_pb2.ListServicesResponse
+    | control_pb2.GetServiceResponse
+    | control_pb2.ListRevisionsResponse
+    | control_pb2.ListTasksResponse
+    | control_pb2.GetTaskResponse
+    | control_pb2.ListNetworksResponse
+    | control_pb2.GetNetworkResponse
+    | control_pb2.ListObjectsResponse
+    | control_pb2.ListRoutesResponse
+    | control_pb2.ObjectResponse
+    | control_pb2.GetStackResponse
+)
 
 
 @dataclass(eq=False)
@@ -107,7 +103,7 @@ class Calls(ControlServicer):
         await self.consensus.read_barrier(timeout=READ_TIMEOUT)
         return self.store.snapshot()
 
-    async def _shown(self, request: _Read, show: Callable[[Snapshot], ShownT]) -> ShownT:
+    async def _shown[ShownT: Shown](self, request: _Read, show: Callable[[Snapshot], ShownT]) -> ShownT:
         """Serves a read: calls `show` with the newest snapshot. Raises Unavailable.
 
         If the request accepts a stale response, `show` gets the snapshot of this manager's replica. It has only
@@ -127,7 +123,7 @@ class Calls(ControlServicer):
         response.replica.CopyFrom(control_pb2.Replica(node_id=self.node_id, index=snapshot.index, leader_id=leader_id))
         return response
 
-    async def _write(
+    async def _write[ObjectT: StoreObject](
         self, kind: type[ObjectT], request_id: str, decide: Decide, *, about: Message | None = None
     ) -> ObjectT | None:
         """Commits what `decide` returns, and returns the written object of type `kind`. None if there is none.
@@ -162,7 +158,7 @@ class Calls(ControlServicer):
         """The objects that the caller sees, for reading."""
         return seen_by(self.store.snapshot(), current_peer())
 
-    def _replayed(self, kind: type[ObjectT], request_id: str) -> tuple[ObjectT | None] | None:
+    def _replayed[ObjectT: StoreObject](self, kind: type[ObjectT], request_id: str) -> tuple[ObjectT | None] | None:
         """The object that an earlier request with this id wrote. Returns None if there was no such request.
 
         The result is a tuple, whose object is None if it was removed since."""
@@ -174,7 +170,7 @@ class Calls(ControlServicer):
         return (next((obj for obj in found if isinstance(obj, kind)), None),)
 
 
-def require_written(obj: ObjectT | None) -> ObjectT:
+def require_written[ObjectT: StoreObject](obj: ObjectT | None) -> ObjectT:
     """Returns the object. Raises InvalidArgument if it is None: the request was repeated after the object was removed."""
     if obj is None:
         raise InvalidArgument("request_id: this request was made before, and what it wrote has been removed since")

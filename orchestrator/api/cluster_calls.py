@@ -1,7 +1,5 @@
 """The calls about the cluster as a whole: its settings, tokens, CA, certificates, unlock key and backups."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from copy import deepcopy

@@ -4,8 +4,6 @@ The calls about the cluster, images, services and stacks have their own modules;
 commit (see `calls`): the other modules of this package decide what to change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Collection

@@ -6,8 +6,6 @@ their sessions. Every node may have to pull from any registry, and only the node
 A service's own login is not part of its spec, because specs are on the nodes' disks, in revisions and in many responses.
 """
 
-from __future__ import annotations
-
 import base64
 
 import grpc

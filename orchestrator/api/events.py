@@ -1,7 +1,5 @@
 """Lists events. `orchestrator.core.store.history` keeps them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
 
@@ -20,7 +18,7 @@ async def list_events(
     request: overview_pb2.ListEventsRequest,
     now: Callable[[], float],
     is_seen: Callable[[Event], bool] = lambda _: True,
-) -> AsyncGenerator[overview_pb2.ListEventsResponse, None]:
+) -> AsyncGenerator[overview_pb2.ListEventsResponse]:
     """The events that match the request. If it has `follow` set, also all later ones, until the time `until`.
 
     The first response comes at once, even if it has no events. Then the client knows where to resume after a lost

@@ -1,7 +1,5 @@
 """Serves forecasts: finds the nodes and services that a request means, and keeps the work off the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Mapping

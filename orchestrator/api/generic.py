@@ -1,7 +1,5 @@
 """The generic calls serve the kinds of `objects.plain`. This module checks the caller's rights, and lists the objects."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarm.basics.errors import InvalidArgument

@@ -4,8 +4,6 @@ Every manager watches its own copy of the state, so nothing is replicated. It sa
 that it outlives a restart. What happened while the manager did not run is missing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -4,32 +4,29 @@ If several filters have the same key, one of them must match. Filters with diffe
 name and id. The token of a page names its last object, so changes between two pages neither repeat nor skip other objects.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TypeVar
 
 from google.protobuf.message import Message
 from swarm.basics.errors import InvalidArgument
 from swarm.v1 import control_pb2
 
-T = TypeVar("T", bound=Message)
-
 MAX_PAGE = 1000
 MAX_PAGE_BYTES = 3 << 20  # messages stay under 4 MiB
 
-Predicate = Callable[[T, str], bool]  # takes the object and the filter's value
+type Predicate[T: Message] = Callable[[T, str], bool]  # takes the object and the filter's value
 
 
-def matching(
+def matching[T: Message](
     objects: Iterable[T], filters: Sequence[control_pb2.Filter], predicates: Mapping[str, Predicate[T]]
 ) -> list[T]:
     """The objects that match `filters`. Raises InvalidArgument if a filter's key is not in `predicates`."""
     return list(filter(matcher(filters, predicates), objects))
 
 
-def matcher(filters: Sequence[control_pb2.Filter], predicates: Mapping[str, Predicate[T]]) -> Callable[[T], bool]:
+def matcher[T: Message](
+    filters: Sequence[control_pb2.Filter], predicates: Mapping[str, Predicate[T]]
+) -> Callable[[T], bool]:
     """The test of `matching`."""
     wanted: dict[str, list[str]] = {}
     for entry in filters:
@@ -42,7 +39,7 @@ def matcher(filters: Sequence[control_pb2.Filter], predicates: Mapping[str, Pred
     return lambda obj: all(any(predicates[key](obj, value) for value in values) for key, values in wanted.items())
 
 
-def page(
+def page[T: Message](
     objects: Iterable[T],
     key: Callable[[T], tuple[str, str]],
     page_size: int,
@@ -57,7 +54,7 @@ def page(
     )
 
 
-def ordered_page(
+def ordered_page[T: Message](
     following: Callable[[tuple[str, str]], Iterable[T]],
     key: Callable[[T], tuple[str, str]],
     page_size: int,
@@ -77,7 +74,7 @@ def ordered_page(
     return taken, ""
 
 
-def fitting(objects: Iterable[T], most: int) -> list[T]:
+def fitting[T: Message](objects: Iterable[T], most: int) -> list[T]:
     """The first `most` of `objects`, or fewer if they do not fit into one message."""
     taken: list[T] = []
     size = 0

@@ -1,7 +1,5 @@
 """Lists nodes, services, tasks and networks. Defines the filters and the order of each list."""
 
-from __future__ import annotations
-
 import heapq
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@
 registries and nodes, and answer dry runs. So each method of `Control` that deploys has a check here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from copy import deepcopy
 from dataclasses import dataclass

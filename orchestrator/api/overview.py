@@ -1,7 +1,5 @@
 """The gRPC service `Overview`, which serves the swarm's events, audit log, findings and traffic."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

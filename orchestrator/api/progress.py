@@ -1,7 +1,5 @@
 """Converts the progress of a service to messages. `orchestrator.core.controllers.progress` measures it."""
 
-from __future__ import annotations
-
 from swarm.basics.clock import duration
 from swarm.basics.names import STACK_LABEL
 from swarm.v1 import control_pb2, types_pb2

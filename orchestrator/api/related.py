@@ -1,7 +1,5 @@
 """Adds to a response the objects to which it refers, so that the caller needs no further calls. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 
@@ -11,7 +9,7 @@ from swarm.v1.control_pb2 import RaftMemberInfo, Related
 
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.store import Snapshot
-from orchestrator.core.store.objects import ObjectT
+from orchestrator.core.store.objects import StoreObject
 from orchestrator.core.store.tables import Table
 
 MAX_BYTES = MAX_MESSAGE_BYTES - (64 << 10)  # a response may get some more fields
@@ -53,5 +51,5 @@ def of_tasks(snapshot: Snapshot, tasks: Iterable[types.Task]) -> Related:
     )
 
 
-def _found(table: Table[ObjectT], ids: Iterable[str]) -> list[ObjectT]:
+def _found[ObjectT: StoreObject](table: Table[ObjectT], ids: Iterable[str]) -> list[ObjectT]:
     return [each for each in map(table.get, sorted(set(ids))) if each is not None]

@@ -1,7 +1,5 @@
 """Lists the routes of all services, with the state of their certificates. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import cache
 

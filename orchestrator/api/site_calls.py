@@ -1,7 +1,5 @@
 """The calls about routes and their certificates, and the checks of their settings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.errors import AlreadyExists, FailedPrecondition, NotFound

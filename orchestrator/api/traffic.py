@@ -3,8 +3,6 @@
 Each agent remembers its last minutes, so a manager keeps no counters, and a new leader knows as much as the old one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarm.basics.errors import SwarmError

@@ -3,8 +3,6 @@
 A sum without the part of a lost node would look like less traffic. So the response names the minutes that lack a part.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Collection, Iterable, Iterator, Mapping

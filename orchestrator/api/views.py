@@ -1,7 +1,5 @@
 """Builds responses from the state of consensus, and waits for changes of a service."""
 
-from __future__ import annotations
-
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.core.consensus import ConsensusStatus

@@ -1,7 +1,5 @@
 """The calls to agents that clones and rehearsals need."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The loop that starts backups and their checks, so that each node and subject is in one job at a time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ This loop and the backups never wait for each other. If the leadership ends, the
 A check ends early if its backups get another target, or are no longer to be read.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 All nodes capture their volumes at one instant, as for a clone. A new leader begins again, and replaces what was taken.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ A node keeps fetched files only while its call lasts. So a new attempt, or a new
 replaced yet.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random
@@ -13,7 +11,6 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from swarm.audit.calls import acting_for
 from swarm.basics.errors import Conflict, DeadlineExceeded, OutcomeUnknown, SwarmError, Unavailable
@@ -47,7 +44,6 @@ RETRIES = Backoff(first=1.0, maximum=60.0, attempts=9)  # they outlast the reboo
 STEP_TIMEOUT = 1800.0  # seconds for the tasks to stop, or for another step without data
 CHECK_INTERVAL = 0.25  # seconds
 _PASSING = (Unavailable, OutcomeUnknown, Conflict)
-T = TypeVar("T")
 
 
 @dataclass
@@ -148,7 +144,7 @@ class _Restore:
             raise Conflict("the restore has ended")
         return stack
 
-    async def _decided(self, decide: Callable[[Snapshot, Stack], T]) -> T:
+    async def _decided[T](self, decide: Callable[[Snapshot, Stack], T]) -> T:
         stack = self._stack()
         return await in_thread(self.carrier.store.snapshot(), lambda snapshot: decide(snapshot, stack))
 

@@ -4,8 +4,6 @@ A volume's primary node makes its backup and gets the secret with the call. The 
 the leadership ends, running backups are cancelled, and the next leader repeats them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterator, Sequence

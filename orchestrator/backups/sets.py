@@ -1,7 +1,5 @@
 """Has the nodes back up a set of volumes at one instant (`volumes.backups.sets`), as they do for a clone."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -2,8 +2,6 @@
 
 Names of objects come from the replica of any manager, because this is quick. Errors are never shown."""
 
-from __future__ import annotations
-
 import shlex
 from typing import TYPE_CHECKING, Any
 

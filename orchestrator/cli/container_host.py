@@ -4,8 +4,6 @@ By default that is the host where the command runs, and its `swarmd` serves the 
 the swarm; the managers then forward the calls to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, cast

@@ -1,9 +1,7 @@
 """Helpers for all commands: the session, common arguments, and actions on several objects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Annotated, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 from swarm.basics.errors import InvalidArgument, SwarmError
@@ -22,8 +20,7 @@ if TYPE_CHECKING:
     from orchestrator.client.session import Session
 
 
-T = TypeVar("T")
-Managers: TypeAlias = "Caller[ControlStub]"  # a string, so that gRPC is not imported before the first call
+type Managers = Caller[ControlStub]
 
 Service = Annotated[
     str, typer.Argument(metavar="SERVICE", help="Name or id", autocompletion=completion.names_of("service"))
@@ -121,7 +118,7 @@ def filters(words: Iterable[str] | None) -> list[Filter]:
     return found
 
 
-def one_of(known: Mapping[str, T], word: str, flag: str) -> T:
+def one_of[T](known: Mapping[str, T], word: str, flag: str) -> T:
     """The value of a flag's word. Raises InvalidArgument."""
     if word not in known:
         raise InvalidArgument(f"{flag} {word!r} is not known; write one of {', '.join(known)}")
@@ -141,7 +138,7 @@ def for_each(references: Iterable[str], action: Callable[[str], None]) -> None:
         raise typer.Exit(failed.exit_code)
 
 
-def inspect_each(
+def inspect_each[T](
     references: Iterable[str],
     get: Callable[[str], T],
     *,

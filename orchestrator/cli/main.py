@@ -7,8 +7,6 @@ Every error results in one sentence on stderr and an exit code from `swarm.basic
 `SWARMCTL_DEBUG=1` adds the traceback.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import sys

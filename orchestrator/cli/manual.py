@@ -3,8 +3,6 @@
 python -m orchestrator.cli.manual DIRECTORY
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Its input is a job in JSON. The certificate arrives that way and stays in memory
 secret or an image. The descriptor `error` gets the sentence with which the command fails.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

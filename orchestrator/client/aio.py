@@ -4,8 +4,6 @@ Its users are long-running servers, which outlive restarts of the daemons. So un
 listener first: it waits for one until the failover timeout.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Sequence
 from contextvars import ContextVar
@@ -86,7 +84,7 @@ class AsyncCaller:
                 self._preferred = attempt.endpoint
                 return response
 
-    async def stream(self, method: Method, request: Any, timeout: float | None = None) -> AsyncGenerator[Any, None]:
+    async def stream(self, method: Method, request: Any, timeout: float | None = None) -> AsyncGenerator[Any]:
         """Yields the responses of a stream. After the first response, a lost connection is an error; see `resumed`."""
         failover = Failover(self._policy, self.endpoints, self._effects, timeout=timeout)
         while True:

@@ -1,7 +1,5 @@
 """Runs an `ExecSession` on asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import AsyncIterable, AsyncIterator, Callable

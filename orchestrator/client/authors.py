@@ -1,7 +1,5 @@
 """Asks the audit log who has changed an object while a command waited for it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Blocking gRPC calls that follow the policy in `failover`. In the CLI, only this module imports gRPC."""
 
-from __future__ import annotations
-
 import errno
 import signal
 import socket
@@ -10,7 +8,7 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, contextmanager
 from copy import copy
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import grpc
 from swarm.audit.accounts import own_account
@@ -49,15 +47,12 @@ if TYPE_CHECKING:
     from google.protobuf.message import Message
     from swarm.v1.control_pb2 import Replica
 
-StubT = TypeVar("StubT")
-RequestT = TypeVar("RequestT", bound="Message")
-ResponseT = TypeVar("ResponseT")
 
 CONNECT_TIMEOUT = 2.0  # seconds
 CLOSE_TIMEOUT = 1.0
 
 
-class Caller(Generic[StubT]):
+class Caller[StubT]:
     """Calls one gRPC service at several endpoints. Prefers the endpoint that responded last."""
 
     def __init__(
@@ -100,7 +95,7 @@ class Caller(Generic[StubT]):
         with closing(other):
             yield other
 
-    def call(
+    def call[RequestT: Message, ResponseT](
         self,
         method: Callable[[StubT], grpc.UnaryUnaryMultiCallable[RequestT, ResponseT]],
         request: RequestT,
@@ -159,7 +154,7 @@ class Caller(Generic[StubT]):
         """Saves later calls the round trip for the swarm's feature level."""
         self._level = max(self._level, level)
 
-    def stream(
+    def stream[RequestT: Message, ResponseT](
         self,
         method: Callable[[StubT], grpc.UnaryStreamMultiCallable[RequestT, ResponseT]],
         request: Callable[[], RequestT],
@@ -193,13 +188,13 @@ class Caller(Generic[StubT]):
                 call.cancel()
             self._effects.sleep(RECONNECT_DELAY)
 
-    def send_stream(
+    def send_stream[RequestT: Message, ResponseT](
         self,
         method: Callable[[StubT], grpc.StreamStreamMultiCallable[RequestT, ResponseT]],
         requests: Iterator[RequestT],
         *,
         timeout: float | None,
-    ) -> Generator[ResponseT, None, None]:
+    ) -> Generator[ResponseT]:
         """Sends a stream and yields the responses. There is no retry, because `requests` can be read only once. If
         `requests` raises an error, cancels the call and raises the same error."""
         stub = self._retry(lambda stub, _: stub, timeout)
@@ -229,7 +224,7 @@ class Caller(Generic[StubT]):
         finally:
             responses.cancel()
 
-    def _retry(
+    def _retry[ResponseT](
         self, send: Callable[[StubT, float], ResponseT], timeout: float | None, is_write: bool = False
     ) -> ResponseT:
         failover = Failover(self._policy, lambda: self._endpoints, self._effects, timeout=timeout, is_write=is_write)

@@ -1,11 +1,9 @@
 """What takes several calls: lists with pages, and changes that conflict with those of other clients."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from swarm.basics.errors import Conflict, SwarmError
 from swarm.concurrency.retry import Backoff, retry_blocking
@@ -17,7 +15,6 @@ if TYPE_CHECKING:
 
     from orchestrator.client.caller import Caller
 
-T = TypeVar("T")
 
 ALL_NODES_TIMEOUT = 60.0  # seconds for a call that makes the manager ask all nodes; 3,000 take about ten
 PAGE_SIZE = 1000
@@ -25,7 +22,7 @@ CONFLICTS = Backoff(first=0.01, attempts=5)  # for an object that others change 
 MAX_PAGES = 10_000  # protects against a server whose list never ends
 
 
-def pages(fetch: Callable[[str], T]) -> Iterator[T]:
+def pages[T](fetch: Callable[[str], T]) -> Iterator[T]:
     """Yields all pages of a list. `fetch` takes a page token and returns a response with `next_page_token`."""
     token = ""
     for _ in range(MAX_PAGES):
@@ -36,7 +33,7 @@ def pages(fetch: Callable[[str], T]) -> Iterator[T]:
             return
 
 
-def read_ahead(remaining: Iterator[T]) -> Iterator[T]:
+def read_ahead[T](remaining: Iterator[T]) -> Iterator[T]:
     """Yields the pages, and a thread fetches the later ones while the caller works. The caller must make no calls meanwhile."""
     arrived: SimpleQueue[T | Exception | None] = SimpleQueue()
 
@@ -57,7 +54,7 @@ def read_ahead(remaining: Iterator[T]) -> Iterator[T]:
         page = arrived.get()
 
 
-def listed(
+def listed[T](
     managers: Caller[ControlStub],
     method: Callable[[ControlStub], grpc.UnaryUnaryMultiCallable[ListRequest, T]],
     filters: Iterable[Filter] = (),
@@ -91,7 +88,7 @@ def task_pages(
     return pages(fetch)
 
 
-def retry_conflicts(attempt: Callable[[], T], *also: type[SwarmError]) -> T:
+def retry_conflicts[T](attempt: Callable[[], T], *also: type[SwarmError]) -> T:
     """Calls `attempt`, which reads, changes and writes an object. Repeats it if another client wrote the object
     meanwhile. `also`: other errors that mean this."""
     return retry_blocking(attempt, backoff=CONFLICTS, on=(Conflict, *also))

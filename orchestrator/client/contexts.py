@@ -3,8 +3,6 @@
 Each context is a file NAME.json in ~/.config/swarmctl/contexts. The file `current` names the one in use.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -58,7 +56,7 @@ def read(name: str) -> Context:
         texts = (*found[:-1], *found.nodes.values())
     except FileNotFoundError:
         raise _missing(name) from None
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         found, texts = Context(), ()
     if not (found.host or found.lab) or not all(isinstance(value, str) for value in texts):
         raise InvalidArgument(f"{path} is damaged; run `swarmctl context rm --force {name}`, and create it again")

@@ -1,7 +1,5 @@
 """The keys that detach a terminal from a command, which then continues."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import InvalidArgument
 
 _CONTROL_CHARACTERS = "@[\\]^_"

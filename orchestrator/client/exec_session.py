@@ -4,8 +4,6 @@ Agents and managers only forward the bytes of a `Conversation`. If one of them r
 manager and resumes the session. No byte is lost or repeated.
 """
 
-from __future__ import annotations
-
 from swarm.basics.errors import Unavailable
 from swarm.rpc import conversation as frames
 from swarm.rpc.conversation import MAX_CONTENT, Conversation, Frame

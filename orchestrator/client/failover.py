@@ -17,8 +17,6 @@ Waiting is pointless if no endpoint has a server that could handle the call. The
 The CLI blocks, because asyncio would slow its start, and Docker's API is asynchronous. Both execute this policy.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Iterator, Sequence

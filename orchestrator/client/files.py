@@ -6,8 +6,6 @@ certificate. If content changed in place, a task that restarts during an update 
 Services are updated one by one, because one log entry cannot hold a large config and all their specs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Asks the managers what would happen without a node."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

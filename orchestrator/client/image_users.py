@@ -1,7 +1,5 @@
 """Which tasks of the swarm run an image. A node knows only its own, and may have the image under another name."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, NamedTuple

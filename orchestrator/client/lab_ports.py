@@ -1,7 +1,5 @@
 """Finds the ports of 127.0.0.1 that `lab forward` leads to a lab, for the links that commands print."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from orchestrator.client import labs

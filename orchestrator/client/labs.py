@@ -4,8 +4,6 @@
 hosts and sockets. Every start of `swarmctl` imports this module, so it imports errors only when it raises one.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -3,8 +3,6 @@
 A caller without a login uses a socket or a certificate, and keeps that whatever happens to the users.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 

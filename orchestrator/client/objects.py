@@ -3,8 +3,6 @@
 A change that is given a `version` raises Conflict if the object has another one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from copy import deepcopy

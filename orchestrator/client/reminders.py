@@ -3,8 +3,6 @@
 A step that usually takes a second can take minutes on a slow host.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

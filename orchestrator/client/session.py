@@ -1,7 +1,5 @@
 """Connects a command to the managers or to a node daemon. If there is none, the error explains why."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -11,7 +9,7 @@ from swarm.basics.errors import FailedPrecondition, SwarmError, Unavailable
 from swarm.network.addresses import split_address
 
 from orchestrator.client import labs
-from orchestrator.client.caller import Caller, StubT
+from orchestrator.client.caller import Caller
 from orchestrator.client.failover import FAILOVER_TIMEOUT, Effects, Policy
 from orchestrator.client.target import THIS_HOST, Endpoint, Endpoints
 
@@ -188,11 +186,11 @@ class Session:
     def has_managers(self) -> bool:
         return bool(self._endpoints.control)
 
-    def daemon(self, make_stub: Callable[[Any], StubT], *, at_most_once: bool = False) -> Caller[StubT]:
+    def daemon[StubT](self, make_stub: Callable[[Any], StubT], *, at_most_once: bool = False) -> Caller[StubT]:
         """A caller for a service of this host's node daemon, or of the first host of the lab. See `Policy.at_most_once`."""
         return self._caller(self._daemons()[:1], make_stub, _DAEMON, at_most_once=at_most_once)
 
-    def managers(self, make_stub: Callable[[Any], StubT], *, at_most_once: bool = False) -> Caller[StubT]:
+    def managers[StubT](self, make_stub: Callable[[Any], StubT], *, at_most_once: bool = False) -> Caller[StubT]:
         """A caller for a service of the managers.
 
         Raises FailedPrecondition if this host is not a manager or not in a swarm, and
@@ -222,7 +220,7 @@ class Session:
         for caller in self._callers:
             caller.close()
 
-    def _caller(
+    def _caller[StubT](
         self,
         endpoints: tuple[Endpoint, ...],
         make_stub: Callable[[Any], StubT],

@@ -1,7 +1,5 @@
 """Runs the user's own `ssh`, and explains why a login failed."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import platform
@@ -49,7 +47,7 @@ class SshDestination:
         words = ["ssh", "-G", *self.options, "--", self.host]
         try:
             return subprocess.run(words, input=b"", capture_output=True, timeout=TIMEOUT, check=True).stdout
-        except (OSError, subprocess.SubprocessError):
+        except OSError, subprocess.SubprocessError:
             return b""
 
 

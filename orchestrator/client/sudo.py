@@ -1,7 +1,5 @@
 """Writes commands that need root so that their reader can paste them."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

@@ -10,8 +10,6 @@ the sockets of the local daemons. Only for `ssh://` does it open a connection. I
 5. a lab on this machine (`orchestrator.client.labs.implied` chooses it)
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Finds the teams that a user can see, and which one owns a name."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 

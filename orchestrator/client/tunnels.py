@@ -5,8 +5,6 @@ idle for a while. A command first checks that something answers through it, and 
 server that has rebooted, a laptop that has slept, and a user who has joined the group `swarm` since the login.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

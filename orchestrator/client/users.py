@@ -1,7 +1,5 @@
 """What an administrator needs to know to invite users, and to see who has access."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ A browser drops the first response of a double click. So the answers to the last
 same one. A console that lacks the answer finds the confirmation stale.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Callable

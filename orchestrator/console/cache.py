@@ -1,19 +1,15 @@
 """Caches values that are too slow for a page to wait for, and refreshes them in the background."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from swarm.basics.errors import SwarmError
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 # The next read waits at least this many times the last one's duration. Querying thousands of nodes keeps a manager busy.
 BACKOFF_FACTOR = 10
@@ -21,12 +17,12 @@ LONGEST_READ = 30.0  # seconds; a longer one has only waited
 
 
 @dataclass(frozen=True)
-class Aged(Generic[T]):
+class Aged[T]:
     value: T
     age: float  # seconds
 
 
-class BackgroundCache(Generic[T]):
+class BackgroundCache[T]:
     """A value that all pages share. It is read again if a page asks for it and it is older than `period` seconds.
 
     `start` runs a function in another thread. If the managers do not respond, the last value stays."""

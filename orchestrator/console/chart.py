@@ -3,8 +3,6 @@
 The lines are SVG that stretches to any width. The labels are HTML beside it, so they keep their size on a phone.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby

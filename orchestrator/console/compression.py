@@ -1,7 +1,5 @@
 """Compresses responses. The page of a large swarm has more than a megabyte, and users often read it through a tunnel."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
@@ -23,7 +21,7 @@ def compressed(document: Document, request: Request) -> Document:
     return replace(document, body=packed, headers={**document.headers, "Content-Encoding": "gzip"})
 
 
-async def _each(parts: AsyncGenerator[bytes, None], packer: zlib._Compress) -> AsyncGenerator[bytes, None]:
+async def _each(parts: AsyncGenerator[bytes], packer: zlib._Compress) -> AsyncGenerator[bytes]:
     """Compresses each part so that the browser can read it at once."""
     async with aclosing(parts):
         async for part in parts:

@@ -1,11 +1,9 @@
 """Which page is at which path, and what it reads. Its functions block."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import closing
 from functools import lru_cache
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from swarm.basics.errors import NotFound, PermissionDenied
 from swarm.v1.monitoring_pb2 import UsageHistory
@@ -61,8 +59,6 @@ if TYPE_CHECKING:
 
 MAX_HISTORIES = 16  # services and nodes whose figures are kept
 
-T = TypeVar("T")
-
 
 class Shared:
     """What all pages of one user share, because reading it takes long. `start` runs a function in another thread."""
@@ -87,7 +83,7 @@ class Shared:
     def _history(self, service_id: str = "", node: str = "") -> BackgroundCache[UsageHistory]:
         return self._cached(lambda session: read_history(session, service_id, node), USAGE_PERIOD)
 
-    def _cached(self, read: Callable[[Session], T], period: float) -> BackgroundCache[T]:
+    def _cached[T](self, read: Callable[[Session], T], period: float) -> BackgroundCache[T]:
         def connected() -> T:
             with closing(self._connect()) as session:
                 return read(session)

@@ -4,8 +4,6 @@ The height is the number of tasks that the service should have. The healthy ones
 pale if they are just starting. A vertical line marks each update.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import NamedTuple

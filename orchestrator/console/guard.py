@@ -10,8 +10,6 @@ The dashboard acts with the rights of the user who started it, so no other user 
   point to this machine show in `Host`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The badge of a task or service: a colour, a symbol for colour-blind users, and a label. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 

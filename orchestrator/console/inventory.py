@@ -1,7 +1,5 @@
 """Reads what the swarm has besides nodes and services: stacks, volumes, secrets, configs and images."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The frame around every page, and its files."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple

@@ -4,8 +4,6 @@ The server renders each page from the state, compares it with the last one and s
 looks the same when it is loaded and when it changes. There is no second copy of the rules in JavaScript.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -60,7 +58,7 @@ async def page_events(
     shown: Page | None = None,
     *,
     pause: float = POLL_INTERVAL,
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yields the events that keep a page in the browser up to date.
 
     `state` returns another value after each change of the swarm. `page` makes the page, and `shown` is what the browser has
@@ -77,7 +75,7 @@ async def page_events(
                 made = await page()
                 yield _event({"notice": "", "regions": changes(shown, made)})
                 shown, seen, shown_at = made, found, began
-        except (NotFound, PermissionDenied):
+        except NotFound, PermissionDenied:
             raise  # the user may have lost a right, which the next connection finds out
         except SwarmError as error:
             seen = None
@@ -95,9 +93,7 @@ def notice(error: SwarmError) -> bytes:
     return _event({"notice": re.sub("`([^`]+)`", r"“\1”", str(error))})
 
 
-async def line_events(
-    source: Iterator[LiveItem], in_thread: Callable[..., Awaitable[Any]]
-) -> AsyncGenerator[bytes, None]:
+async def line_events(source: Iterator[LiveItem], in_thread: Callable[..., Awaitable[Any]]) -> AsyncGenerator[bytes]:
     """Sends lines as they come, and together if there are many. `in_thread` runs a blocking function.
 
     Raises the error if the connection to the managers is lost."""

@@ -1,7 +1,5 @@
 """Turns the form on the page of logs into a request to the managers, and writes the lines into a file."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
 from contextlib import closing, suppress
@@ -106,7 +104,7 @@ def file_name(query: Mapping[str, str], now: float) -> str:
 
 async def log_file(
     connect: Callable[[], Session], request: control.ServiceLogsRequest, in_thread: Callable[..., Awaitable[Any]]
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yields a log as a file, like `service logs --timestamps`. If it cannot be finished, its last line says so."""
     try:
         with closing(connect()) as session:

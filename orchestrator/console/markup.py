@@ -1,8 +1,6 @@
 """Builds HTML. Text is escaped unless it is `Markup` already, so names and output of containers cannot add elements. Control
 characters, which could show the rest of a line in another order, become visible."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

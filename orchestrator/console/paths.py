@@ -1,7 +1,5 @@
 """The addresses of the pages. All are relative and in one directory, because the pages are below a random path."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from urllib.parse import urlencode

@@ -1,7 +1,5 @@
 """Reads teams and users."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 

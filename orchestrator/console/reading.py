@@ -4,8 +4,6 @@ All reads accept the response of one manager's own copy of the state. So the pag
 not burden the leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """What the pages offer to a user. This only hides links and buttons: the managers decide about each call."""
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

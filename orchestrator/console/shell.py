@@ -3,8 +3,6 @@
 The WebSocket carries the shell's output as it is. The browser sends lines: `input HEX` and `size ROWS COLUMNS`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Callable

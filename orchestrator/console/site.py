@@ -1,7 +1,5 @@
 """Handles the browser's requests."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time
@@ -153,7 +151,7 @@ class UserSite:
         with closing(self._connect()) as session:
             return step(session, self._managers(session).rights, form)
 
-    async def _events(self, path: str, query: Mapping[str, str]) -> AsyncGenerator[bytes, None]:
+    async def _events(self, path: str, query: Mapping[str, str]) -> AsyncGenerator[bytes]:
         """What changes on the page at `path`. Ends if no manager can be reached. The browser asks again some seconds later."""
         try:
             of, after = query.get("of", ""), number_in(query, "after")

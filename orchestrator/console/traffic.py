@@ -1,7 +1,5 @@
 """The routes of services, and the rate, errors and latency of their requests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The CPU, memory and disk usage of nodes and tasks."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 Both sides exchange bytes only. The log knows nothing of services and tasks, the store nothing of terms and elections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Protocol

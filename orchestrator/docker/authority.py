@@ -1,7 +1,5 @@
 """The swarm's CA in Docker's JSON. Pure."""
 
-from __future__ import annotations
-
 import base64
 from functools import lru_cache
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The build cache in Docker's JSON and in BuildKit's messages. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 

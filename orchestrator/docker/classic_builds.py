@@ -1,7 +1,5 @@
 """The classic builder (`POST /build`): its query, and the output that its clients parse. Pure."""
 
-from __future__ import annotations
-
 import codecs
 import re
 from collections.abc import Iterator, Sequence

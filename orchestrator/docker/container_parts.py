@@ -1,7 +1,5 @@
 """Codecs for the settings that only standalone containers have, or that services write differently. See `parts`."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Iterable, Iterator
 

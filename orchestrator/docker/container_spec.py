@@ -1,7 +1,5 @@
 """Converts a standalone container's spec to and from the body of Docker's create request."""
 
-from __future__ import annotations
-
 import copy
 import json
 from collections.abc import Iterator

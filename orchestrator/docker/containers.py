@@ -4,8 +4,6 @@ The input is a `LocalContainer`, also for a task (`swarm.rules.task_containers`)
 missing or has another type, so every response starts from the defaults below.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 import posixpath

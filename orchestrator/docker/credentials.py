@@ -1,7 +1,5 @@
 """Reads the registry credentials that Docker's clients send. Pure."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 
@@ -33,7 +31,7 @@ def _unpacked(header: str) -> Any:
     try:
         padded = header + "=" * (-len(header) % 4)
         return parse(base64.urlsafe_b64decode(padded))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

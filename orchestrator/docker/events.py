@@ -1,7 +1,5 @@
 """A node's events in Docker's JSON. Pure."""
 
-from __future__ import annotations
-
 import re
 
 from swarm.rules.filters import Filters, matches

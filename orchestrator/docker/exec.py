@@ -1,7 +1,5 @@
 """The commands of `docker exec` in Docker's JSON. Pure."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import InvalidArgument
 from swarm.v1 import inside_pb2 as inside
 

@@ -1,7 +1,5 @@
 """The status of a container's file, as `docker cp` reads it. Pure."""
 
-from __future__ import annotations
-
 import base64
 import json
 import stat

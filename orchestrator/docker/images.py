@@ -4,8 +4,6 @@ The node knows images by their full names. Docker's clients use short ones: `alp
 the swarm's default registry has under this name.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

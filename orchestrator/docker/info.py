@@ -3,8 +3,6 @@
 Plain `swarmctl info` uses this module, so it must stay quick to import.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from swarm.basics.errors import ManagerLocked, SwarmError

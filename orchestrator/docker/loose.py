@@ -1,7 +1,5 @@
 """JSON as Go reads it: the case of keys does not matter. docker-py relies on that."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

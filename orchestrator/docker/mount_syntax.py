@@ -1,7 +1,5 @@
 """How `docker run` writes mounts: `-v SOURCE:TARGET:OPTIONS` and `--tmpfs TARGET:OPTIONS`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """Networks of one node, between our messages and Docker's JSON. Pure."""
 
-from __future__ import annotations
-
 import copy
 import json
 from collections.abc import Iterable

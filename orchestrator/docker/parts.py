@@ -1,7 +1,5 @@
 """Codecs that convert the parts of a service spec between protobuf and Docker's JSON, and the check for unknown fields."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Translates managed plugins from and to Docker's JSON. Pure."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf import json_format

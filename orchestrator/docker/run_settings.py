@@ -4,8 +4,6 @@ Settings that services have too come from their declarations in `swarm.specs`. `
 kinds of spec have their `task` at the same place.
 """
 
-from __future__ import annotations
-
 import copy
 import re
 from collections.abc import Iterable, Sequence

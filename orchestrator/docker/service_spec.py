@@ -4,8 +4,6 @@ Clients read a spec, change a part, and send all of it back. So one table serves
 something that the swarm cannot do, it is refused. Ignoring it would surprise users.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The swarm's objects in Docker's JSON. Pure."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterable, Mapping
 

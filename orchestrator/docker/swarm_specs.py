@@ -3,8 +3,6 @@
 All functions raise InvalidArgument for bad values. `swarm_objects` is the other direction.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """Maps the settings of services and standalone containers to their names in Docker's API and in Compose files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Times and durations as Docker writes them."""
 
-from __future__ import annotations
-
 import math
 from datetime import UTC
 

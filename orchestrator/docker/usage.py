@@ -1,7 +1,5 @@
 """A container's resource usage and processes in Docker's JSON: `docker stats` and `docker top`. Pure."""
 
-from __future__ import annotations
-
 import re
 
 from swarm.basics.clock import timestamp

@@ -1,7 +1,5 @@
 """Volumes of one node, between our messages and Docker's JSON. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from swarm.rules.filters import Filters, has_name, is_true, matches

@@ -13,8 +13,6 @@ Only `swarmd` starts it, with pairs of an option and its value:
     --authority FILE        certificate of the CA of its clients
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

@@ -1,7 +1,5 @@
 """Which endpoints each of the two APIs has."""
 
-from __future__ import annotations
-
 from swarm.http.messages import Limits
 
 from orchestrator.docker_api import system

@@ -1,7 +1,5 @@
 """Names the clients of Docker's API in the audit log, and reports the refusals that no gRPC server sees."""
 
-from __future__ import annotations
-
 import logging
 import pwd
 

@@ -1,7 +1,5 @@
 """What a handler gets: the request, and the gRPC services behind the API."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

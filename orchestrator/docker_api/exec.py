@@ -3,8 +3,6 @@
 A client creates a command, starts it on a connection that then carries its streams, and finally asks for its exit code.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable

@@ -5,8 +5,6 @@ generated stubs. But they raise SwarmError and follow `orchestrator.client.failo
 stub is imported, before the first call.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from contextvars import ContextVar
@@ -83,7 +81,7 @@ class Service:
         response = await self._caller.call(partial(self._method, name), request, timeout)
         return redacted(acting.get(), self._prefix + name, response)
 
-    async def _stream(self, name: str, request: Any, *, timeout: float | None = None) -> AsyncGenerator[Any, None]:
+    async def _stream(self, name: str, request: Any, *, timeout: float | None = None) -> AsyncGenerator[Any]:
         await self._admit(name, request)
         async with aclosing(self._caller.stream(partial(self._method, name), request, timeout)) as responses:
             async for response in responses:

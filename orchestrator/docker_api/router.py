@@ -1,7 +1,5 @@
 """Finds the handler of a request, and turns what it returns or raises into Docker's response."""
 
-from __future__ import annotations
-
 import json
 import logging
 import re
@@ -105,7 +103,7 @@ class DockerApi:
         except SwarmError as error:
             await report_refusal(self._managers, acting.get(), request, error)
             document = error_response_for(error)
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             raise  # the client is gone, or too slow
         except Exception as error:
             log.exception("%s %s failed", request.method, request.path)
@@ -160,12 +158,12 @@ def error_response(status: int, message: str) -> Document:
     return document_of({"message": message} if message else None, status)
 
 
-async def streamed(parts: AsyncGenerator[bytes, None], content_type: str = JSON) -> Document:
+async def streamed(parts: AsyncGenerator[bytes], content_type: str = JSON) -> Document:
     """A streamed response. The header is sent with the first part, which may be empty. Errors before it get their status;
     later ones cut the response off."""
     first = await anext(parts, b"")
 
-    async def begun() -> AsyncGenerator[bytes, None]:
+    async def begun() -> AsyncGenerator[bytes]:
         async with aclosing(parts):
             yield first
             async for part in parts:

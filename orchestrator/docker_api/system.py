@@ -1,7 +1,5 @@
 """The system endpoints: ping, version, info and registry login."""
 
-from __future__ import annotations
-
 import os
 import time
 

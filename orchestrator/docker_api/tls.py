@@ -7,8 +7,6 @@ Each request, and each open connection once a second, needs a certificate that i
 calls for a request have the client's rights (`remote.acting`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket
@@ -18,7 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from swarm.basics.errors import PermissionDenied, SwarmError, Unauthenticated, Unavailable
 from swarm.concurrency.cancellation import cancel_and_wait, raise_if_cancelled
@@ -47,8 +45,6 @@ log = logging.getLogger(__name__)
 
 HANDSHAKE_TIMEOUT = 10.0  # seconds
 MAX_CLIENTS = 1000
-
-T = TypeVar("T")
 
 
 class CheckTimes(NamedTuple):
@@ -109,7 +105,7 @@ class TlsListener:
         except SwarmError as error:
             log.warning("a client of Docker's API is disconnected: %s", error)
             writer.transport.abort()  # `close` would wait for a client that does not read
-        except (OSError, TimeoutError, asyncio.CancelledError):  # ssl.SSLError is an OSError
+        except OSError, TimeoutError, asyncio.CancelledError:  # ssl.SSLError is an OSError
             pass
         finally:
             self._clients.discard(here)
@@ -247,7 +243,7 @@ class _Tls:
         while await self._reader.read(PIECE):
             pass
 
-    async def _step(self, step: Callable[[], T]) -> T:
+    async def _step[T](self, step: Callable[[], T]) -> T:
         """Repeats a step of OpenSSL until it has enough bytes from the client."""
         while True:
             try:

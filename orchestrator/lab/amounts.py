@@ -1,7 +1,5 @@
 """Reads the argument `FAULT[=AMOUNT]` of `lab break`. Pure."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The file has only what the kernel has written to the device. An unmount would ad
 first, and the copy replaces it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -4,8 +4,6 @@ Each touches only the host's own namespace, link, disk or cgroup. A file in the 
 ends the fault and its record together, except that a full disk stays full. A new address stays too: it is part of the layout.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

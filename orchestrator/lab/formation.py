@@ -4,13 +4,10 @@
 is created only if no host is in one, because a second swarm would split the lab. `form_swarm` carries out the plan.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import TypeVar
 
 import grpc
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable, first_error, from_rpc
@@ -23,7 +20,6 @@ from orchestrator.client.labs import command, up_command
 from orchestrator.lab import hosts, registry, wiring
 from orchestrator.lab.layout import LabHost, LabLayout
 
-T = TypeVar("T")
 Say = Callable[[str], None]
 
 # Timeouts in seconds. They are long, because a small board needs minutes for what takes a second elsewhere.
@@ -177,7 +173,7 @@ async def _settled_states(layout: LabLayout, timeout: float = SETTLE_TIMEOUT) ->
         raise DeadlineExceeded(f"{busy}; repeat `{up_command(layout.name)}` later") from None
 
 
-async def ask_managers(
+async def ask_managers[T](
     layout: LabLayout, call: Callable[[control_pb2_grpc.ControlAsyncStub], Awaitable[T]], timeout: float
 ) -> T:
     """Calls the managers in turn until one responds. After `timeout` seconds, it raises the last error."""

@@ -5,8 +5,6 @@ needs no DNS and no entry in /etc/hosts. The forwarder is an HAProxy that passes
 its connections, when its ports or the lab's hosts change.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -7,8 +7,6 @@ A process belongs to a host under one of these conditions. No other process is e
 * It was started with the host's run directory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ Each operation may be interrupted at any point and repeated: `up` completes an u
 whatever is left. `say` receives one line for each step.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import ipaddress

@@ -12,8 +12,6 @@ Several labs can exist at the same time. Each uses a /24 of 198.18.0.0/15, the b
 devices (RFC 2544). The hosts of an IPv6 lab have addresses of a private /64 instead.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import json

@@ -4,8 +4,6 @@ A link is a veth pair, and both ends get the same treatment. Each end drops pack
 error, as on a real link. The faults combine, and a second call for one fault replaces the first.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 

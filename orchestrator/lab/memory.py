@@ -1,7 +1,5 @@
 """Limits the memory that all containers of a host share, by the host's cgroup. Its daemons are outside of that."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from swarm.basics.errors import FailedPrecondition

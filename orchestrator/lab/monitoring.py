@@ -1,7 +1,5 @@
 """`./dev monitoring`: enables monitoring in the quickstart's lab. It uses this host's Prometheus, and pulls nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import sys

@@ -8,8 +8,6 @@ It replaces an existing lab only if the lab has no swarm left. It does not chang
 swarm does not start, another service of the same name, or a higher number of replicas.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client

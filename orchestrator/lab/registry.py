@@ -4,8 +4,6 @@ The cluster issues its certificate, and it only accepts clients with a certifica
 lab can pull the images that another host has pushed, and no other client can.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

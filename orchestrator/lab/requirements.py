@@ -4,8 +4,6 @@ The kernel's configuration may be unreadable, and a module may not load. So each
 namespace. A kernel that has them all is not tried again until the next boot.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

@@ -4,8 +4,6 @@ Every function may be called again if its result already exists. `unwire` also r
 left. Links, addresses and routes are set up with pyroute2.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import ipaddress

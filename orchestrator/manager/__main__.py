@@ -5,8 +5,6 @@ one sentence on stderr and exits with a code from `swarm.basics.errors`. Two cod
 disk is damaged, and 12 if a newer version wrote it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -8,8 +8,6 @@ The agent continues with a worker's certificate, so a locked manager's node keep
 any worker's disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

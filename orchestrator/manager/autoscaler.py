@@ -1,7 +1,5 @@
 """The leader's look at the load of the services that autoscale. `controllers.scaling` decides."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Saves snapshots of the whole state for backups. It writes each to a file beside the log and then streams it."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import tempfile

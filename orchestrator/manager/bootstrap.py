@@ -6,8 +6,6 @@ manager commits this transaction when it leads and the store is empty, and then 
 replicated state contains the CA's key.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 from collections.abc import Sequence

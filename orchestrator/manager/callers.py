@@ -1,7 +1,5 @@
 """Decides whether the certificate of a caller at the cluster port still counts, as far as this manager knows."""
 
-from __future__ import annotations
-
 from swarm.basics.clock import Clock
 from swarm.identity.peers import Peer, check_authority, check_not_revoked
 

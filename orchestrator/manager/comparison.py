@@ -4,8 +4,6 @@ The leader records its own states while it asks a follower. The follower hashes 
 leader then hashes the state that it had at the same index. So they agree on an index without stopping any write.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

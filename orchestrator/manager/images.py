@@ -1,7 +1,5 @@
 """Resolves images through this host's agent, which has the tools, the credentials and the registry mirrors."""
 
-from __future__ import annotations
-
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -9,8 +9,6 @@ and ask it in turn. That is enough for an election, after which the leader recor
 A manager may start at its new address after that election, so this one keeps the addresses until it reaches all members.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

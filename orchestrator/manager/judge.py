@@ -7,8 +7,6 @@ A verdict on the service would change its version, and clients' updates would co
 continues after 10 seconds: a broken proxy must not block a repair.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from dataclasses import astuple, dataclass, field, replace

@@ -9,8 +9,6 @@ The writes below are ordered so that the manager can restart after an interrupti
 or `unlock`.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import logging

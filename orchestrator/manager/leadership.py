@@ -7,8 +7,6 @@ cancelled when the leadership ends. The supervisor restarts a loop that fails.
 If the host's clock is set, the work restarts as after an election, because the loops keep wall-clock times in memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

@@ -14,8 +14,6 @@ A manager of the old history that comes back is refused with `HistoryCut` and st
 prevents it from starting again until its host leaves the swarm or is itself recovered.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import shutil

@@ -6,8 +6,6 @@ A manager that does not answer is no obstacle, because the operator may have sto
 migration, its log is too short to win an election. It stops at the first entry of a newer level (`levels.NewerVersion`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The command line of the manager process, and where its files are."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The file contains the manager's process id and stays locked while the manager ru
 from the lock that the manager is alive. It then adopts this manager instead of starting another one.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Generator
@@ -16,7 +14,7 @@ from swarm.basics.errors import AlreadyExists
 
 
 @contextmanager
-def locked(path: Path) -> Generator[None, None, None]:
+def locked(path: Path) -> Generator[None]:
     """Holds the lock inside the `with` block. Raises AlreadyExists if another process holds it."""
     path.parent.mkdir(parents=True, exist_ok=True)
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)

@@ -1,7 +1,5 @@
 """Passes the manager's failed loops to its agent, which reports them to the leader as problems of the node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from swarm.concurrency.supervision import Supervisor

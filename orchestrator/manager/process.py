@@ -11,8 +11,6 @@ fails permanently, for example because of a damaged disk or an entry of a newer 
 error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

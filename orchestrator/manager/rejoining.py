@@ -4,8 +4,6 @@ With a join token, the swarm signs them. Without one, a manager signs them with 
 expired certificates cannot elect a leader. That gives root nothing that this disk did not give before.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import suppress

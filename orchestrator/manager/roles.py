@@ -10,8 +10,6 @@ A new manager joins the log by itself (`raft.admission`). The leader then writes
 for `RoleKeeper`.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass
 

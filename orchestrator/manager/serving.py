@@ -1,7 +1,5 @@
 """Lets a call return only when the proxies have a service's routes, so that a new password or domain works at once."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

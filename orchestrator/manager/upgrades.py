@@ -6,8 +6,6 @@ supports less than the current level cannot join (`raft.admission`).
 `swarm upgrade` holds the level with a label of the swarm, so that the operator can go back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """The files that Prometheus needs to watch a swarm through a manager's monitoring port."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from contextlib import suppress

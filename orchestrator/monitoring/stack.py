@@ -3,8 +3,6 @@
 Prometheus and Grafana have no passwords. So they publish no port, join only their own network, and their routes need a login.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from hashlib import sha256
 from itertools import zip_longest

@@ -4,8 +4,6 @@ So this module watches the store while the manager runs. A starting manager repl
 changes in it, because the manager of that time has already counted them.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 

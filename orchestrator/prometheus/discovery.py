@@ -3,8 +3,6 @@
 Every manager serves them from its own copy of the state. docs/reference/metrics.md#service-discovery describes them.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping
 from itertools import product

@@ -4,8 +4,6 @@ Most are computed at each request from a snapshot of the store and the state of 
 with the state. `counters` has the rest.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ over the ports that the swarm uses anyway. So nodes need no option and no firewa
 The swarm's own Prometheus has a token of its own, with which it also reads the metrics of tasks.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl

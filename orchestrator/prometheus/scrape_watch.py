@@ -3,8 +3,6 @@
 Only Prometheus knows every cause: it also refuses pages that an agent has fetched, and its settings may lack the tasks.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The manager's own metrics, and the port that serves them with service discovery."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from pathlib import Path

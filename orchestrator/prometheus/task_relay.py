@@ -3,8 +3,6 @@
 The caller names a task and one of its labelled ports. The address and the path are never the caller's choice.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reads the facts about a server, and installs the package on it. A bare server may have no Python, so both use `sh`."""
 
-from __future__ import annotations
-
 import json
 import re
 import secrets
@@ -218,7 +216,7 @@ def parse_facts(text: str, asked: float, answered: float) -> Facts:
 def _node(info: str) -> Any:
     try:
         return json.loads(info)["nodes"][0]
-    except (ValueError, LookupError):
+    except ValueError, LookupError:
         return {}
 
 

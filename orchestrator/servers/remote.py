@@ -7,8 +7,6 @@ the user and no secret is on a command line.
 Errors do not name the server. `fail` adds the names.
 """
 
-from __future__ import annotations
-
 import getpass
 import os
 import re
@@ -19,13 +17,11 @@ import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError, Unavailable
 
 from orchestrator.client import ssh
-
-T = TypeVar("T")
 
 PARALLEL = 8  # servers at a time; by default, sshd of a jump host drops logins if more than ten are under way
 PASSWORD_ATTEMPTS = 3
@@ -98,7 +94,7 @@ class Server:
         name = self._destination.hostname()
         try:
             return socket.gethostbyname(name) if name else ""
-        except (OSError, UnicodeError):
+        except OSError, UnicodeError:
             return ""
 
     def upload(self, path: Path) -> str:
@@ -227,7 +223,7 @@ def _has_terminal() -> bool:
     return True
 
 
-def each(
+def each[T](
     servers: Sequence[Server], work: Callable[[Server], T], *, parallel: int = PARALLEL
 ) -> tuple[dict[Server, T], dict[Server, SwarmError]]:
     """Calls `work` for the servers in parallel. Returns the results and the errors, both in the order of `servers`."""

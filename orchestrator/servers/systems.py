@@ -4,8 +4,6 @@ The checks of a setup, `./dev package` and the table in docs/guides/servers.md a
 A system that it does not list may still take part if it has apt and a recent Python.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

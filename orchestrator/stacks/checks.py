@@ -1,7 +1,5 @@
 """Why a stack cannot be deployed, and what the user should know about it. The managers check each spec again."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from copy import deepcopy
 

@@ -3,8 +3,6 @@
 It knows nothing about base images, so it leaves out what depends on their working directory or variables.
 """
 
-from __future__ import annotations
-
 from collections import ChainMap
 from collections.abc import Iterator, Mapping
 from copy import deepcopy

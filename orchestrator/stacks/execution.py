@@ -3,8 +3,6 @@
 The leader's target collects transactions. A client's target makes calls: for `stack rm`, and for managers without releases.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol
 

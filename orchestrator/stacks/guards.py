@@ -9,8 +9,6 @@ route's new service later takes it in one transaction. Routes that nobody takes 
 The guarded paths of a pruned service stay closed after the deployment, and so do the paths that were closed before it.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from copy import deepcopy

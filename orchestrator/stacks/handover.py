@@ -7,8 +7,6 @@ replaces an interim spec like any other, so an interrupted deployment can be rep
 A volume has a holder too: the service that writes to it and gives it up. Its tasks stop before the new writer starts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Network
 

@@ -3,8 +3,6 @@
 The order depends on the event: one job may run after an installation, and before each upgrade.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy

@@ -5,8 +5,6 @@ both to each deployment of a clone, and refuse any other write from which `Confi
 too, so that their plans agree. A second application changes nothing.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """Converts a stack to and from the messages that managers receive and store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from copy import deepcopy
 from typing import Any

@@ -1,7 +1,5 @@
 """A stack as its files describe it, and the objects that the swarm has now."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Why the managers would refuse a stack in an empty swarm that has its external objects. `stack config` needs no swarm."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from ipaddress import IPv4Network

@@ -4,8 +4,6 @@ A release executes the plan and `stack diff` prints it. The order of the steps m
 keeps no state: after an interruption or a conflict, the caller reads the objects again and plans again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, replace

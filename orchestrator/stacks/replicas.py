@@ -1,7 +1,5 @@
 """Keeps the replica counts that the files of a stack do not state."""
 
-from __future__ import annotations
-
 from swarm.basics.names import UNFINISHED_DEPLOY
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.modes import current_replicas, mode_name

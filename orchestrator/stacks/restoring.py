@@ -6,8 +6,6 @@ guards that it had last. A secret with users keeps its newest content, so that a
 It also takes no volume with files from its path, because the data of the later release is there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from copy import deepcopy
 from pathlib import PurePosixPath

@@ -1,7 +1,5 @@
 """Finds the objects of stacks that services outside of them use. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from swarm.basics.errors import InUse

@@ -18,8 +18,6 @@
 A rollback is a release too. If it breaks a service that worked, it is ROLLED_BACK for that service alone.
 """
 
-from __future__ import annotations
-
 from swarm.text.advice import swarmctl
 from swarm.v1.stacks_pb2 import (
     RELEASE_STATE_PENDING,

@@ -1,7 +1,5 @@
 """Checks the swarm's settings for ACME."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 

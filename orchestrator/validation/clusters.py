@@ -1,7 +1,5 @@
 """Checks the settings of a cluster and of its nodes."""
 
-from __future__ import annotations
-
 import math
 
 from swarm.basics.names import WIREGUARD_PORTS

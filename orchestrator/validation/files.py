@@ -1,7 +1,5 @@
 """Checks the content of secrets and configs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from swarm.specs.syntax.checks import refuse

@@ -1,7 +1,5 @@
 """Checks the settings of a network, and whether its subnet overlaps with others."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable
 

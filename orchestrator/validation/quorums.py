@@ -1,7 +1,5 @@
 """Refuses `failover` for the volumes of members. It needs no swarm."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from swarm.basics.names import QUORUM_LABEL

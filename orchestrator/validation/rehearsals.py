@@ -1,7 +1,5 @@
 """Checks the settings of rehearsals and clones, as far as that needs no swarm."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument

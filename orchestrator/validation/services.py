@@ -1,7 +1,5 @@
 """The checks of a service that need no store, so that the managers and `stack config` can both make them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument

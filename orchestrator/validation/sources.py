@@ -1,7 +1,5 @@
 """Checks the spec of a source."""
 
-from __future__ import annotations
-
 import re
 from pathlib import PurePosixPath
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Checks the spec of a team."""
 
-from __future__ import annotations
-
 import re
 
 from swarm.basics.names import DEFAULT_NETWORK, INGRESS_NETWORK, PREDEFINED_NETWORKS, capability_name, is_capability

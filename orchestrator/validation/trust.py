@@ -1,7 +1,5 @@
 """Checks trust rules."""
 
-from __future__ import annotations
-
 import json
 
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -54,7 +52,7 @@ def check_room(existing_rules: int) -> None:
 def _is_public_key(pem: str) -> bool:
     try:
         key = load_pem_public_key(pem.encode())
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         return False
     is_supported = isinstance(key, ec.EllipticCurvePublicKey | rsa.RSAPublicKey | ed25519.Ed25519PublicKey)
     return is_supported and pem.count("-----BEGIN") == 1
@@ -64,5 +62,5 @@ def _is_trusted_root(text: str) -> bool:
     try:
         root = json.loads(text)
         return bool(root["mediaType"] and root["certificateAuthorities"] and root["tlogs"])
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return False

@@ -1,7 +1,5 @@
 """Checks the names and rights of users. Each check raises InvalidArgument."""
 
-from __future__ import annotations
-
 import re
 
 from swarm.basics.errors import InvalidArgument

@@ -1,7 +1,5 @@
 """The words for a record of the audit log."""
 
-from __future__ import annotations
-
 from swarm.v1.audit_pb2 import AuditRecord
 
 

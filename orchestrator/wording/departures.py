@@ -1,7 +1,5 @@
 """The volumes that leave a drained node, and those that stay, in words."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 

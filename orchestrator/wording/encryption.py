@@ -1,7 +1,5 @@
 """What is encrypted, and how a node is connected to the others. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from swarm.basics.names import some_of

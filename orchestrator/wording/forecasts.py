@@ -1,7 +1,5 @@
 """A forecast in words."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 

@@ -1,7 +1,5 @@
 """The health of services for the console and `watch`, from the findings that `status` prints."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from swarm.v1.control_pb2 import ServiceSummary

@@ -1,7 +1,5 @@
 """Nodes, tasks and events in words."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """The releases of a stack in words. Lists of releases have the newest first."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarm.v1 import stacks_pb2 as stacks

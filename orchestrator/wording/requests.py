@@ -1,7 +1,5 @@
 """The requests of a stack in words."""
 
-from __future__ import annotations
-
 from swarm.v1.stacks_pb2 import StackRequest
 
 from orchestrator.stacks.states import approval_advice

@@ -1,7 +1,5 @@
 """The certificates and responses of routes in words."""
 
-from __future__ import annotations
-
 from swarm.rules import traffic
 from swarm.v1.control_pb2 import RouteSummary
 from swarm.v1.traffic_pb2 import Responses

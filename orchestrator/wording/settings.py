@@ -1,7 +1,5 @@
 """The settings of a service that `inspect --pretty` and the console show."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 from swarm.specs.scheduling.modes import is_job

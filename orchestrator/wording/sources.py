@@ -1,7 +1,5 @@
 """The state of a source in words."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import UTC
 

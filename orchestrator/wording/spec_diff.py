@@ -3,8 +3,6 @@
 Diffs end up in the logs of CI. So they name variables without their values, and hide free text that may contain a password.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The quotas and limits of a team in words."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.specs.teams.egress import METADATA

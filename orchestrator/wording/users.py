@@ -1,7 +1,5 @@
 """The rights and the access of users in words. A membership is `shop` or `shop:deploy`, or `shop:view`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

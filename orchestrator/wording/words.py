@@ -1,7 +1,5 @@
 """Formats times, sizes and enum values for users."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from functools import lru_cache

@@ -25,8 +25,6 @@ With `--address`, it does that on test servers.
 `./dev bench --gaps [PART…] [--vs-docker]` measures what bad links and dead hosts cost: see `tests.bench.gaps.table`.
 `./dev bench --dashboard SERVICES` measures whether the web page stays smooth: see `tests.bench.dashboard`."""
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import time

@@ -1,7 +1,5 @@
 """What months of deployments cost: `./dev bench --ageing [DEPLOYMENTS]` compares a swarm after them with a new one."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor

@@ -4,8 +4,6 @@
 that give a request up after half a second. `autoscaling` uses a lab of one host.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

@@ -1,7 +1,5 @@
 """Builds beside Docker 26 with BuildKit: the same projects, built by each subject in turn."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import shutil

@@ -4,8 +4,6 @@ The managers' API is real and holds the state in memory. `swarmctl dashboard` se
 tasks fail and recover.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import tempfile

@@ -4,8 +4,6 @@ One customer orders through the floating address, the proxy and a web service, a
 The pause is the longest time between two confirmed orders. `on_servers` cuts the power of three test servers instead.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 import time

@@ -3,8 +3,6 @@
 Its command line for commands, its HTTP API over the daemons' sockets for observations.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json
@@ -145,7 +143,7 @@ class DockerSwarm:
             connection.request("GET", f"/v1.41{path}")
             answer = connection.getresponse()
             return json.loads(answer.read()) if answer.status == 200 else None
-        except (OSError, ValueError, http.client.HTTPException):
+        except OSError, ValueError, http.client.HTTPException:
             return None
         finally:
             connection.close()

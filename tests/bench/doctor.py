@@ -1,7 +1,5 @@
 """`./dev bench --doctor`: how long `doctor --full` takes on five encrypted hosts."""
 
-from __future__ import annotations
-
 import time
 
 from tests.bench.reporting import report, say

@@ -1,7 +1,5 @@
 """The engine of one host, through the same `docker` command for every subject."""
 
-from __future__ import annotations
-
 import subprocess
 import tempfile
 import time

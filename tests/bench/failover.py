@@ -5,8 +5,6 @@ manager to create a network, and counts the seconds until that is done: what a c
 Between trials all managers are well again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

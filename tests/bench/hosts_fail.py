@@ -5,8 +5,6 @@ A figure is the time from the fault until the end of the last failed request. Ho
 A fault hits the host of each role in turn; `--runs` limits their number.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

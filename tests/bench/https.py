@@ -5,8 +5,6 @@ little. `h2load` runs on this machine. The subjects take turns, and a ratio is t
 The subject `login=` is our proxy again, at a route with that option.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -4,8 +4,6 @@ A wake-up is a thread that continues after it has waited. That count depends muc
 Each host has a disk of its own, so the kernel's count of written bytes includes the file system's journal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

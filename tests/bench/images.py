@@ -4,8 +4,6 @@ Each round has a new image: half random bytes and half text, so that it compress
 `service create` until a task runs on each of the five hosts.
 """
 
-from __future__ import annotations
-
 import io
 import random
 import statistics

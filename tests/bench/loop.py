@@ -9,8 +9,6 @@ machine, and the time of a push runs from its webhook. Docker has nothing like t
 A worker builds the pushes, on a base of its own that all hosts store with the first push. The disk is still the manager's.
 """
 
-from __future__ import annotations
-
 import http.client
 import os
 import random

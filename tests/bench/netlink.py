@@ -4,8 +4,6 @@ Everything happens in network namespaces that end with this process. The two sid
 as the agent does. It prints the medians of the thread's CPU time, in user space and kernel.
 """
 
-from __future__ import annotations
-
 import resource
 import socket
 import statistics

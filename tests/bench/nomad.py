@@ -3,8 +3,6 @@
 Its command line for commands, its HTTP API for observations. It has its default timeouts. Its probes for clouds and its
 update check are off, and its hosts have no way out."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -1,7 +1,5 @@
 """Our own cluster under measurement: a lab of 3 managers and 2 workers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

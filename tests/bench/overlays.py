@@ -5,8 +5,6 @@ if it lacks them, `python -m tests.machines tests.bench.overlays` runs this in a
 `--without-docker` needs neither, and then measures `wireguard-go`.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -3,8 +3,6 @@
 The example runs with postgres-ha on five hosts, and its database has a table of that size. Each push changes one line.
 The time runs from `source sync`, which stands in for the webhook, until the release has served."""
 
-from __future__ import annotations
-
 import tempfile
 import time
 from collections import defaultdict

@@ -9,8 +9,6 @@ The agents' code copies the volume every 15 s, over TLS on loopback. Signals sto
 Backups and clones make the same capture, so it is measured once. Last, a volume of small files is compared.
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import os

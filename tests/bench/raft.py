@@ -5,8 +5,6 @@ the same run. Late ticks are counted by time, not by tick: the p99.9 is the dela
 random would have met in 999 of 1,000 cases.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import statistics

@@ -1,7 +1,5 @@
 """Three members of a log, as processes of their own on loopback, for `tests.bench.raft`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

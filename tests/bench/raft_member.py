@@ -5,8 +5,6 @@ reads one JSON request a line ({id, do, ...}), plays the load that the request n
 API does, and answers with one line. Meanwhile it notes when each tick of the protocol began.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

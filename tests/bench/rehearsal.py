@@ -7,8 +7,6 @@ The longest gap during the rehearsal includes what the clone and its tasks take 
 the 30 s before it is the noise.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 import time

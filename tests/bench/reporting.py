@@ -1,7 +1,5 @@
 """Prints the progress and the tables of comparisons."""
 
-from __future__ import annotations
-
 import statistics
 import sys
 

@@ -1,8 +1,6 @@
 """What is measured, the same for every subject. Each scenario leaves the cluster as it found it and returns seconds by
 name of the figure."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What `stack deploy` costs the agents of five hosts, for stacks of several sizes. Each service has one task."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 import time

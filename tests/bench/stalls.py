@@ -3,8 +3,6 @@
 The leader is a real process with its log on disk. A member of a team makes the calls, because members pass the most checks.
 This process is also the only worker. Each case lasts until the leader is idle, so it includes the controllers' reaction."""
 
-from __future__ import annotations
-
 import pickle
 import queue
 import re

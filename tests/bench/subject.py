@@ -1,8 +1,6 @@
 """The interface of a cluster under measurement, for any product. Commands go through the product's own command line,
 detached; observations through its own API, polled alike."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The hosts of another product: network namespaces on one bridge. They have no link to this machine, and no default route."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

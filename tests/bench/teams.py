@@ -2,8 +2,6 @@
 
 Client and manager share this process, so its CPU time is the cost of both."""
 
-from __future__ import annotations
-
 import statistics
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """`python -m orchestrator.manager`, which also logs how long its event loop stalls. `tests.bench.stalls` reads those lines."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """An upload through our proxy over a link with a long round trip, by HTTP/1.1 and HTTP/2 in turn. It needs no lab."""
 
-from __future__ import annotations
-
 import json
 import statistics
 import tempfile

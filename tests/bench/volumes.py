@@ -10,8 +10,6 @@ The agents' code copies them with rsync over TLS on loopback. So both ends share
 The time to freeze and thaw a container is not included.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -3,8 +3,6 @@
 Both build the same changed file. The time runs from the command's start, or from the webhook's request, until the release
 is created. From then on the managers do the same for both."""
 
-from __future__ import annotations
-
 import json
 import statistics
 import time

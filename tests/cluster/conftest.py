@@ -6,8 +6,6 @@ name that is unique to its process. A test with the marker `exclusive` runs alon
 A test fails if a daemon of its labs logs a traceback or an error of asyncio, unless the marker `logs_error` expects that.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil
@@ -96,7 +94,7 @@ def pytest_fixture_setup(fixturedef: pytest.FixtureDef[object]) -> Generator[Non
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown(item: pytest.Function) -> Generator[None, None, None]:
+def pytest_runtest_teardown(item: pytest.Function) -> Generator[None]:
     try:
         yield
     finally:

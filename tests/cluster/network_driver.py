@@ -4,8 +4,6 @@ results to standard output.
 `nsenter --net=…` starts it, like the daemons of a lab. Killing it simulates a crash of the data plane.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -5,8 +5,6 @@ All names contain the process id and a random part, so that several tests can ru
 afterwards. Threads enter the namespaces to open sockets, and the test's servers are threads too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib
@@ -23,7 +21,7 @@ import tempfile
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from swarm.basics import names
 from swarm.v1 import dispatcher_pb2 as dispatcher
@@ -36,7 +34,6 @@ from agent.network.kernel.namespaces import NamespaceThreads
 from agent.network.view import HostPort, NetworkView, OverlayView
 from tests.support import daemon_logs
 
-T = TypeVar("T")
 REPOSITORY = Path(__file__).parents[2]
 WAIT = 5.0
 
@@ -313,7 +310,7 @@ class Lab:
 
     # ------------------------------------------------------------------------------------------------ traffic
 
-    def _open(self, path: Path, job: Callable[[], T]) -> T:
+    def _open[T](self, path: Path, job: Callable[[], T]) -> T:
         with self.threads.inside(path):
             return job()
 

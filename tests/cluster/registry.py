@@ -1,7 +1,5 @@
 """A real registry on loopback for image tests, either with mutual TLS and its own CA, or without TLS."""
 
-from __future__ import annotations
-
 import datetime
 import http.client
 import ipaddress

@@ -1,7 +1,5 @@
 """The container runtime of one host, for tests: root filesystems with busybox, a network namespace, and what stays behind."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

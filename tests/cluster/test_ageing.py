@@ -1,7 +1,5 @@
 """Months of work on small disks: 2,000 deployments and 500 previews."""
 
-from __future__ import annotations
-
 from tests.support.ageing import census, growth, team_on_small_disks
 
 # The log archive is the last to reach its limit, after 800 deployments. Garbage goes in batches, so windows are compared.

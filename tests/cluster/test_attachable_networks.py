@@ -1,7 +1,5 @@
 """Standalone containers on a network of the swarm, as with `docker run --network`."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 

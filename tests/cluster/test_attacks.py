@@ -1,7 +1,5 @@
 """Attacks by strangers, containers and workers, which must all fail. Each test covers one promise."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

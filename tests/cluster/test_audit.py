@@ -1,7 +1,5 @@
 """The audit log names the caller on each way in, and every manager has it."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Autolock in a whole swarm: a locked manager disturbs neither the tasks on its node nor the other managers."""
 
-from __future__ import annotations
-
 import subprocess
 
 from orchestrator.lab import hosts

@@ -1,7 +1,5 @@
 """Scheduled backups with restic, to a real S3 server (SeaweedFS) and a real sftp server (rclone)."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

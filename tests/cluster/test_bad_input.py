@@ -1,7 +1,5 @@
 """User errors. Each one gives a clear sentence and a stable exit code, and leaves nothing half done."""
 
-from __future__ import annotations
-
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`lab break` makes a host's link bad, or changes its address."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import subprocess

@@ -3,8 +3,6 @@
 Each host gets a gap and a new address in turn. That repeats for SWARM_TEST_MINUTES, and SWARM_TEST_SEED chooses the gaps.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

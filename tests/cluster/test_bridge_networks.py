@@ -1,7 +1,5 @@
 """Networks of standalone containers, in real namespaces: names, ports, isolation, and what survives."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

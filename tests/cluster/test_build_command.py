@@ -1,7 +1,5 @@
 """`swarmctl image build` and `stack deploy` with a real builder: on a node, through a manager, and over ssh."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The builder with a real image store, overlay mounts and containers."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """Git repositories, downloads and archives reach an image through the real builder."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Docker's real clients build on a node: those of Debian 13, and the newest ones."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """Rotates the CA of a running swarm."""
 
-from __future__ import annotations
-
 import threading
 
 from swarm.identity.peers import TlsFiles

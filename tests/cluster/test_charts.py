@@ -1,7 +1,5 @@
 """The charts in a real browser, without a lab."""
 
-from __future__ import annotations
-
 from urllib.parse import urlsplit
 
 from playwright.sync_api import Route, expect, sync_playwright

@@ -1,7 +1,5 @@
 """A clone of a small stack gets its files, and reaches only what its user allows."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

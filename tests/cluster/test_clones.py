@@ -1,7 +1,5 @@
 """Rehearsals and previews of compose-examples/django, whose real PostgreSQL takes orders all the time."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Three managers have their own namespaces, disks and daemons. Clients read and sw
 follows another. Each fault lasts until the clients have made progress despite it. `-s` shows the steps.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time

@@ -1,7 +1,5 @@
 """`docker cp`: files of containers that run or do not, with real mounts. The expected names and rules are Docker's."""
 
-from __future__ import annotations
-
 import io
 import os
 import stat

@@ -1,7 +1,5 @@
 """A host whose containers have taken all its memory. `tests/machines/test_full_host.py` does this with a whole machine."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`swarmctl` and `docker` reach a host through a real OpenSSH. Its server listens nowhere: `ssh` starts it on a pipe."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs the manual's risky procedures on the shop of docs/guides/going-live.md, with real PostgreSQL 15 and 18."""
 
-from __future__ import annotations
-
 import shutil
 import textwrap
 from collections.abc import Iterator

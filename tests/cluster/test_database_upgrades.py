@@ -2,8 +2,6 @@
 
 8.0 would refuse those files."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """DNS in real namespaces: which names containers can resolve, and what survives the agent's exit."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """The real `docker` manages a lab, and a real Prometheus finds its tasks through Docker's API."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

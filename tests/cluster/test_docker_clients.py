@@ -1,7 +1,5 @@
 """Docker's command lines, Compose, testcontainers, dockerode and Dev Containers drive the containers of one host."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Containers, images, networks and volumes of one host, driven by Docker's own clients."""
 
-from __future__ import annotations
-
 import io
 import os
 import shlex

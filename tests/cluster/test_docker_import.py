@@ -1,7 +1,5 @@
 """Moves the stack of a real Docker Swarm to a lab."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

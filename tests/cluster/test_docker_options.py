@@ -1,7 +1,5 @@
 """Docker's options isolate real containers and packets, and the `docker` command shows the warnings of the others."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 Traefik is the real binary. The others come only as images, so the tests send their requests.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """`doctor --full`, from a machine that has only a certificate. Each check meets its fault, and nothing stays behind."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The data plane restores what other programs change, and its own changes raise no alarm."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import types_pb2 as types
 

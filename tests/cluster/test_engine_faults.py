@@ -1,7 +1,5 @@
 """Standalone containers, when processes are killed, the disk is full, or the power fails."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Deploys every directory of compose-examples, and uses what it brings."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import subprocess

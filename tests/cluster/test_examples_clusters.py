@@ -3,8 +3,6 @@
 `Clusters` judges each step. tests/cluster/servers/test_clusters.py has the rolling reboot.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

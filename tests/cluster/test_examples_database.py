@@ -1,7 +1,5 @@
 """PostgreSQL of compose-examples/database takes writes all the time, while its node changes, dies and is cut off."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Good and bad releases of compose-examples/django under load. Its Compose file has no update settings."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager

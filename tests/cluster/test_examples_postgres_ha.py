@@ -3,8 +3,6 @@
 It begins as a plain PostgreSQL. The tests share it, so the restores cross the timelines of all failovers before them.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Runs commands inside tasks from a machine that has only a certificate, while an agent restarts."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """Hosts, managers and daemons that fail or lose their connection."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 

@@ -1,7 +1,5 @@
 """Stacks follow the repositories of a real Gitea."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A stack follows a tag in a real registry."""
 
-from __future__ import annotations
-
 from tests.cluster import test_signed_images
 from tests.cluster.test_signed_images import APP, OFFLINE, Host
 from tests.support.waiting import eventually

@@ -1,7 +1,5 @@
 """What the data plane changes for other traffic of its host: routing between its networks, and other programs' bridges."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import AsyncIterator

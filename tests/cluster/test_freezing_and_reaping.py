@@ -1,7 +1,5 @@
 """The processes of a container, with the real kernel: a freeze waits for all of them, and killed commands leave no zombies."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

@@ -4,8 +4,6 @@ Small stand-ins replace the shop and PostgreSQL. `test_data_guides.py` runs the 
 `servers/test_going_live.py` runs step 1.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Iterator

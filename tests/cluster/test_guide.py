@@ -1,7 +1,5 @@
 """Runs the commands of the guides from a first service to the recovery of a volume."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Privileged services, the host's namespaces, and GPUs from a CDI file. Harmless devices stand in for the GPUs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Images travel between an image store, a real Docker 26 and a registry, and stay the same."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import json

@@ -1,7 +1,5 @@
 """Real image stores send images to each other over mutual TLS on loopback, as the real tracker advises."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client

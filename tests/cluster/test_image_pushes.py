@@ -3,8 +3,6 @@
 There is one machine, so the worker only claims another architecture. It runs this machine's programs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import json

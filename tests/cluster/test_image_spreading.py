@@ -1,7 +1,5 @@
 """Images go from node to node on real hosts: for administrators, and while the registry is stopped and hosts die."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The image store with real buildah, a real registry with mutual TLS, and real overlay mounts."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import gzip
@@ -14,6 +12,7 @@ import subprocess
 import tarfile
 import uuid
 from collections.abc import AsyncIterator, Iterator
+from compression import zstd
 from pathlib import Path
 from typing import Any
 
@@ -43,7 +42,6 @@ from tests.support.building import LocalClient, build_with
 from tests.support.image_archives import save
 from tests.support.ports import free_port
 from tests.support.waiting import idle
-from tests.support.zstandard import zstd
 
 pytestmark = [
     pytest.mark.cluster,

@@ -1,8 +1,6 @@
 """Kills or stops processes at random moments. Afterwards every service has its tasks, and each task has exactly one
 container."""
 
-from __future__ import annotations
-
 import random
 import re
 import threading

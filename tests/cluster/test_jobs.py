@@ -1,7 +1,5 @@
 """Jobs on real hosts: they complete, run again on request, and keep their schedule if the leader changes."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.lab import TestLab

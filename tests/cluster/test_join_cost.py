@@ -1,7 +1,5 @@
 """A join must not cost each agent more in a large swarm. This counts lines of Python, not time."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.bench.scale import agent_work

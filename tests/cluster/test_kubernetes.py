@@ -1,7 +1,5 @@
 """Kubernetes manifests run on a swarm: the parts of a pod, and the chart compose-examples/helm from the real Helm."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

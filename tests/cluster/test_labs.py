@@ -1,7 +1,5 @@
 """Hosts of a lab leave its swarm, rejoin, are added, broken and removed."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Hosts that know only samples of a large service, in real namespaces."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

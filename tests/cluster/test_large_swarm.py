@@ -1,7 +1,5 @@
 """Real managers with 300 simulated hosts and 2,100 tasks. Checks counts that do not depend on the machine."""
 
-from __future__ import annotations
-
 import pytest
 
 from orchestrator.api.nodes.diagnosis import GROUP

@@ -1,7 +1,5 @@
 """A layer that a node puts together from its own files and a peer's equals the one that buildah unpacked on that peer."""
 
-from __future__ import annotations
-
 import io
 import os
 import random

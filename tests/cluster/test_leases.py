@@ -1,7 +1,5 @@
 """Leases with real processes: a singleton never runs twice, and a planned stop takes its whole grace period."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Iterator
 from contextlib import suppress

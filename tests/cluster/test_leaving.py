@@ -1,7 +1,5 @@
 """A node leaves the swarm. Nothing of its membership stays on the host, and it can join again."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The page of logs, and pages that lose their connection, in a real browser but without a lab."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from datetime import datetime, timedelta

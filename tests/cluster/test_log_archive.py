@@ -1,7 +1,5 @@
 """Logs outlive their tasks and their service, and a failed update shows the last lines."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.support.lab import TestLab, temporary_lab

@@ -1,7 +1,5 @@
 """Managers: lost quorums and recovery, snapshots, new addresses, promotion and demotion, full disks."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from itertools import count

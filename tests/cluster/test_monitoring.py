@@ -1,7 +1,5 @@
 """`swarmctl monitoring`: a real Prometheus watches the lab."""
 
-from __future__ import annotations
-
 import lzma
 import re
 from collections.abc import Callable

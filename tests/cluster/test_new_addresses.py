@@ -1,7 +1,5 @@
 """Hosts get other addresses, as from DHCP. They have no default route, so they reach nothing but the lab."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import subprocess

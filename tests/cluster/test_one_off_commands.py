@@ -1,7 +1,5 @@
 """`service run`, `pre_start` and secrets as variables on real hosts."""
 
-from __future__ import annotations
-
 import os
 import pty
 import subprocess

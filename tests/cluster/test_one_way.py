@@ -1,7 +1,5 @@
 """A one-way release keeps snapshots of all volumes, restarts no database, and the advice of `status` returns to them."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

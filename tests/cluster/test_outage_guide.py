@@ -1,7 +1,5 @@
 """The guide to outages shows what the commands really print, and its remedies work."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

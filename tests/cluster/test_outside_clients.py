@@ -1,7 +1,5 @@
 """An office behind a host's router uses the same addresses as the overlays, and still reaches that host."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import socket

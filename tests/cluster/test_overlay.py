@@ -1,7 +1,5 @@
 """The overlay network between real namespaces: who can reach whom, what is removed, and what survives the agent's exit."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

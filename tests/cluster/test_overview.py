@@ -1,7 +1,5 @@
 """What the swarm reports about itself."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Bugs of our own and a lost quorum, with real daemons. A `sitecustomize` puts the bugs into the managers."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A swarm without a registry runs the images that its users build, and keeps them."""
 
-from __future__ import annotations
-
 import io
 import json
 import shutil

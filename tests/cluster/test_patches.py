@@ -1,7 +1,5 @@
 """Builds add only the changes of a large COPY to its earlier layer. Nothing that users get differs from a clean build."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

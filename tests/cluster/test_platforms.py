@@ -1,7 +1,5 @@
 """Images for several platforms in a real registry. All hosts of a lab have the same platform."""
 
-from __future__ import annotations
-
 import json
 
 from swarm.identity.peers import TlsFiles

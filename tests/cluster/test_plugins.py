@@ -1,7 +1,5 @@
 """Volumes of the real rclone, by socket and as a managed plugin."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """What Kubernetes does around a pod's containers: variables, delays, hooks, the check of the user, and the node of a volume."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.lab import TestLab

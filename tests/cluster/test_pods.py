@@ -1,7 +1,5 @@
 """A service and its sidecars are one unit. The charts in `charts/` run with the real Helm, Redis, nginx and Gunicorn."""
 
-from __future__ import annotations
-
 import subprocess
 import threading
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ No sync may hide a missing one. So each write has its own content and its own po
 containers of other tests call `sync`, which covers all disks of the machine.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import shutil

@@ -1,7 +1,5 @@
 """A recovery that is practised beside production calls none of its providers, and revives no token."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Previews: the guide's, and what they leave on the nodes' disks or take from the hosts."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

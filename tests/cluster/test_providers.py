@@ -1,7 +1,5 @@
 """Hosts as cloud providers deliver them: behind 1:1 NAT, and with routes to private networks."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack

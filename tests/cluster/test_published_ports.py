@@ -1,7 +1,5 @@
 """Published ports in real namespaces. Every host answers, and tasks see the client's own address."""
 
-from __future__ import annotations
-
 import json
 import sys
 

@@ -1,7 +1,5 @@
 """Running is not ready: awaited ports, and checks in an image without curl."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The page that the README leads to first shows what its commands really print."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

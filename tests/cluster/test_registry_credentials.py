@@ -1,7 +1,5 @@
 """A registry that requires a password: what nodes do without credentials, and with those of the swarm or of one service."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

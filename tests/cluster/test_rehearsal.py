@@ -1,7 +1,5 @@
 """A rehearsal of the recovery beside the running original, and a restore whose client dies."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Rehearsals compare real responses with production's, and a database restores itself from an archive outside the clone."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.lab import TestLab

@@ -1,7 +1,5 @@
 """A swarm that was off for a year. Its first daemons see a clock in the past, through libfaketime."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A real PostgreSQL takes writes all the time, while releases rename it, fail beside it and wait for its migration."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The guide to releases shows what the commands really print."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

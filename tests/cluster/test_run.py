@@ -1,7 +1,5 @@
 """`swarmctl run` and related commands in a terminal, on this host and on another node."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Containers with real conmon and runc: their life, their limits, and the cleanup after crashes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

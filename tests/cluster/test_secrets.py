@@ -1,7 +1,5 @@
 """Secrets and configs on real hosts: where their content is, where it is not, and how it is updated."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path

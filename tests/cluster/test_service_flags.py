@@ -5,8 +5,6 @@ All rows of a table share one service, so a row costs almost no time. If another
 that test to `ELSEWHERE`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socketserver

@@ -1,7 +1,5 @@
 """The life of a service on real hosts: deploy, balance, scale, update, restart, drain, remove."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

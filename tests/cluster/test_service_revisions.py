@@ -1,8 +1,6 @@
 """Changes a service over time on real hosts: dry runs, rollbacks, stops, and tasks that move to a node that came
 back."""
 
-from __future__ import annotations
-
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
 

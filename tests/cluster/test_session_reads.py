@@ -1,7 +1,5 @@
 """Real agents answer the commands that ask all nodes through their sessions, as they do in a large swarm."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Tasks that use the network of another container."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.lab import TestLab

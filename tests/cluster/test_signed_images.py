@@ -1,7 +1,5 @@
 """The real cosign and a real registry, on the loopback of a host that has no route out."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Hosts with a wrong clock, and a network that drops large packets. `tests/simulation/swarm/clocks.py` has the schedules."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import time

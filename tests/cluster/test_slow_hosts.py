@@ -1,7 +1,5 @@
 """Hosts that are much slower than usual: small boards, overcommitted virtual machines, hosts under load."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """A few rounds of `./dev soak --lab`, without its limits on time."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Files that the real `sops` has encrypted reach containers: from a member's machine, and from a real Gitea."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.cluster.test_teams import member_of

@@ -1,7 +1,5 @@
 """A stack from an ordinary checkout gets its files, and keeps its data."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.lab import TestLab

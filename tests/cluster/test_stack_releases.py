@@ -1,7 +1,5 @@
 """The managers carry out the releases of a stack, and roll them back."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.cluster.test_own_images import project

@@ -1,7 +1,5 @@
 """Deploys a stack from a Compose file, changes it and removes it."""
 
-from __future__ import annotations
-
 import subprocess
 from functools import partial
 from pathlib import Path

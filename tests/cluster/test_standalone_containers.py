@@ -1,8 +1,6 @@
 """What standalone containers need, with real conmon and OCI runtimes: standard streams, restarts, pauses,
 changed limits, and parts of the host."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os

@@ -1,7 +1,5 @@
 """The files of standalone containers, with real overlays and buildah: they outlive restarts, and become images."""
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

@@ -1,7 +1,5 @@
 """`status` names the services that clients cannot reach, although the store says that their tasks run."""
 
-from __future__ import annotations
-
 from tests.support.https.site import Site
 from tests.support.lab import temporary_lab
 from tests.support.truth import problems_of

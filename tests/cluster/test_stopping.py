@@ -1,7 +1,5 @@
 """Which connections delay a task's stop signal."""
 
-from __future__ import annotations
-
 import socket
 import time
 from contextlib import closing

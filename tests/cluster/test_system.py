@@ -1,7 +1,5 @@
 """Host maintenance: disk space, the ports that other processes use, and defects."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The team `shop` knows the digests of the images of `blog`. Only the manager reaches the registry."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -3,8 +3,6 @@
 Addresses on the manager's loopback interface stand in for the networks around the swarm.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

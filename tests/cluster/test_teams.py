@@ -1,7 +1,5 @@
 """Members of two teams build and deploy from their own machines."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Iterator

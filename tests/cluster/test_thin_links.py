@@ -3,8 +3,6 @@
 The swarm has the default heartbeat, so each gap also takes the host down.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

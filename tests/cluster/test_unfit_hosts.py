@@ -1,7 +1,5 @@
 """A host that has the floating address and a volume's writer only half works, in each way in turn."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from pathlib import Path

@@ -4,8 +4,6 @@ A swarm of the previous release upgrades host by host, and can go back. An older
 tests/cluster/servers has the command `swarm upgrade` and the package.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

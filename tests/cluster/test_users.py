@@ -1,7 +1,5 @@
 """A member's login, from the invitation through rotations of the CA to the removal."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable
 from pathlib import Path

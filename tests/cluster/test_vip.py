@@ -1,7 +1,5 @@
 """Virtual IPs in real namespaces: which tasks answer, and what happens to open connections."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

@@ -1,7 +1,5 @@
 """Volumes with copies on real hosts. `test_examples_database` has lost hosts and partitions."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

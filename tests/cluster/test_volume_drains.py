@@ -1,7 +1,5 @@
 """A drain takes all volumes along, and says what stays."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from tests.support.lab import TestLab

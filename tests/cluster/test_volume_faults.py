@@ -1,7 +1,5 @@
 """Two faults in a row on real hosts: the newest data must win. `tests/simulation/volumes` has many more histories."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

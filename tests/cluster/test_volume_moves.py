@@ -1,7 +1,5 @@
 """A volume without a declaration follows its service to another host."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.lab import TestLab

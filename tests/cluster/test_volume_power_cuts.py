@@ -8,8 +8,6 @@ SWARM_TEST_CUTS is the number of cuts for each file system. SWARM_TEST_SEED deci
 decides how they interleave. So a failure may need several runs of its seed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

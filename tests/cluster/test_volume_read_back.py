@@ -1,7 +1,5 @@
 """A volume's node finds damage in its backups, and the advice leads to a backup that restores."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

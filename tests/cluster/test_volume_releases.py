@@ -1,7 +1,5 @@
 """What releases do for volumes, and patterns of volumes, on real hosts."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Backup sets and restores with real containers, restic and S3. Rows in one volume name the files in another."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from pathlib import Path

@@ -4,8 +4,6 @@ There is a program for each kind of storage. After each round all hosts return, 
 The rounds go on for SWARM_TEST_MINUTES, and SWARM_TEST_SEED chooses the commands.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """With default settings, a backup of the swarm's state brings a built image to a new host."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.lab import TestLab, isolate, temporary_lab

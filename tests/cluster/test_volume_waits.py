@@ -1,7 +1,5 @@
 """Tasks wait for their data through a constraint and the removal of their node, until a user restores it or gives it up."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A database on shared storage never runs twice. A directory that all hosts of the lab see stands for the file server."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

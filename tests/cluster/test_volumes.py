@@ -1,7 +1,5 @@
 """Volumes on real hosts: their content, and how they outlive tasks, move to other hosts and are removed."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

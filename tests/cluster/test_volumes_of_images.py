@@ -1,7 +1,5 @@
 """A service mounts nothing at the `VOLUME` of its image, and keeps what it writes there."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

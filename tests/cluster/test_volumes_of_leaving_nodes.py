@@ -1,7 +1,5 @@
 """A server with the only contents of a volume does not go before a drain has moved them."""
 
-from __future__ import annotations
-
 from tests.cluster.test_attachable_networks import docker
 from tests.cluster.test_volume_faults import start, write
 from tests.support.lab import temporary_lab

@@ -1,7 +1,5 @@
 """Nodes report what tasks write outside of volumes: to directories of the host, and among the files of their image."""
 
-from __future__ import annotations
-
 import tarfile
 from pathlib import Path
 

@@ -4,8 +4,6 @@ It fetches nothing: busybox stands in for the images of Docker Hub.
 It fails if a test fails that the README beside it does not list.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

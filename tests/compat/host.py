@@ -1,7 +1,5 @@
 """One host for a foreign test suite: in no swarm, cut off from the machine, with a registry in place of Docker Hub."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

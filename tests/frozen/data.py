@@ -1,7 +1,5 @@
 """Opens the frozen data of a release. This needs neither root nor the history of git."""
 
-from __future__ import annotations
-
 import json
 import lzma
 import subprocess

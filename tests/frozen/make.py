@@ -4,8 +4,6 @@ The level must be in `RELEASES`, and `story` should use what is new in it. Relea
 environment. Those up to level 5 also need `pip install immutables pynacl backports-tarfile`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

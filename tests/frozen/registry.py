@@ -1,7 +1,5 @@
 """Writes to a lab's registry what our client cannot push: plugins and signatures."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import urllib.request

@@ -4,8 +4,6 @@ The hosts are the manager m1 and the workers w1, w2 and w3. In the end, w2 is do
 Level 9 has the defaults of level 7, like a swarm that was upgraded. Levels 6, 7, 9 and 10 have a team.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import shlex

@@ -1,7 +1,5 @@
 """`./dev` never removes a package. The real apt simulates its installation, on a host that is made up in a directory."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Today's code opens what each release has stored. What it must find there was recorded by that release."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The leader migrates what each release has stored, and its controllers then leave the running tasks alone."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

@@ -1,7 +1,5 @@
 """The commit that a release records."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

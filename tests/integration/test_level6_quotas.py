@@ -1,7 +1,5 @@
 """Entries of feature level 6 have the same results as in that release, which checked quotas when it applied them."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

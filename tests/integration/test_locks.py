@@ -1,7 +1,5 @@
 """Nobody needs a compiler: PyPI has wheels for all supported servers and Macs. uv reads only their metadata."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

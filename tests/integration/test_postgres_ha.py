@@ -1,7 +1,5 @@
 """The files of compose-examples/postgres-ha, without a swarm."""
 
-from __future__ import annotations
-
 import os
 import re
 import runpy

@@ -1,7 +1,5 @@
 """The script that starts PostgreSQL in compose-examples. tests/cluster/test_examples.py runs it with the real programs."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`python -m tests.machines MODULE` runs a module of `tests` in a new machine, and prints its output at the end."""
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from pathlib import Path

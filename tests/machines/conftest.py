@@ -1,7 +1,5 @@
 """Two machines that form one swarm. They are booted once for all tests of a module."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Everything is installed in a chroot, at this machine's speed. `python -m tests.machines.disks` builds them ahead of the tests.
 """
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 

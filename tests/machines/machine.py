@@ -4,8 +4,6 @@ They run some ten times slower than the host, so they also show what a small or 
 `SWARM_MACHINES_ACCELERATOR=kvm` makes them quick if this host can run guests. Each writes to a copy-on-write disk of its own.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

@@ -4,8 +4,6 @@ Emulating another processor is slow. So this machine unpacks the packages and co
 runs a single script in place of systemd. Installing with apt is tested on amd64 only.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from orchestrator.servers import package

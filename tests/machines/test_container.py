@@ -3,8 +3,6 @@
 The container has a cgroup namespace of its own and no init system, and its /var/lib is on Docker's overlay.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass

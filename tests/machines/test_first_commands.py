@@ -1,7 +1,5 @@
 """The README's commands on the other systems. They need no emulation, but the images of the stand-ins for Ubuntu."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.servers import servers, workstations

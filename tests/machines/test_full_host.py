@@ -3,8 +3,6 @@
 It has Debian 13, whose AppArmor also has a profile for crun.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

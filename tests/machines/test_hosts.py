@@ -1,7 +1,5 @@
 """What needs a kernel of its own: cgroup limits, memory pressure, AppArmor, crun on Debian 12, and a real reboot."""
 
-from __future__ import annotations
-
 from tests.machines.machine import Machine
 from tests.support.waiting import eventually
 

@@ -1,7 +1,5 @@
 """Project quotas, which need a kernel with their file formats."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.machines import disks, machine

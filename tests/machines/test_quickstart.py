@@ -1,7 +1,5 @@
 """The README's first command on a machine that has nothing installed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.machines import disks, machine

@@ -1,7 +1,5 @@
 """The trace of LVM, LUKS and software RAID, which need a kernel with their drivers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -4,8 +4,6 @@ They need no emulation. They are here because their images need what the other t
 changes daily, and a Python 3.12.
 """
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Encryption with the kernel's WireGuard. Cluster tests use wireguard-go if the kernel has none."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Months in the life of certificates, on a virtual clock. The authority counts as Let's Encrypt does."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Callable, Iterable

@@ -4,8 +4,6 @@ A killed process does nothing more: none of its calls returns, and its clean-up 
 every container, with its true exit code, and nothing that belongs to none.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The holders of the swarm's own images, while nodes fail, fill up and lose their disks, and the leader changes."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,8 +1,6 @@
 """One manager of three hangs, at any moment between two renewals. The node's session client is real; managers and gRPC are
 simulated."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

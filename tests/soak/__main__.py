@@ -1,7 +1,5 @@
 """`./dev soak --lab MINUTES [OPTIONS]`"""
 
-from __future__ import annotations
-
 import os
 import random
 import shlex

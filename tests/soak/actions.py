@@ -1,7 +1,5 @@
 """What the shop's team does. Each action ends with a repository whose newest commit is good, and should be served."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 import threading
@@ -10,7 +8,6 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from orchestrator.features.delivery.requests.states import FIRST_RETRY
 from tests.soak import advice, observing, rules
@@ -23,8 +20,6 @@ from tests.soak.shop import DOMAIN, Shop, set_version
 from tests.support import postgres_ha, production
 from tests.support.production import edit
 from tests.support.waiting import eventually
-
-T = TypeVar("T")
 
 PREVIEW = f"{SHOP}-preview"
 BUILDING = ("", "queued", "building", "interrupted")  # states of a commit
@@ -287,7 +282,7 @@ class Team:
             said = self._await(lambda: [self._shop.member.run(line)], CONVERGENCE)[0]
         self._report.step(f"swarmctl {line}\n{said}")
 
-    def _await(self, check: Callable[[], T], timeout: float = RELEASE) -> T:
+    def _await[T](self, check: Callable[[], T], timeout: float = RELEASE) -> T:
         def unless_cancelled() -> T:
             if self.cancelled.is_set():
                 raise Stuck("the round was given up")

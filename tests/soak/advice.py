@@ -1,7 +1,5 @@
 """Follows the advice of `status` literally, as a user in a hurry would."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import time

@@ -4,8 +4,6 @@ Its rows name the files of a second volume, and it keeps a setting on disk. Each
 removes the old one. So a row lacks its file if either volume is older than the other.
 """
 
-from __future__ import annotations
-
 from tests.support.examples import DEBIAN
 
 DOMAIN = "album.localhost"

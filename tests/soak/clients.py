@@ -1,7 +1,5 @@
 """The users of the stacks. They run on this machine, so no fault can take their records."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import itertools

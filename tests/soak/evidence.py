@@ -1,7 +1,5 @@
 """Keeps what explains a failure, because the lab is removed afterwards."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Iterable

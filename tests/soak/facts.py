@@ -1,7 +1,5 @@
 """What the soak records, as plain values. Times are those of the wall clock, which the hosts of a lab share."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

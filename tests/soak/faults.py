@@ -1,7 +1,5 @@
 """Injects faults into the hosts of a lab, and heals them."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """The checks of the small stacks and of the daemons. Each yields a sentence for each violation, and does no I/O."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 

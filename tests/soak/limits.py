@@ -1,16 +1,11 @@
 """How long things may take, in seconds."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from tests.soak import rules
-
-T = TypeVar("T")
 
 # Only a failing round waits this long, so they are generous enough for a very busy machine.
 CONVERGENCE = 300.0
@@ -51,7 +46,7 @@ class Stuck(Exception):
     """The swarm did not converge, so further rounds would prove nothing."""
 
 
-def lasting(check: Callable[[], Iterable[T]], timeout: float) -> list[T]:
+def lasting[T](check: Callable[[], Iterable[T]], timeout: float) -> list[T]:
     """Repeats a check until it finds nothing. Returns what it still finds after the timeout."""
     deadline = time.monotonic() + timeout
     while (found := list(check())) and time.monotonic() < deadline:

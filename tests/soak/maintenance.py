@@ -1,7 +1,5 @@
 """What an administrator does to hosts."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Looks at the swarm: through the managers, and at the processes and disks of the hosts."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

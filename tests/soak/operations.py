@@ -1,7 +1,5 @@
 """Runs the clients that change the small stacks, and remembers what should come of them."""
 
-from __future__ import annotations
-
 import contextlib
 import multiprocessing
 import subprocess

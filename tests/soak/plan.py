@@ -1,17 +1,12 @@
 """What each round does. The seed fixes these choices, but not the timing of the processes."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import TypeVar
 
 from orchestrator.lab import layout
-
-T = TypeVar("T")
 
 SHOP = "shop"  # the production example
 SMALL_STACKS = BLOG, LEDGER, ALBUM = "blog", "ledger", "album"
@@ -220,7 +215,7 @@ def with_album(seed: int, planned: Iterable[Round]) -> Iterator[Round]:
         yield replace(each, operations=(*each.operations, *added), faults=faults)
 
 
-def _in_turn(chance: random.Random, choices: Sequence[T]) -> Iterator[T]:
+def _in_turn[T](chance: random.Random, choices: Sequence[T]) -> Iterator[T]:
     """Each comes once before any comes again, because an hour has few rounds."""
     while True:
         yield from chance.sample(choices, len(choices))

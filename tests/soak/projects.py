@@ -4,8 +4,6 @@
 `ledger` has the writer, which appends to a file in a volume with a copy and failover. `album` has a module of its own.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

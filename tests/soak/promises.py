@@ -1,7 +1,5 @@
 """What docs/reference/promises.md promises, and the table of how each promise held."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Plays a round: starts its action and operations, injects and heals its faults, and hands the facts to the rules."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """The judge's seven rules. Each yields a trial for every occasion that put a promise to the test, and does no I/O."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Collection, Iterator, Mapping, Sequence
 

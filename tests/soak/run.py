@@ -1,7 +1,5 @@
 """Builds the lab, plays rounds in it, prints their results, and removes the lab."""
 
-from __future__ import annotations
-
 import contextlib
 import tempfile
 import time

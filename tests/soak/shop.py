@@ -1,7 +1,5 @@
 """compose-examples/production as its team runs it: from a Git server, with encrypted settings, rehearsals and backups."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterator

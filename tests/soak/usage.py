@@ -1,7 +1,5 @@
 """Measures the memory and descriptors of the daemons, and the disks of the hosts."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import subprocess

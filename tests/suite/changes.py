@@ -10,8 +10,6 @@ A file selects each shard that has one of these ties to it:
 A file without any tie selects all shards, as do those of `FOUNDATIONS`. In a pattern, `*` also matches `/`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from fnmatch import fnmatch

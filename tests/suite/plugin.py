@@ -4,8 +4,6 @@ The gate has the tests that are neither slow nor cluster tests, and those marked
 or one with a parameter `seed` or `thorough`, it has only the first case. Every other test belongs to the shard of its file.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

@@ -3,8 +3,6 @@
 A commit's directory has the outcomes of its tests, oldest first, and a marker file for each part that has passed.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import subprocess

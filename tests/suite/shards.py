@@ -6,8 +6,6 @@ A test file belongs to the first shard that has a pattern for it. The last shard
 files, so a new file needs no entry. In a pattern, `*` also matches `/`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from fnmatch import fnmatch
 

@@ -1,7 +1,5 @@
 """Runs a part of the tests in stages. Each stage is one pytest process, and nothing runs beside it."""
 
-from __future__ import annotations
-
 import os
 import resource
 import subprocess

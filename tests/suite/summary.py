@@ -1,7 +1,5 @@
 """One summary of all stages."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 

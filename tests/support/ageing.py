@@ -1,7 +1,5 @@
 """Gives a lab the work of many months, and counts what its hosts then hold."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections import Counter

@@ -1,7 +1,5 @@
 """A CDI file in the shape of NVIDIA's, with devices that every host has in place of GPUs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Lets the files of a made-up cgroup fail as the kernel's can."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

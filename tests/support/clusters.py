@@ -3,8 +3,6 @@
 The containers' own logs are the evidence, so a short overlap counts too. All hosts share this machine's clock.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import time

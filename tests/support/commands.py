@@ -4,8 +4,6 @@ Starting Python and importing gRPC takes longer than most commands. So one proce
 in a fork of it, with its own arguments, environment, input and output.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import pkgutil

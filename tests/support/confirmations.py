@@ -1,7 +1,5 @@
 """Presses the buttons of the console's pages, as a browser does."""
 
-from __future__ import annotations
-
 import re
 from html import unescape
 from urllib.parse import parse_qsl, urlencode

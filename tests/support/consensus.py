@@ -1,8 +1,6 @@
 """A fake consensus with one member, in memory: `propose` applies commands at once. For tests of code that uses the
 Raft log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from swarm.basics.errors import Unavailable

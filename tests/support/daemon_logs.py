@@ -4,8 +4,6 @@ Whatever starts daemons uses `watching` for as long as their logs exist. Daemons
 (`owned_by`), and only the tests that use this fixture answer for them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Makes a disk of the lab lose more at a power cut than ext4 does by default."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

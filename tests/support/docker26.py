@@ -3,8 +3,6 @@
 These are Debian 13's packages (`programs`). The daemon has its own namespaces, without a route to anywhere.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Bounds the work of an algorithm without a clock, so that a busy or slow machine changes nothing."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

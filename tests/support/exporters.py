@@ -1,7 +1,5 @@
 """Exporters in a network namespace of their own, which has only loopback. They need root."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import subprocess

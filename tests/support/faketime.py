@@ -1,7 +1,5 @@
 """Shows the daemons of a lab another date, through libfaketime. The machine's clock stays as it is."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ afterwards.
 certificates, a full disk and a new address.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

@@ -3,8 +3,6 @@
 As a program, it runs in the bundle of a container that is about to start, and its arguments are the host's faults.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The ways in which programs change files on ext4 and XFS. Emulated machines use this too, so it does not import pytest."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

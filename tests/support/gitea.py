@@ -1,7 +1,5 @@
 """A real Gitea with HTTPS and ssh, and working copies of its private repositories."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Blocks the event loop of a process, as a write to a hung disk does."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

@@ -1,7 +1,5 @@
 """Archives that try to write outside of the directory where they are unpacked."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 from collections.abc import Callable, Iterable

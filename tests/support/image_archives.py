@@ -1,7 +1,5 @@
 """Small images, and archives of them as different versions of Docker save them."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import json

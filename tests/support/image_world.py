@@ -1,7 +1,5 @@
 """The state of a swarm as far as the distribution of images reads it."""
 
-from __future__ import annotations
-
 from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import types_pb2 as types
 

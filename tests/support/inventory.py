@@ -4,8 +4,6 @@ The lists have network namespaces, mounts, nftables tables, network links, cgrou
 only what belongs to the named lab, because other labs may run at the same time.
 """
 
-from __future__ import annotations
-
 import subprocess
 from collections import Counter
 from dataclasses import asdict, dataclass, fields

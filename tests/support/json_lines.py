@@ -5,8 +5,6 @@ A request is an object with an `id`, and its response has the same id. Responses
 id -1 when it is ready.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

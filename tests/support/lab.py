@@ -1,8 +1,6 @@
 """A lab for tests: runs `swarmctl` like a user, sends requests to published ports, causes faults, and waits with a
 timeout."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

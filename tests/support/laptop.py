@@ -1,7 +1,5 @@
 """A user's own machine: `swarmctl` with contexts of its own."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A shared library that a test can update under a running process."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

@@ -9,8 +9,6 @@ value, it is left out. This is safe, because leaving it out never makes an expla
 its value, it must have happened before that read returned.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass, replace
 

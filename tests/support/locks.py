@@ -4,8 +4,6 @@ Locked versions stay unless pyproject.toml excludes them, or `--upgrade` or `--u
 constrained by those before it, so they agree. The first line has a digest of the requirements, which reveals a stale lock.
 """
 
-from __future__ import annotations
-
 import hashlib
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Real file systems with their default mount options, whose power a test can cut. They need root."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

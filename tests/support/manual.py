@@ -1,7 +1,5 @@
 """Reads the manual, so that tests run what it says."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from typing import Any

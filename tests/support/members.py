@@ -1,7 +1,5 @@
 """Members of teams without a login: `ann` deploys in `shop`, `bob` in `blog`, and `eve` only views `shop`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

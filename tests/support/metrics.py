@@ -1,7 +1,5 @@
 """Reads metrics in tests."""
 
-from __future__ import annotations
-
 import ssl
 import subprocess
 import urllib.request

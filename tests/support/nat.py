@@ -1,7 +1,5 @@
 """1:1 NAT as at a cloud provider: a router takes over a host's link and address, and gives it a private one."""
 
-from __future__ import annotations
-
 # A provider's firewall, for the namespace of the switch between the hosts.
 ONLY_SSH = """table bridge provider {
     chain between {

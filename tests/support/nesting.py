@@ -1,7 +1,5 @@
 """Creates directories that are nested too deeply for Python's `rmtree`."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Runs npm's `oidc-provider` with HTTPS. Any name logs in, with any password. Browsers need `ignore_https_errors`."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import time

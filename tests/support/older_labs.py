@@ -1,7 +1,5 @@
 """Labs that a released version has built, and hosts that change their version."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A real OpenSSH whose server leads to this machine. It has no daemon: each connection starts an `sshd` of its own."""
 
-from __future__ import annotations
-
 import os
 import socketserver
 import subprocess

@@ -1,7 +1,5 @@
 """rclone as a volume plugin: by socket, and as a managed plugin that the real Docker has packaged and pushed."""
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import json

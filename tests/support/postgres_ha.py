@@ -3,8 +3,6 @@
 A customer orders through the floating address. Each request inserts a row, so a response with 200 is a confirmed write.
 """
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

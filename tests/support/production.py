@@ -1,7 +1,5 @@
 """A project made from compose-examples/production, and stand-ins for the images that it gets from Docker Hub."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import tempfile

@@ -4,8 +4,6 @@ The first test that needs a group fetches it into the user's cache directory. Te
 To update a program, change its version in `PINNED`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import hashlib

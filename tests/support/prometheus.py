@@ -1,7 +1,5 @@
 """Asks a real Prometheus."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The user consents at once: the authorization endpoint redirects straight back, and a device's code is confirmed already.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import secrets

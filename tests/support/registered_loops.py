@@ -1,7 +1,5 @@
 """Finds the loops that a source file registers with a supervisor."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from pathlib import Path

@@ -8,8 +8,6 @@ The outcome of a write is unknown only if the manager says so, the connection br
 other error promises that nothing was written, and the checker relies on that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import multiprocessing

@@ -1,7 +1,5 @@
 """The released versions of this program, which tests take from git."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

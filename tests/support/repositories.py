@@ -1,7 +1,5 @@
 """Finds and damages the files of a restic repository in a directory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

@@ -1,7 +1,5 @@
 """A model of what proxies count for one service."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from swarm.v1.traffic_pb2 import ServiceTraffic

@@ -1,7 +1,5 @@
 """A real S3 server, SeaweedFS. Run it in a network namespace of the test, because its parts listen on fixed ports."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ After a test, `reset` undoes what the test changed. It then compares the store, 
 the machine with how they were before. A lab that differs, or in which a test failed, is replaced by a new one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

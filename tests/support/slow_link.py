@@ -4,8 +4,6 @@ It relays TCP connections from a port on loopback. A connection takes one round 
 in each direction. A sender may have `WINDOW` bytes unacknowledged. There is no loss and no slow start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

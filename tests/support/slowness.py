@@ -1,7 +1,5 @@
 """Slows processes down with a cgroup that limits their CPU time."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """The console's pages without a lab. The manager's API and the agents' log service are real, and run in this process."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Runs the real `sops` and `age-keygen`."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

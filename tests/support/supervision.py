@@ -1,7 +1,5 @@
 """Supervisors for tests: one that hides no failure, and one that causes failures."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random

@@ -3,8 +3,6 @@
 This covers the test's own process. A real daemon logs the same fault (`swarm.host.durable`), and `daemon_logs` finds that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import sys

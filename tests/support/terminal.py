@@ -1,7 +1,5 @@
 """Runs commands as a user at a terminal does."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pty

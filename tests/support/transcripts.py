@@ -6,8 +6,6 @@ Pages leave out the lines of progress, and the forecast.
 With SWARM_WRITE_MANUAL=1, the examples of a section get the output instead, if one of them differs.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -4,8 +4,6 @@ A name that ends with a slash is a directory. A value that begins with `-> ` is 
 Any other value is a file's text.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Mapping

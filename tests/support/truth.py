@@ -1,7 +1,5 @@
 """The check after each fault in a lab: if a client cannot reach a service, `status` exits with 1 and names it."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

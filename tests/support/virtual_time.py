@@ -7,8 +7,6 @@ A unit test gets this loop with `@pytest.mark.virtual_time`. A simulation can ru
 of CPU for a while.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import selectors

@@ -1,20 +1,16 @@
 """Waiting for a condition: `eventually` blocks, and `until` lets the event loop run. `idle` waits for the other tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import inspect
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
-T = TypeVar("T")
 # Seconds. Only a failing test waits this long, so it can be generous enough for a very busy machine.
 TIMEOUT = 60.0
 
 
-def eventually(check: Callable[[], T], *, timeout: float = TIMEOUT, period: float = 0.1) -> T:
+def eventually[T](check: Callable[[], T], *, timeout: float = TIMEOUT, period: float = 0.1) -> T:
     """Repeats `check` until it returns a true value, and returns that. A false value or an exception means "not
     yet". Long waits check less often, because most checks run a command."""
     __tracebackhide__ = True
@@ -31,7 +27,7 @@ def eventually(check: Callable[[], T], *, timeout: float = TIMEOUT, period: floa
         time.sleep(max(period, min(waited / 10, 5 * period)))
 
 
-async def until(check: Callable[[], T | Awaitable[T]], *, timeout: float = TIMEOUT, period: float = 0.005) -> T:
+async def until[T](check: Callable[[], T | Awaitable[T]], *, timeout: float = TIMEOUT, period: float = 0.005) -> T:
     """Repeats `check`, which may be asynchronous, until it returns a true value, and returns that. An exception
     fails the test at once. The seconds are those of the event loop, so they may be virtual."""
     __tracebackhide__ = True
@@ -66,6 +62,6 @@ async def idle() -> None:
 def _timed_out(check: Callable[[], object], timeout: float, last: object) -> AssertionError:
     try:
         condition = inspect.getsource(check).strip()
-    except (OSError, TypeError):
+    except OSError, TypeError:
         condition = repr(check)
     return AssertionError(f"did not happen within {timeout:g} s; last seen: {last!r}\nwaited for: {condition}")

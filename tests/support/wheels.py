@@ -1,7 +1,5 @@
 """Small wheels, for tests that change a lock."""
 
-from __future__ import annotations
-
 import hashlib
 import zipfile
 from pathlib import Path

@@ -4,8 +4,6 @@ This module contains everything that a new kind must declare. In the product, ea
 the page names.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator, MutableMapping
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ Each task appends rows to a file of its own, so a number for each task describes
 compares what a task found with what its predecessors confirmed. It uses no code of the product.
 """
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Mapping

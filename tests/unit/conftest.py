@@ -1,7 +1,5 @@
 """Settings of all unit tests: fixed examples for Hypothesis, and the marker `virtual_time`."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

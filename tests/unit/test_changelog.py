@@ -1,7 +1,5 @@
 """The changelog tells users about each break that the shard `compatibility` tolerates."""
 
-from __future__ import annotations
-
 import re
 
 from tests import ROOT

@@ -1,7 +1,5 @@
 """The benchmark of everyday operations: which commands it covers, and how it judges runs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

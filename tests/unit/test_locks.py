@@ -1,7 +1,5 @@
 """The locks agree with pyproject.toml and with each other. tests/integration/test_locks.py asks PyPI for their wheels."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The manual's examples stay those of one run when a test rewrites them."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A new kind of object needs nothing but its declaration: `tests/support/widget.py` adds one to everything generic."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The judge of tests/cluster/test_volume_soak.py notices a loss."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Finds the base images of a build in the store, and pulls those that are missing."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Collection
 from contextlib import AbstractAsyncContextManager
 from difflib import get_close_matches

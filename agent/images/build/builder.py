@@ -5,8 +5,6 @@ STATE/build-work/ID  the temporary files and mounts of a running build
 RUN/builds/          the network namespaces of steps
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets
@@ -129,7 +127,7 @@ class Builder:
 
     async def build(
         self, options: BuildOptions, client: BuildClient, network: Path | None = None
-    ) -> AsyncGenerator[BuildOutput, None]:
+    ) -> AsyncGenerator[BuildOutput]:
         """See `ImageBuilder`."""
         progress = BuildReporter()
         async with aclosing(progress.follow(self._build(options, client, network, progress))) as messages:

@@ -12,8 +12,6 @@ Builds do not wait for the disk. So an entry counts only if it is synced, or if 
 written. `tidy` syncs new entries, and keeps the cache within its size.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -252,7 +250,7 @@ def _read(directory: Path, boot_id: str) -> CacheEntry | None:
             directory, fields["type"], key, fields["description"], fields["created_at"], path.stat().st_mtime
         )
         entry.series = fields.get("series", "")
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return None
     with contextlib.suppress(OSError, ValueError):
         entry.size_bytes, entry.synced = int((directory / "synced").read_text()), True

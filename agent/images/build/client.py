@@ -1,7 +1,5 @@
 """What a running build can ask of the client that started it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path

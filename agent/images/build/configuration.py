@@ -1,7 +1,5 @@
 """The configuration document of a built image. Pure."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime

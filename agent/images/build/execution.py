@@ -1,7 +1,5 @@
 """Executes the graph of one build. Each step waits for the trees that it reads, and then runs unless it is cached."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence

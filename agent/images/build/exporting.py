@@ -1,7 +1,5 @@
 """Turns the result of a build into an image in the store, or into an archive for the client."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence

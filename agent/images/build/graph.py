@@ -4,8 +4,6 @@ Each node is a file tree. All variables are expanded, and nothing here depends o
 are compared by identity, so a stage that several others use runs once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal

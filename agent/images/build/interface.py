@@ -1,7 +1,5 @@
 """The interface between the agent's services and the builder."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Callable
 from pathlib import Path
 from typing import Protocol
@@ -26,7 +24,7 @@ class ImageBuilder(Protocol):
 
     def build(
         self, options: BuildOptions, client: BuildClient, network: Path | None = None
-    ) -> AsyncGenerator[BuildOutput, None]:
+    ) -> AsyncGenerator[BuildOutput]:
         """Builds an image, and yields its progress, warnings, files and at last its result. Closing cancels the build.
 
         `network` is the network namespace of the steps, or HOST_NETWORK; None: new ones. It replaces `options.network`.

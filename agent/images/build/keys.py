@@ -8,8 +8,6 @@ A result's identity is random, because a command may give another result each ti
 result.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from dataclasses import fields, is_dataclass

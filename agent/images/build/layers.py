@@ -4,8 +4,6 @@ The store takes the step's directory as it is. So the layer's archive is never w
 tar-split file. The same files always give the same archive.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import stat

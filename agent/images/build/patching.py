@@ -8,8 +8,6 @@ The base still has the old contents of changed files, which may be secrets. So o
 patches, and `storage.flattening` merges the two layers if a user pushes or saves such an image.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from dataclasses import dataclass

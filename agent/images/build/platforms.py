@@ -1,7 +1,5 @@
 """The platforms of builds, written as OS/ARCHITECTURE[/VARIANT]."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The messages of a running build, on their way to its client."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -27,7 +25,7 @@ class BuildReporter:
         self._room = asyncio.Semaphore(MAX_WAITING)
         self._numbers = itertools.count(1)
 
-    async def follow(self, build: Coroutine[Any, Any, None]) -> AsyncGenerator[BuildOutput, None]:
+    async def follow(self, build: Coroutine[Any, Any, None]) -> AsyncGenerator[BuildOutput]:
         """Runs `build`, yields its messages and raises its error. Closing cancels it and waits for its clean-up."""
         task = asyncio.create_task(build)
         task.add_done_callback(lambda _: self._queue.put_nowait(None))

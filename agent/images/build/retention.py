@@ -1,7 +1,5 @@
 """Chooses what to remove from the build cache. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from agent.images.interface import CacheRecord

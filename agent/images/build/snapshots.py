@@ -4,8 +4,6 @@ With the overlay driver, a snapshot is a stack of directories: the layers of the
 With vfs it is one directory, and each step starts from a copy of it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """One build from start to end: reads the Dockerfile, resolves base images, plans, executes and exports."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import AsyncExitStack

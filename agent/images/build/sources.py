@@ -1,7 +1,5 @@
 """The files that the steps of one build copy and mount: contexts, downloads, images and other stages."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path

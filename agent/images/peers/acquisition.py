@@ -7,13 +7,11 @@ If the leader gives no advice, or too many peers fail, the node pulls from the r
 images is then `Undelivered`. A task tries again for a while (`until_delivered`), because managers and nodes come back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from swarm.basics.errors import DeadlineExceeded, PermissionDenied, ResourceExhausted, SwarmError, Unavailable
 from swarm.basics.names import some_of
@@ -26,7 +24,6 @@ from agent.images.pulls import OnStall
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 PERIOD = 2.0  # seconds between two reports, until the leader says otherwise
 LEADER_TIMEOUT = 10.0  # seconds without advice after which a waiting node helps itself
@@ -74,7 +71,7 @@ class AcquisitionSources(Protocol):
         ...
 
 
-async def until_delivered(attempt: Callable[[], Awaitable[T]], on_stall: OnStall) -> T:
+async def until_delivered[T](attempt: Callable[[], Awaitable[T]], on_stall: OnStall) -> T:
     """Repeats `attempt` while it raises Undelivered, until nothing has arrived for DELIVERY_TIMEOUT seconds.
 
     `on_stall` gets each failure."""

@@ -9,8 +9,6 @@ The files of an interrupted attempt are used in the same way, and so is the star
 Stored files are copied. Hard links would be faster, but containers see them, and cron and gzip refuse such files.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import tarfile
@@ -34,7 +32,7 @@ from agent.images.storage.placing import UnpackedLayer
 from agent.images.storage.tree import Tree, name_of, parse
 
 FILES = "files"  # the directory with the unpacked files
-_Steps = Generator[None, None, None]  # pauses if it needs the next piece
+_Steps = Generator[None]  # pauses if it needs the next piece
 
 
 class Mismatch(Exception):

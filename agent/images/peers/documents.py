@@ -4,8 +4,6 @@ A digest names an index (choose the platform and go on), a manifest (go on to it
 are looked up by the digest of their content, so a peer cannot change any of them.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 A match is only a guess, from sizes and the checksums in tar-split. The digest of the new layer decides.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Collection, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Connects the image store to the swarm: asks the leader about names, and gets pinned images from peers or registries."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

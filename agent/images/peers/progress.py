@@ -1,7 +1,5 @@
 """Tells those who wait for an image how far its transfer is."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any
@@ -35,7 +33,7 @@ class FetchProgress:
             self._emit(f"{done} of {total}, {transferred} transferred")
 
 
-async def progress_lines(work: Callable[[OnProgress], Coroutine[Any, Any, None]]) -> AsyncGenerator[str, None]:
+async def progress_lines(work: Callable[[OnProgress], Coroutine[Any, Any, None]]) -> AsyncGenerator[str]:
     """Runs `work`, and yields its progress."""
     lines = asyncio.Queue[str]()
     task = asyncio.create_task(work(lines.put_nowait))

@@ -7,8 +7,6 @@ If a transfer is interrupted, the next one continues with the files in that dire
 starts again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -18,7 +16,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from hashlib import sha256
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 from swarm.basics.errors import Busy, ResourceExhausted, Unavailable, from_rpc
@@ -38,7 +36,6 @@ from agent.images.storage.placing import UnpackedLayer
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 # No document states the size of an uncompressed layer. A peer that announces much more than is usual is probably lying.
 USUAL_EXPANSION = 20  # of the size in the registry
@@ -223,7 +220,7 @@ class _Stream:
         async with asyncio.timeout(self._limits.silence):
             await _write(self._call, request)
 
-    async def work(self, function: Callable[..., T], *arguments: object) -> T:
+    async def work[T](self, function: Callable[..., T], *arguments: object) -> T:
         """Runs a function that blocks. The time of this node's disk does not count against the peer."""
         began = self._now()
         result = await run_shielded(asyncio.to_thread(function, *arguments))

@@ -4,8 +4,6 @@ The layer's tar-split has the headers and checksums, so only the files that the 
 if the result does not match, the peer asks for the whole archive, which `layer_archives` checks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable
 
 from swarm.v1.image_peers_pb2 import LayerEntries
@@ -17,7 +15,7 @@ from agent.images.storage.layers import Layers
 BATCH_BYTES = PIECE_BYTES * 3 // 4  # of headers; the rest of a frame is for the other fields and the last entry
 
 
-def batches(layers: Layers, diff_id: str) -> Generator[tuple[bytes, list[ArchiveMember]], None, None]:
+def batches(layers: Layers, diff_id: str) -> Generator[tuple[bytes, list[ArchiveMember]]]:
     """Yields serialized `LayerEntries`, each with the files that it describes."""
     members: list[ArchiveMember] = []
     batch, size = LayerEntries(), 0
@@ -32,9 +30,7 @@ def batches(layers: Layers, diff_id: str) -> Generator[tuple[bytes, list[Archive
     yield batch.SerializeToString(), members
 
 
-def contents(
-    layers: Layers, diff_id: str, members: Iterable[ArchiveMember], skipped: int
-) -> Generator[bytes, None, None]:
+def contents(layers: Layers, diff_id: str, members: Iterable[ArchiveMember], skipped: int) -> Generator[bytes]:
     """Yields the joined contents of the files in pieces, without the `skipped` bytes of the first one."""
     with layer_archives.reading(layers, diff_id) as layer:
         yield from layer_archives.in_pieces(layer_archives.filled(members, layers.own_files(layer), skipped))

@@ -1,7 +1,5 @@
 """Calls the leader's `ImageTracker`, through the manager with which this node has its session."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -4,8 +4,6 @@ A response may have several such headers, each with several challenges. Commas s
 parameters, so a name followed by `=` is a parameter, and any other name begins the next challenge.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -8,8 +8,6 @@ digest never change, so they are cached. The requests of one lookup share a toke
 share their connections (`links`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

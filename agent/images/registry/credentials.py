@@ -11,8 +11,6 @@ If the registry refuses the first or second one, pulls and lookups try the host'
 The file with all of them is a temporary one. buildah picks the credentials of each registry that it talks to, mirrors included.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import logging

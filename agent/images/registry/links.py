@@ -4,8 +4,6 @@ A new connection costs three round trips, and its TLS settings 20 ms. A link kee
 lookup still asks the registry.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Reads the platforms of an image from its manifest, in the formats of OCI and Docker."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import Any

@@ -4,8 +4,6 @@ Lookups must take the same route as buildah's pulls, so the rules follow Go's: N
 subnets, and loopback never uses a proxy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from ipaddress import ip_address, ip_network

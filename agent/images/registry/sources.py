@@ -4,8 +4,6 @@ buildah reads the same files for pulls, and `containers-registries.conf(5)` and 
 lookup of a digest and a pull ask the same servers in the same way.
 """
 
-from __future__ import annotations
-
 import json
 import tomllib
 from collections.abc import Iterable, Iterator
@@ -127,7 +125,7 @@ def restricts_images(host: Path = HOST_CONFIGURATION, *, transport: str = "docke
         policy: Any = next((json.loads(path.read_bytes()) for path in places if path.exists()), {})
         rules = {"": policy.get("default", []), **policy.get("transports", {}).get(transport, {})}.values()
         return any(rule["type"] != "insecureAcceptAnything" for each in rules for rule in each)
-    except (OSError, ValueError, KeyError, TypeError, AttributeError):
+    except OSError, ValueError, KeyError, TypeError, AttributeError:
         return True  # buildah says what is wrong with the file
 
 

@@ -1,7 +1,5 @@
 """Checks signatures against a rule. It runs as a child process, because `sigstore` would double the daemon's memory."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from itertools import product
@@ -78,7 +76,7 @@ def _is_identity(pattern: str, name: str) -> bool:
     The first `@` of the pattern is the first of the name, because a branch may be called `x@refs/heads/main`."""
     if "@" not in pattern:
         return _matches(pattern, name)
-    return all(map(_matches, pattern.partition("@"), name.partition("@")))
+    return all(map(_matches, pattern.partition("@"), name.partition("@"), strict=True))
 
 
 def _matches(pattern: str, text: str) -> bool:

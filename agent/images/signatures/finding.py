@@ -5,8 +5,6 @@
   lists the referrers. Its artifact types are unreliable, so each manifest is opened.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re
@@ -49,7 +47,7 @@ async def _layers(read: Read, digest: str) -> AsyncIterator[dict[str, Any]]:
     referrers, failure = [], None
     try:
         referrers = _entries(await read(f"referrers/{digest}"), "manifests")
-    except (NotFound, PermissionDenied, Unsupported):  # the registry lacks this API
+    except NotFound, PermissionDenied, Unsupported:  # the registry lacks this API
         pass
     except RateLimited:
         raise
@@ -75,5 +73,5 @@ def _entries(document: bytes, key: str) -> list[dict[str, Any]]:
     try:
         entries = json.loads(document)[key][::-1][:MAX_ENTRIES]
         return [entry for entry in entries if re.fullmatch("sha256:[0-9a-f]{64}", entry["digest"])]
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return []

@@ -1,7 +1,5 @@
 """Reads what a signature claims, in both of cosign's formats. Pure."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from contextlib import suppress

@@ -4,8 +4,6 @@ The signer had a certificate for some minutes. A transparency log proves that th
 checks this for bundles. It cannot read the format of cosign 2, which has the log's signed promise and no inclusion proof.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from base64 import b64decode

@@ -1,7 +1,5 @@
 """Verifies images: for this host's manager, and for standalone containers, which the managers never see."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

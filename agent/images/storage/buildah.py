@@ -4,8 +4,6 @@ Each node has its own store, configuration files and temporary directory, even i
 machine. buildah uses the administrator's configuration in /etc/containers, and we add what is missing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -179,7 +177,7 @@ class Buildah:
         only_stdout: bool = False,
         to_error: ToError = explain,
         directory: Path | None = None,
-    ) -> AsyncGenerator[str, None]:
+    ) -> AsyncGenerator[str]:
         """Runs buildah and yields its output line by line. Kills it with its children if the caller stops iterating.
 
         `directory` is the working directory. If buildah fails, `to_error` gets

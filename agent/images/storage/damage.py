@@ -5,8 +5,6 @@ all files, and looks for links and empty files. A damaged image gets deleted, so
 memory, never counts as damage.
 """
 
-from __future__ import annotations
-
 import gzip
 import logging
 import os

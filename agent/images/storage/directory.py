@@ -1,14 +1,11 @@
 """The state that all image operations share: the store's directory, buildah, credentials and the prune lock."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import tempfile
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import aclosing, contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
 from weakref import WeakValueDictionary
 
 from swarm.basics.errors import InvalidArgument, SwarmError
@@ -27,8 +24,6 @@ from agent.images.storage.marks import GivenNames, Holds, PrivateRepositories
 from agent.images.storage.partial import PartialImages
 from agent.images.storage.pruning import PruneLock
 from agent.images.storage.rootfs import RootFilesystems, choose_driver
-
-T = TypeVar("T")
 
 
 class Storage:
@@ -141,7 +136,7 @@ class Storage:
     async def remove_names(self, names: Collection[str]) -> None:
         await self._change(lambda layers: placing.remove_names(layers, names))
 
-    async def _change(self, change: Callable[[Layers], T]) -> T:
+    async def _change[T](self, change: Callable[[Layers], T]) -> T:
         layers, _ = await self.open()
         try:
             return await run_shielded(asyncio.to_thread(change, layers))
@@ -159,7 +154,7 @@ class Storage:
         timeout: float,
         *,
         directory: Path | None = None,
-    ) -> AsyncGenerator[str, None]:
+    ) -> AsyncGenerator[str]:
         """Runs a buildah command and yields its output. No images are pruned meanwhile."""
         layers = await self.intact_layers()
         output = self.buildah.lines(

@@ -4,8 +4,6 @@ buildah cannot do this. It does not remove a layer that belongs to no image, and
 or the build cache still use. The functions block, and raise OSError and InternalError.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Collection, Mapping

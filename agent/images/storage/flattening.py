@@ -5,8 +5,6 @@ only files of that layer, which hides none itself. So the merged layer is the vi
 Only patches that were built up to level 10 delete files.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

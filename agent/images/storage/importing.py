@@ -3,8 +3,6 @@
 The configuration is stored byte for byte, so the image's id is its digest. buildah checks each archive against its digest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import secrets

@@ -1,7 +1,5 @@
 """Pushes the index of an image with several platforms, whose parts other nodes have pushed to the same repository."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Sequence
 from contextlib import suppress

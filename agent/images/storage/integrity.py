@@ -7,8 +7,6 @@ A damaged image is dropped, so the node fetches it like any missing image. Its f
 containers that ran on them are gone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

@@ -8,8 +8,6 @@ Hold the prune lock or reserve the image while you read.
 Keeping the registry's blobs instead would take 45 % more disk, and images that earlier releases stored have none.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import io
@@ -22,7 +20,7 @@ from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Itera
 from contextlib import closing, contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from swarm.basics.errors import InternalError, NotFound
 from swarm.concurrency.cancellation import run_shielded
@@ -32,9 +30,6 @@ from agent.host.mount_calls import open_in_root
 from agent.images.storage import pins
 from agent.images.storage.layers import ImageRecord, Layers
 from agent.images.storage.tar_split import FILE_ENTRY
-
-T = TypeVar("T")
-E = TypeVar("E")
 
 PIECE_BYTES = 1 << 20
 READ_ERRORS = (OSError, EOFError, ValueError, KeyError, zlib.error)
@@ -65,7 +60,7 @@ def documents(layers: Layers, record: ImageRecord) -> dict[str, bytes]:
     return {digest_of(data): data for data in found}
 
 
-def read_layer(layers: Layers, diff_id: str) -> Generator[bytes, None, None]:
+def read_layer(layers: Layers, diff_id: str) -> Generator[bytes]:
     """Yields the archive in pieces of PIECE_BYTES. Blocks.
 
     Raises NotFound. Raises InternalError instead of the last piece if the layer's files are damaged.
@@ -95,7 +90,7 @@ def reading(layers: Layers, diff_id: str) -> Iterator[str]:
         raise InternalError(f"{damaged}: {error}") from error
 
 
-def in_pieces(data: Iterable[bytes]) -> Generator[bytes, None, None]:
+def in_pieces(data: Iterable[bytes]) -> Generator[bytes]:
     """Yields the same bytes in pieces of PIECE_BYTES, and then the rest."""
     waiting, room = list[bytes | memoryview](), PIECE_BYTES
     for part in data:
@@ -110,7 +105,7 @@ def in_pieces(data: Iterable[bytes]) -> Generator[bytes, None, None]:
         yield b"".join(waiting)
 
 
-async def on_threads(items: Generator[T, None, None], encode: Callable[[T], E]) -> AsyncGenerator[E, None]:
+async def on_threads[T, E](items: Generator[T], encode: Callable[[T], E]) -> AsyncGenerator[E]:
     """Runs a generator that blocks. `encode` changes each item on the same thread, for example to compress it."""
     with closing(items):
         encoded = map(encode, items)

@@ -11,8 +11,6 @@ read them at any time without a lock. Running buildah instead would take 40 ms p
     vfs/dir/LAYER                    a copy of the whole file tree
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json
@@ -193,7 +191,7 @@ class Layers:
         """Whether the image is the result of a whole build. Nodes of feature level 4 also stored an image for each step."""
         try:
             return bool(self.document(record.id)["history"][-1]["comment"] == BUILDER_COMMENT)
-        except (InternalError, LookupError, TypeError):
+        except InternalError, LookupError, TypeError:
             return False
 
     def note_steps(self, image_id: str, entries: Iterable[str]) -> None:
@@ -287,7 +285,7 @@ class Layers:
         try:
             manifest = json.loads((self._images_directory / image_id / "manifest").read_bytes())
             return any(str(layer["mediaType"]).endswith("tar") for layer in manifest["layers"])
-        except (OSError, ValueError, KeyError, TypeError):
+        except OSError, ValueError, KeyError, TypeError:
             return False
 
     def stored(self, records: list[ImageRecord] | None = None) -> list[StoredImage]:

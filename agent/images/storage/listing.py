@@ -4,25 +4,21 @@ An entry is parsed once. A change by this process encodes only the changed entri
 Threads share a listing, so a `Version` never changes.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from swarm.basics.errors import InternalError
 from swarm.host import durable
 
-T = TypeVar("T")
-V = TypeVar("V")
 Entry = dict[str, Any]
 
 
 @dataclass(frozen=True)
-class Version(Generic[T]):
+class Version[T]:
     """The entries by their ids, in the order of the file."""
 
     stamp: object
@@ -31,7 +27,7 @@ class Version(Generic[T]):
     views: dict[object, Any] = field(default_factory=dict)
 
 
-class Listing(Generic[T]):
+class Listing[T]:
     """The methods raise InternalError if the file cannot be read."""
 
     def __init__(self, path: Path, parse: Callable[[Entry], T]) -> None:
@@ -66,7 +62,7 @@ class Listing(Generic[T]):
             found.items[id_] = before.items[id_] if before.texts.get(id_) == text else self._parse(entry)
         return found
 
-    def view(self, derive: Callable[[Mapping[str, T]], V]) -> V:
+    def view[V](self, derive: Callable[[Mapping[str, T]], V]) -> V:
         """Calls `derive` once for each version. Callers must not change the result."""
         version = self.current()
         if derive not in version.views:

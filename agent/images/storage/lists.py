@@ -1,7 +1,5 @@
 """Takes the locks that buildah uses for the store's lists of layers and images. This blocks."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import threading

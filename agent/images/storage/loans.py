@@ -6,8 +6,6 @@ exists, the directory moves back. Neither move disturbs a running build, and the
 Hard links would be simpler, but containers would see them. gzip and cron, for example, refuse files with several links.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

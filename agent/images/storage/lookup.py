@@ -3,8 +3,6 @@
 `parse` turns a name into a full reference; it knows the default registry.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """What the swarm needs to remember about this node's images. Each is a small file, so it is known right after a restart."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

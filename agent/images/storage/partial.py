@@ -3,8 +3,6 @@
 Nothing here is synced or trusted: a transfer checks the digest of each whole layer, with the bytes that it found here.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import time

@@ -7,8 +7,6 @@ our own inside the image's directory. buildah removes it together with the image
     DRIVER-images/ID/swarm/HEX.json  an index or a manifest
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from hashlib import sha256
 from pathlib import Path

@@ -4,8 +4,6 @@ buildah takes only archives, which it copies and then unpacks. This module write
 Like buildah, it syncs only lists and documents; `integrity` does the rest.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os
@@ -210,5 +208,5 @@ def _created(config: bytes) -> datetime:
     """A time that buildah cannot parse would make the whole list unreadable."""
     try:
         return datetime.fromisoformat(json.loads(config)["created"]).astimezone(UTC)
-    except (KeyError, TypeError, ValueError, OverflowError):
+    except KeyError, TypeError, ValueError, OverflowError:
         return datetime.now(UTC)

@@ -7,8 +7,6 @@ Images are pruned by `swarmctl image prune`, and by the node itself (`agent.node
   the export of a build, and the time between fetching an image for a container and mounting it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager

@@ -12,8 +12,6 @@ STATE/rootfs/ID or STATE/engine/rootfs/ID contains:
 The agent mounts it itself, because buildah would need two slow calls for each container.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -182,7 +180,7 @@ class RootFilesystems:
             for place in directory.iterdir():
                 try:
                     users.setdefault((place / "image").read_text(), set()).add(place.name)
-                except (FileNotFoundError, NotADirectoryError):
+                except FileNotFoundError, NotADirectoryError:
                     continue  # this root filesystem is being created or removed
                 except OSError as error:
                     raise InternalError(
@@ -213,7 +211,7 @@ async def copy_tree(tree: Path, target: Path) -> None:
         raise _copy_error(done.complaint, target)
 
 
-async def archive_of(root: Path, subject: str, output: IO[bytes] | None = None) -> AsyncGenerator[bytes, None]:
+async def archive_of(root: Path, subject: str, output: IO[bytes] | None = None) -> AsyncGenerator[bytes]:
     """Yields a tar archive of a root filesystem. Names have no leading dot, as in Docker.
 
     If `output` takes the archive instead, it yields one empty chunk when the writing has begun."""

@@ -1,7 +1,5 @@
 """Reads the archive of a layer in place, also inside an archive of images."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 from collections.abc import Iterator

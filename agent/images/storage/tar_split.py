@@ -1,7 +1,5 @@
 """Writes the file from which the store rebuilds a layer's archive. `layer_archives` describes and reads it."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import json

@@ -8,12 +8,10 @@ Paths are bytes, because `Path` would double the time for many small files.
 """
 # ruff: noqa: PTH101, PTH102, PTH123, PTH211
 
-from __future__ import annotations
-
 import io
 import os
 import stat
-import sys
+import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from decimal import Decimal
@@ -21,11 +19,6 @@ from pathlib import Path
 from typing import IO
 
 from agent.host.disk import check_room
-
-if sys.version_info >= (3, 14):
-    import tarfile
-else:
-    from backports.zstd import tarfile  # Debian 12's own takes quadratic time for some headers
 
 MAX_DIRECTORY_BYTES = 64 << 20  # of their paths in memory; one name can imply a thousand directories
 _WHITEOUT, _OPAQUE = b".wh.", b".wh..wh..opq"

@@ -3,10 +3,8 @@
 buildah would copy each archive, hash it several times and only then unpack it. It still gets those that `tree` refuses.
 """
 
-from __future__ import annotations
-
 import io
-import sys
+import tarfile
 from collections.abc import Generator
 from contextlib import aclosing
 from hashlib import sha256
@@ -22,11 +20,6 @@ from agent.images.storage.layer_archives import PIECE_BYTES, on_threads
 from agent.images.storage.placing import UnpackedLayer
 from agent.images.storage.spans import Span
 from agent.images.storage.tree import Tree, name_of, require_plain
-
-if sys.version_info >= (3, 14):
-    import tarfile
-else:
-    from backports.zstd import tarfile
 
 MAX_HEADER_BYTES = 1 << 18  # of one member, and of the zeros at the end
 STEP_BYTES = 1 << 20  # of the archive; after each step, the work can be cancelled
@@ -61,7 +54,7 @@ class _Unpacking:
         self._checksum, self._position = sha256(), 0
         self._raw = b""  # the padding and the headers since the last content
 
-    def steps(self, archive: Span) -> Generator[int, None, None]:
+    def steps(self, archive: Span) -> Generator[int]:
         """Yields the position now and then. Blocks."""
         self._files.parent.mkdir(mode=0o700, parents=True)
         tree, reported = Tree(self._files), 0
@@ -86,7 +79,7 @@ class _Unpacking:
     def seek(self, _position: int) -> None:
         raise ValueError("a member is out of place")
 
-    def _members(self, tree: Tree, split: tar_split.TarSplit) -> Generator[int, None, None]:
+    def _members(self, tree: Tree, split: tar_split.TarSplit) -> Generator[int]:
         source: Any = self
         archive: Any = tarfile.TarFile(fileobj=source, encoding="utf-8")
         while (member := archive.next()) is not None:

@@ -1,7 +1,5 @@
 """Computes how much disk space images and the build cache take. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """Which stored images and layers a member may use: those with a name that is open to them, and those that they sent."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -3,8 +3,6 @@
 buildah would take any stored layer whose digest a manifest lists, and a member may run the registry that writes the manifest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

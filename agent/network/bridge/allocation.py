@@ -1,7 +1,5 @@
 """Checks and chooses the subnets, addresses and ports of bridge networks. Pure; the texts of errors are Docker's."""
 
-from __future__ import annotations
-
 import ipaddress
 import itertools
 import re

@@ -3,8 +3,6 @@
 The functions run on a thread in the host's namespace.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable
 

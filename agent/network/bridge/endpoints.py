@@ -3,8 +3,6 @@
 Nothing here waits, so two containers cannot get the same. The texts of errors are Docker's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 

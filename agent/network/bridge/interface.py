@@ -1,7 +1,5 @@
 """The contract between the bridge networks and the data plane."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Protocol

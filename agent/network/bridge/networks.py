@@ -5,8 +5,6 @@ without waiting, and hold what they chose; then the data plane carries it out. W
 that the data plane has, so a new process of the agent knows it again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterable, Sequence
@@ -130,7 +128,7 @@ class StandaloneNetworks:
         """Whether `reference` names one network of this host."""
         try:
             self._store.find(reference)
-        except (NotFound, InvalidArgument):
+        except NotFound, InvalidArgument:
             return False
         return True
 

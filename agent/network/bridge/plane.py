@@ -4,8 +4,6 @@ The table and the names follow from the networks and from the containers that ar
 before its first container.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 

@@ -3,8 +3,6 @@
 A port is held before the data plane is asked about it, so two containers that start together cannot get the same one.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace

@@ -5,8 +5,6 @@ through published ports; containers of the same network reach each other directl
 overlays, in a table of its own. A network's `BridgeOptions` restrict this further.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

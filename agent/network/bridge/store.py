@@ -3,8 +3,6 @@
 `bridge`, `host` and `none` exist always. Only `bridge` and user-defined networks have a subnet.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path

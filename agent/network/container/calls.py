@@ -5,8 +5,6 @@ record is a hundred times cheaper. Rules in the container keep it. They note eac
 of a virtual IP, in both directions, because either keeps a flow alive.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ close them, so these do not count. A connection from a proxy or a published port
 their idle ones, and a visitor's silent connection may be a WebSocket or a stream of events.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable
 from ipaddress import ip_address, ip_interface

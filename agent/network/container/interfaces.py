@@ -4,8 +4,6 @@ This module decides nothing: it applies a `Wiring` and the commands for its `Tab
 `NamespaceThreads` that starts in the host's namespace.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -22,8 +22,6 @@ Only hosts open connections on the ingress network. A task with a raw socket can
 drops those that come from another MAC than a bridge's, or from a task's address.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 from collections.abc import Iterable, Mapping

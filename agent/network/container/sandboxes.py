@@ -5,15 +5,12 @@ record and removes the others. Tasks have their records in `RUN/network/tasks` a
 Standalone containers have theirs below `RUN/e`, so that no clean-up of tasks finds them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeVar
 
 from swarm.basics.errors import InternalError
 
@@ -27,8 +24,6 @@ from agent.network.kernel.ruleset import NftTable, difference, replacement
 from agent.network.kernel.tcp_sockets import TcpSocket, list_tcp, list_with_activity
 from agent.network.layout import is_port, rotation, subject
 from agent.network.wiring import Interface, Wiring
-
-T = TypeVar("T")
 
 CONCURRENT_BUILDS = 3  # each takes a thread; further containers wait here, and not ahead of the next view
 REBALANCE_BATCH = 64  # containers whose virtual IPs change in one job; each takes a file descriptor
@@ -306,7 +301,7 @@ class Sandboxes:
                         found.append(f"the nftables table {table.identity} of {self.subject(container_id)} was changed")
         return found
 
-    async def inside(self, jobs: Mapping[str, Callable[[], T]]) -> dict[str, T]:
+    async def inside[T](self, jobs: Mapping[str, Callable[[], T]]) -> dict[str, T]:
         """Runs a job in the namespace of each container, by its id. Leaves out those that are detached meanwhile."""
         results = {}
 
@@ -353,7 +348,7 @@ def _adopted(paths: SandboxPaths) -> dict[str, Sandbox]:
 def _read(record: Path, owner: ContainerOwner) -> Wiring | None:
     try:
         return Wiring.from_json(record.read_text(), owner) if record.suffix == ".json" else None
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return None
 
 

@@ -4,8 +4,6 @@ The client sends only differences. After a new connection it sends everything. I
 restarts the resolver if that fails too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

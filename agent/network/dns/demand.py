@@ -4,8 +4,6 @@ The agent collects the services that containers asked for. If it or the managers
 wait. The resolver then answers with the tasks that it knows.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """/etc/hosts and /etc/resolv.conf for containers that use their host's network."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from swarm.v1 import types_pb2 as types

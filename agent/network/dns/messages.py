@@ -4,8 +4,6 @@ dnslib parses and packs, but needs about 50 µs for a small message, and 6 µs m
 queries, so their parsed form is cached. A reply joins its cached parts with the records (RFC 1035, 4.1). No answer is cached.
 """
 
-from __future__ import annotations
-
 import functools
 import socket
 import struct
@@ -72,7 +70,7 @@ def _parse(query: bytes) -> Question | None:
         request = DNSRecord.parse(query)
         empty = request.reply(ra=1, aa=0)
         section = bytes(empty.pack()[HEADER_BYTES:])
-    except (DNSError, DNSLabelError):
+    except DNSError, DNSLabelError:
         return None
     option, limit = b"", PLAIN_UDP_BYTES
     if announced := [record.rclass for record in request.ar if record.rtype == QTYPE.OPT]:

@@ -5,8 +5,6 @@ entry. If `complete` names one of the two, the update replaces all its entries. 
 The request {"op": "asked"} returns the large `services` that containers asked for (`demand`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

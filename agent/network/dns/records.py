@@ -7,8 +7,6 @@ wins. A name without a serving task resolves to the starting ones. A task alias 
 `HOSTNAME.ALIAS` is like the hostname. A host alias is like a task alias for only the task with that hostname.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

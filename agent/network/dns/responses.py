@@ -4,8 +4,6 @@ Pure: the caller passes the random generator that shuffles the addresses. Do not
 process must stay small.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import random
@@ -196,7 +194,7 @@ def as_alias(query: bytes, found: bytes, *, stream: bool) -> bytes:
     try:
         whole = DNSRecord.parse(found[:MAX_QUERY_BYTES])  # see `is_plain_question`
         records = named_records(question, QTYPE.CNAME, CNAME(whole.q.qname), whole.rr) if whole.rr else Records()
-    except (DNSError, DNSLabelError):
+    except DNSError, DNSLabelError:
         return failure(query)
     return reply(query, question, records, TRUNCATED if whole.header.tc else 0, stream=stream)
 

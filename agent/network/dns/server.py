@@ -14,8 +14,6 @@ Only `swarmd` starts it, with pairs of an option and its value:
     --ready-fd NUMBER       gets a line when the resolver answers; optional
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl
@@ -154,7 +152,7 @@ class Container:
                     return
                 await write_dns(writer, reply)
                 await asyncio.sleep(0)  # else a client that sends without a pause would starve the others
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return  # the client left or was idle
         finally:
             self._streams -= 1

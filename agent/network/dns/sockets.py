@@ -4,8 +4,6 @@ asyncio's own servers open and close over several turns of the loop. An update f
 and a closed socket must release its network namespace at once. So these listeners use `add_reader`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -42,7 +40,7 @@ class SocketListener:
     def _on_readable(self) -> None:
         try:
             self._accept()
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             return  # the client has left
         except OSError as error:
             log.warning("a client must wait: %s", error)

@@ -4,8 +4,6 @@ Queries and replies pass unchanged, so that EDNS and other extensions work. A qu
 over TCP, or over UDP if TCP fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Mapping
@@ -77,7 +75,7 @@ async def forward(
             try:
                 async with asyncio.timeout(timeout):
                     reply = await _ask(query, server, port, kind, opener(server))
-            except (OSError, EOFError):  # TimeoutError is an OSError
+            except OSError, EOFError:  # TimeoutError is an OSError
                 continue
             if reply[:2] != query[:2]:
                 continue

@@ -1,7 +1,5 @@
 """The addresses of nodes, as the sets of our table need them. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain, islice

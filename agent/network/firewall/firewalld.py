@@ -7,8 +7,6 @@ Only the runtime configuration changes. A permanent change would need a reload, 
 The functions raise SwarmError.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """Reads and changes the firewalls of this host. The functions raise SwarmError."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import closing

@@ -4,8 +4,6 @@ While the setting is on, it is stored in STATE/firewall. So after a reboot the r
 not get its quorum before. The file stays until the rules are removed. The members come from the node's assignments.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Decides where foreign chains need the rule that accepts our mark, and writes the commands for that. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 It reports only what is certain. `doctor` finds the rest with real packets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 

@@ -9,8 +9,6 @@ Nodes behind NAT have no fixed address. They call agents through the mesh, and m
 The mark lasts from before the other filters until after them. It takes only the highest byte of the packet's mark.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator
 from dataclasses import dataclass, field

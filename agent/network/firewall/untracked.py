@@ -4,8 +4,6 @@ Each connection between containers of two hosts has a tunnel flow in each direct
 Our own rules need no state for these flows. But another firewall may accept only tracked packets, or translate them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

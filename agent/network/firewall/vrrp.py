@@ -5,8 +5,6 @@ keepalived too, so the filter exists only while the swarm has a floating address
 It brings the filter back after a reboot without a manager.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads the IP addresses of this host's own interfaces, and waits for their changes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator

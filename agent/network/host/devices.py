@@ -4,8 +4,6 @@
 netlink requests. All functions run on a thread in the host's namespace.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import socket

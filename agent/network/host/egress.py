@@ -7,8 +7,6 @@ Published ports and the proxy stay open on all nodes and floating addresses, as 
 stacks. For each service, a set notes the private destinations that were refused lately, so that `status` can name them.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping

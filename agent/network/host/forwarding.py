@@ -8,8 +8,6 @@ A file in `RUN/forwarding` records that we turned forwarding on. The file, the t
 boot. The methods run on a thread in the host's namespace, and raise OSError and SwarmError.
 """
 
-from __future__ import annotations
-
 import shutil
 import socket
 import threading

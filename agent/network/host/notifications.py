@@ -6,8 +6,6 @@ raise none: nftables names the thread behind each transaction, and we move an in
 Polling would copy each table every second, and the generation number of nftables also counts our own changes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import errno

@@ -8,8 +8,6 @@ program may have been first.
 The functions run on a thread in the host's namespace.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping
 

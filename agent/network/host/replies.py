@@ -8,8 +8,6 @@ the interfaces of these routes keep the main table, because they may be on their
 No other traffic has the mark. So a rule or route that another program removes harms only these clients, until `keep` runs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Collection, Iterator, Sequence

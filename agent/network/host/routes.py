@@ -7,8 +7,6 @@ route never changes the source of packets to other hosts.
 The functions run on a thread in the host's namespace, and raise OSError.
 """
 
-from __future__ import annotations
-
 import contextlib
 from ipaddress import IPv4Interface, IPv4Network, ip_address
 from typing import NamedTuple

@@ -18,8 +18,6 @@ limit this, because it sees no caller before its first call. Packets above the l
 hosts behind one address join at once, TCP repeats their attempts until others have finished.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 

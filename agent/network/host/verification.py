@@ -6,8 +6,6 @@ so that no packet passes it. The kernel's own listings of both tables are then c
 The functions run on a thread in the namespace that they look at.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """Reads the IPv6 addresses and routes of the calling thread's namespace. A kernel without IPv6 has none."""
 
-from __future__ import annotations
-
 from ipaddress import IPv6Address, IPv6Interface
 from pathlib import Path
 

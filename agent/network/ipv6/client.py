@@ -4,8 +4,6 @@ Services and standalone containers publish separately. So a new `swarmd` leaves 
 failure is only logged and retried, because the ports still work on IPv4.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -81,7 +79,7 @@ class RelayClient:
                 with process:
                     process.send(signal.SIGKILL)
             raise
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             self.open = ()
             (self._run_dir / SOCKET).unlink(missing_ok=True)
             if any(wanted.values()):

@@ -3,8 +3,6 @@
 A datagram that cannot be passed on at once is dropped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -8,8 +8,6 @@ Containers see the host's own connections come from their gateway, and programs 
 from `OUTSIDE_SOURCE` for every client but the host itself, and the tables replace that source with `CLIENT_ADDRESS`.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable
 from ipaddress import IPv4Address

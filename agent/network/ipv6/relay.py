@@ -9,8 +9,6 @@ The kernel has no NAT64, HAProxy has no UDP, and `socat` needs a process for eac
 host's own IPv4 port, so balancing and draining exist once. It uses about 21 MB, so it runs only if needed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

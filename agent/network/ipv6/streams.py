@@ -1,7 +1,5 @@
 """Relays TCP connections. Each direction ends by itself, and a failure on one side resets the other."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

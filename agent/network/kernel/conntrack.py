@@ -6,8 +6,6 @@ Otherwise conntrack would send the client's next UDP datagram or connection atte
 Message layouts: linux/netfilter/nfnetlink_conntrack.h.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterable, Set

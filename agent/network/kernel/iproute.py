@@ -6,8 +6,6 @@ Each function opens its own socket. pyroute2 runs an event loop on the calling t
 none. They raise OSError.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

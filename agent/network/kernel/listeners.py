@@ -1,7 +1,5 @@
 """Finds the programs of this host that use ports. Run it on a thread in the host's namespace."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import socket

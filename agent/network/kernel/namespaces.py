@@ -8,8 +8,6 @@ lab that is not the machine's. A socket stays in the namespace in which it was o
 The resolver imports this module and must stay small. Keep tasks and overlays out of it, and raise only OSError.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -17,14 +15,10 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import ParamSpec, TypeVar
 
 from swarm.host.linux import CLONE_NEWNET, libc, setns
 
 from agent.host.mount_calls import MNT_DETACH, MS_BIND, mount, unshare
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 def current_namespace() -> int:
@@ -106,11 +100,11 @@ class NamespaceThreads:
         finally:
             self.leave()
 
-    def call(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def call[**P, T](self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Like `run`, but blocks the caller until the job ends."""
         return self._pool.submit(partial(self._in_host, job, *args, **kwargs)).result()
 
-    async def run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def run[**P, T](self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Runs a blocking job on a thread, starting in the host's namespace.
 
         A cancelled caller still waits until the job ends, so that it can undo what the job did.
@@ -123,7 +117,7 @@ class NamespaceThreads:
                 await asyncio.wait([future])
             raise
 
-    def _in_host(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def _in_host[**P, T](self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         self.leave()
         try:
             return job(*args, **kwargs)

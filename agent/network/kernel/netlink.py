@@ -5,8 +5,6 @@ the errors that mean "already done". It serves only the paths on which pyroute2 
 container, endpoint or connection. `python -m tests.bench.netlink` compares the two.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

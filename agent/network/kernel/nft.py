@@ -13,8 +13,6 @@ The library calls select(2), and aborts the process if its socket has a descript
 many open files runs the `nft` binary instead, which is slower.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import functools

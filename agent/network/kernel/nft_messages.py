@@ -7,8 +7,6 @@ with several backends, and elements with IPv4 addresses as keys and an address o
 Pure. The numbers of messages and attributes come from linux/netfilter/nf_tables.h.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterable, Iterator

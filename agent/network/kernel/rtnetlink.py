@@ -4,8 +4,6 @@ Pure: one encoder per message, each returning a `NetlinkRequest`, and decoders f
 linux/rtnetlink.h, if_link.h, neighbour.h and fib_rules.h.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 import struct

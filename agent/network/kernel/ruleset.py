@@ -4,8 +4,6 @@ Pure. `replacement` rewrites the whole table; `difference` changes only the chai
 result of either as one transaction. Open connections keep their address translation, because conntrack remembers it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Message layouts: linux/inet_diag.h, and `tcp_info` in linux/tcp.h.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 import struct

@@ -3,8 +3,6 @@
 The methods run on a thread of `NamespaceThreads` that starts in the host's namespace, one at a time. They raise OSError.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os

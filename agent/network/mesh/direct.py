@@ -5,8 +5,6 @@ only, so both must change at the same moment. A node changes to the direct path 
 shows that the other agent runs, and changes too. It stays there while replies come, which the other kernel sends by itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -4,8 +4,6 @@ Each method opens its own socket in the calling thread's namespace. pyroute2 run
 only on threads that have none.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 from collections.abc import Iterable, Iterator

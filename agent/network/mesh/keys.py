@@ -3,8 +3,6 @@
 No disk or backup has them, and a rebooted node needs the managers for its tasks anyway.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 from collections.abc import Collection
@@ -51,7 +49,7 @@ class KeyFiles:
         Without the keys in it, the other nodes would drop this one."""
         try:
             return MeshStatus.FromString((self._directory / "status").read_bytes())
-        except (FileNotFoundError, DecodeError):
+        except FileNotFoundError, DecodeError:
             return MeshStatus()
 
     def save_status(self, status: MeshStatus) -> None:

@@ -6,8 +6,6 @@ send or receive a plain packet, whatever happens to the host's firewall or route
 The functions run on a thread of `NamespaceThreads` that starts in the host's namespace, and raise OSError.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Mapping

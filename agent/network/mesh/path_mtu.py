@@ -3,8 +3,6 @@
 One packet of full size goes to each of a few nodes. A router that cannot pass it says so, and the kernel remembers that.
 """
 
-from __future__ import annotations
-
 import contextlib
 import heapq
 import socket

@@ -6,8 +6,6 @@ Nodes behind NAT begin every session and keep it open. Two of them have each oth
 `direct` finds that their own entries work. Those carry only probes before.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Collection, Iterable, Iterator, Mapping, MutableMapping
 from dataclasses import dataclass, replace

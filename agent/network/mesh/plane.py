@@ -4,8 +4,6 @@
 direct paths and the path MTU. A host that cannot encrypt still gets the namespace, so its encrypted networks end there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -6,8 +6,6 @@ In a rotation, the node with the lower number begins the handshake, and after 8 
 at the same time both fail. But the first node may have finished the step before the two had any traffic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

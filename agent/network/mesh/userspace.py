@@ -1,7 +1,5 @@
 """`wireguard-go`, for kernels without WireGuard. Each device has a process, which exits when the device is deleted."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -1,7 +1,5 @@
 """What the mesh needs of WireGuard. `kernel` and `userspace` implement it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path

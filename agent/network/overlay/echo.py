@@ -5,8 +5,6 @@ frames have an EtherType of their own, so the socket sees no other traffic. It i
 that sends such frames cannot keep the agent busy.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Callable

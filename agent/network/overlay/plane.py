@@ -4,8 +4,6 @@ It remembers what it programmed and writes only differences. After a failed step
 rewrites the whole table. It has no locks: `agent.network.plane` calls one step at a time. The steps raise OSError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 
 from swarm.basics.errors import FailedPrecondition

@@ -6,8 +6,6 @@ and probes as large as its network allows. A probe also says what its sender has
 as every node has received everything. The same exchange inside the mesh checks its handshakes and its MTU.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import struct

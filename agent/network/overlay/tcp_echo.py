@@ -7,8 +7,6 @@ card, as the kernel's own do. It is a reset to a link-local multicast address, w
 Containers and other hosts can send such segments too, until the socket drops the real ones. That must not look like silence.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import socket

@@ -4,8 +4,6 @@ On networks with large services, a rule on the tunnel device notes the destinati
 other packets. The agent collects these addresses. An address that the view lacks may belong to any large service.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Collection, Iterable

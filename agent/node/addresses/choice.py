@@ -6,8 +6,6 @@ address may only have lost its link, so the node waits for it. The route to the 
 or a VPN is down, it leads through the public interface.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from ipaddress import ip_address
 

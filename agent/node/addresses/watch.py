@@ -3,8 +3,6 @@
 STATE/addresses says where each was last seen, because after a reboot the kernel no longer knows.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
@@ -93,7 +91,7 @@ class AddressWatch:
         try:
             stored = json.loads(self._path.read_bytes())
             return {address: [HostAddress(*one) for one in place] for address, place in stored.items()}
-        except (OSError, ValueError, TypeError, AttributeError):  # the subnet still shows most new addresses
+        except OSError, ValueError, TypeError, AttributeError:  # the subnet still shows most new addresses
             return {}
 
     def _store(self, places: Places) -> None:

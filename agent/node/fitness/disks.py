@@ -7,8 +7,6 @@ Synced writes wear flash memory. So on the disk with the state, most probes stor
 system is frozen, and an uncached read waits if the device hangs. A probe does write if the disk is in use or read-only.
 """
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

@@ -4,8 +4,6 @@ Each round sends one probe, to the neighbour that answered last. Only if that on
 answer is enough, so a node reports nothing about the faults of others, and its work does not grow with the swarm. Pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 
 from swarm.v1.types_pb2 import HostFault

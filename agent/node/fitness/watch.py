@@ -1,7 +1,5 @@
 """Runs the probes of disks and tunnels, reports their fault, and makes the proxy obey the leader's verdict."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import ExitStack, closing

@@ -5,8 +5,6 @@ restart of `swarmd`, and the runtime and the builder need not know the membershi
 set. Any other limit is the operator's, and it stays.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections import deque

@@ -4,8 +4,6 @@ The counters of cgroups cannot tell that. They do not say whose limit was reache
 fails, and the host's own programs have none of ours.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """How much memory a host's containers may use, and how short of memory it is. Pure."""
 
-from __future__ import annotations
-
 from swarm.rules.memory_reserve import reserve_of
 
 MIB = 1 << 20

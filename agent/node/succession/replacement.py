@@ -11,8 +11,6 @@ whose program or libraries were replaced, except a manager with autolock, which 
 Each step may be repeated if `swarmd` is killed in between.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -114,7 +112,7 @@ async def _succeed_resolver(start: tuple[str, ...], run: Path, log_path: Path, o
         (run / protocol.PID).unlink(missing_ok=True)
         try:
             (await processes.start(command, log_path, timeout=START_TIMEOUT, pass_fds=listening)).close()
-        except (SwarmError, OSError):
+        except SwarmError, OSError:
             (run / protocol.PID).write_text(f"{old.pid}\n")
             raise
     with suppress(TimeoutError):

@@ -11,8 +11,6 @@ clients from all others. It cannot tell that from being the last proxy alive. So
 addresses, but goes *silent*: any other one then takes over, and only that one is announced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface

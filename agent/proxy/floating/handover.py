@@ -4,8 +4,6 @@ A connection cannot move to another host, and clients keep opening new ones. So 
 a moment. TCP sends these again after 1 s and 3 s, and then they reach the new active proxy.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ Its files are in the proxy's directory, which is in memory. One of them is the e
 without a manager, and knows which of the host's addresses it may remove.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

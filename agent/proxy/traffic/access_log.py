@@ -7,8 +7,6 @@ appends them in blocks, and `agent.logs` rotates and reads the files.
 A line has no query string and no header besides the host, because those may hold credentials.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -132,7 +130,7 @@ class AccessLines:
     path: Path
     wanted: AccessFilter
 
-    async def lines(self, *, tail: int | None = None, **limits: Any) -> AsyncGenerator[list[Line], None]:
+    async def lines(self, *, tail: int | None = None, **limits: Any) -> AsyncGenerator[list[Line]]:
         """See `agent.logs.reading.read`. `tail` counts the wanted lines only."""
         if limits.get("follow"):  # the log may have been turned on a moment ago
             self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

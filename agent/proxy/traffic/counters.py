@@ -8,8 +8,6 @@ If a task closes the connection without a response, HAProxy often closes that of
 No counter has these requests. They are the requests of a backend that have ended, minus those that got a status.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Mapping

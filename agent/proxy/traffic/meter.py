@@ -1,7 +1,5 @@
 """Polls HAProxy's counters. They start at 0 with each reload, so the meter works with their increases."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

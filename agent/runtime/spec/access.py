@@ -3,8 +3,6 @@
 It changes an OCI specification that `document` has built. It does no I/O. The rules are Docker's.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from copy import deepcopy

@@ -4,8 +4,6 @@ crun leaves the result in the container's state directory, and takes it back as 
 A runtime that does neither compiles the filter of the specification, as always.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Checks the CPU limits of a container or a build against this host."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

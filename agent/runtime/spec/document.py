@@ -7,8 +7,6 @@ If the host does not support a setting, the specification leaves it out and adds
 InvalidArgument.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any

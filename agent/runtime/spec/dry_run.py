@@ -1,7 +1,5 @@
 """Builds the OCI specification of a container that does not start yet, for its errors and warnings. Does no I/O."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -4,8 +4,6 @@ It reads only the image's own /etc/passwd and /etc/group, never the host's. Symb
 a link to /etc/shadow means the image's /etc/shadow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The owner, mode, times and extended attributes of a file. The latter include ACLs. The functions raise OSError."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -9,8 +9,6 @@ These devices have no requests. They pass each write, a bio, on to other devices
 This holds for every target of the device mapper, because a target sees only clones of the bio.
 """
 
-from __future__ import annotations
-
 from bisect import insort
 
 from agent.volumes.blocks.ranges import Ranges

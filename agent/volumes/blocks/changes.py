@@ -9,8 +9,6 @@ between. So after a remap, all blocks of the file count as changed.
 Nothing is stored. If anything is in doubt, the answer is "unknown", and the caller reads the whole file.
 """
 
-from __future__ import annotations
-
 import atexit
 import fcntl
 import logging

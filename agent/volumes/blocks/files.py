@@ -1,7 +1,5 @@
 """Reads and writes parts of large files. The functions block, and raise OSError."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

@@ -6,8 +6,6 @@ it leaves the file out for each node that has completed the last round. A node t
 rsync again, and then the same patch.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import secrets

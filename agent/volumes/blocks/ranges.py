@@ -1,7 +1,5 @@
 """Sets of bytes, as sorted lists of (start, end) that do not touch. Pure."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import chain

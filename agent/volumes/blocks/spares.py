@@ -7,8 +7,6 @@ written twice. If no version is free, the file is copied whole.
 Only memory says which blocks a version has missed. After a restart the spares are removed.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import stat

@@ -10,8 +10,6 @@ of written sectors.
 A kernel with `lockdown=confidentiality` forbids the trace. Changed files are then read whole.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

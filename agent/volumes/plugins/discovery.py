@@ -1,7 +1,5 @@
 """Finds the plugins that the host runs itself. As in Docker, each has a socket, or a file with its address."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Knows the volume plugins of this node, and whether each one answers. The node reports this to the scheduler."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress

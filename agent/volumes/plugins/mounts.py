@@ -13,8 +13,6 @@ A container cannot get a new mount while it runs. So the holders of a dead mount
 Only child processes look into a mount, because that blocks while the plugin hangs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

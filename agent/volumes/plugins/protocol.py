@@ -1,7 +1,5 @@
 """Docker's plugin protocol: each call posts a JSON object, and gets one back."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket
@@ -130,7 +128,7 @@ def parse_object(text: bytes) -> dict[str, Any] | None:
     Empty if `text` is another JSON value, and None if it is not JSON."""
     try:
         found = json.loads(text, object_hook=lambda each: {key.lower(): value for key, value in each.items()})
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return found if isinstance(found, dict) else {}
 

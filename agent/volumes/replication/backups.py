@@ -1,7 +1,5 @@
 """Backs up volumes of this node. They are captured in one freeze, and then each goes to its own repository."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

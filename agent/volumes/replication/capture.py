@@ -18,8 +18,6 @@ If those are not known, it compares each file with its copy. The last pass of st
 The changed files are sent only after the thaw, because rsync takes many times longer for each file than `stat`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import tempfile

@@ -1,7 +1,5 @@
 """Makes the volumes for the clone of a stack: from other volumes of this node, or from their backups."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -31,7 +29,7 @@ Keep = Callable[[str, str, Path], Awaitable[None]]  # takes the name of a volume
 
 async def clone(  # noqa: C901
     store: VolumeStore, request: CloneVolumesRequest, frozen: Frozen, clock: Clock, keep: Keep | None = None
-) -> AsyncGenerator[CloneVolumesResponse, None]:
+) -> AsyncGenerator[CloneVolumesResponse]:
     """Yields the progress, and then the result. Raises SwarmError.
 
     No volume appears before all are complete. A second call replaces what the first one made.

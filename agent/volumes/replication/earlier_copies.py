@@ -1,7 +1,5 @@
 """Lets users read the copies that this node keeps of a volume, for example one from before files were deleted."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -3,8 +3,6 @@
 Freezing the file system instead of the containers would also freeze the node's log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence

@@ -5,8 +5,6 @@ its copy, its own contents, or an empty volume. The previous contents are never 
 `NAME.before-TIME`. If the copy has all their writes, a comparison removes that volume later (`comparison.leftovers`).
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from swarm.basics.clock import Clock, seconds_of

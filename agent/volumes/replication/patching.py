@@ -1,13 +1,11 @@
 """Passes the patches of a call to the thread that writes them (`blocks.spares`)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading
 from collections.abc import AsyncGenerator, Coroutine
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from swarm.basics.errors import Conflict
 from swarm.concurrency.cancellation import run_shielded
@@ -16,21 +14,19 @@ from swarm.v1.copies_pb2 import CopyTransfer, FilePatch
 from agent.host.disk import disk_error
 from agent.volumes.copies import CopyStore
 
-T = TypeVar("T")
-
 SIGN_INTERVAL = 10.0  # seconds between two signs of life for the sender
 STOP_DELAY = 0.1  # seconds until the thread notices that the call has ended
 CHECKED_BYTES = 16 << 20  # between two checks of the free space
 
 
 async def apply_patches(
-    copies: CopyStore, volume: str, target: Path, patches: AsyncGenerator[FilePatch, None]
-) -> AsyncGenerator[CopyTransfer, None]:
+    copies: CopyStore, volume: str, target: Path, patches: AsyncGenerator[FilePatch]
+) -> AsyncGenerator[CopyTransfer]:
     """Applies the patches. Meanwhile it yields empty responses, because a file may have to be copied whole."""
     spares, loop, abandoned = copies.spares(volume), asyncio.get_running_loop(), threading.Event()
     room = 0.0  # bytes until the next check
 
-    def awaited(work: Coroutine[Any, Any, T]) -> T:
+    def awaited[T](work: Coroutine[Any, Any, T]) -> T:
         future = asyncio.run_coroutine_threadsafe(work, loop)
         while not abandoned.is_set():
             with contextlib.suppress(TimeoutError):

@@ -1,7 +1,5 @@
 """The files of a capture (`capture`), until they become a tree."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -5,8 +5,6 @@ Each of these volumes gets a round (`rounds`) every minute, or as its settings s
 are complete, and are marked as final. Between the rounds, the copies are compared with the volume (`comparison`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

@@ -1,7 +1,5 @@
 """Decides when the managers need a new report of this node's volumes and copies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from swarm.basics.clock import seconds_of

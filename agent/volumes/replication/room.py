@@ -4,8 +4,6 @@ Counting files takes long. So it counts only if the disk is more than half full,
 Otherwise nothing is reported. New figures alone are no reason for a report.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Collection, Sequence
@@ -60,7 +58,7 @@ class RoomReporter:
     async def update(self) -> None:
         try:
             self._measured = await _measure(self.store, self.subjects())
-        except (SwarmError, OSError):  # unknown sizes cause no warning
+        except SwarmError, OSError:  # unknown sizes cause no warning
             self._measured = ()
         if _differs(self._reported, self._measured):
             self.report()

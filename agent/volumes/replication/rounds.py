@@ -9,8 +9,6 @@ and freezes the containers for the end of that. After the thaw, a partial pass s
 * No freeze begins if the pass before it shows that it would be too long.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -5,8 +5,6 @@ time are the same. It compares whole seconds by default and would miss a second 
 options make it compare nanoseconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The gRPC service `NodeCopies`: takes copies of volumes from the nodes that use them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ previous copies meanwhile. Afterwards each receiver completes all its new copies
 A volume with a `before` command is not frozen. Its round ends before the freeze, so that its rows name no later files.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager

@@ -3,8 +3,6 @@
 Counting files takes long, and nothing writes to these contents. So each is counted once, in the background.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Takes point-in-time snapshots of volumes while their containers keep writing."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """What a primary node remembers of a volume's rounds, and when the next round is due."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING

@@ -4,12 +4,9 @@ The node waits for the leader twice. It freezes its containers only when all nod
 when all nodes have frozen theirs. So there is an instant at which all are frozen, and each capture shows it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from contextlib import aclosing, asynccontextmanager
-from typing import TypeVar
 
 from swarm.basics.errors import Unavailable
 from swarm.concurrency.cancellation import stopped
@@ -18,12 +15,10 @@ from agent.volumes.replication.freezing import Frozen
 
 MAX_WAIT = 5.0  # seconds for which containers stay frozen because of other nodes
 
-T = TypeVar("T")
 
-
-async def together(
-    capture: Callable[[Frozen], AsyncGenerator[T, None]], frozen: Frozen, signals: AsyncIterator[object], waits: T
-) -> AsyncGenerator[T, None]:
+async def together[T](
+    capture: Callable[[Frozen], AsyncGenerator[T]], frozen: Frozen, signals: AsyncIterator[object], waits: T
+) -> AsyncGenerator[T]:
     """Yields the responses of `capture`, and twice `waits`. The leader answers each `waits` with a signal."""
     responses: asyncio.Queue[T | None] = asyncio.Queue()
 
@@ -31,7 +26,7 @@ async def together(
         try:
             async with asyncio.timeout(timeout):
                 await anext(signals)
-        except (TimeoutError, StopAsyncIteration):
+        except TimeoutError, StopAsyncIteration:
             raise Unavailable("the other nodes did not freeze their containers in time") from None
 
     @asynccontextmanager

@@ -4,8 +4,6 @@ The call's connection is patient, so a pass continues after a gap of the network
 the sender gives up a quiet pass if `CopyTarget.why_not_wait` says so, and the receiver if it needs the copy (`CopyStore.hold`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import zlib
@@ -289,7 +287,7 @@ async def _forward_responses(call: _Watched, end: rsync.End, peer: str) -> None:
 
 async def receive(
     copies: CopyStore, start: CopyTransfer.Start, requests: AsyncIterator[CopyTransfer]
-) -> AsyncGenerator[CopyTransfer, None]:
+) -> AsyncGenerator[CopyTransfer]:
     """The other side of `send`. Yields the responses. If the last pass succeeds, this node's copy is replaced. Raises
     SwarmError."""
     async with copies.hold(start.volume, interrupt_after=0, is_pass=True):
@@ -324,7 +322,7 @@ async def receive(
 
 async def _take(
     copies: CopyStore, start: CopyTransfer.Start, requests: AsyncIterator[CopyTransfer], end: rsync.End
-) -> AsyncGenerator[CopyTransfer, None]:
+) -> AsyncGenerator[CopyTransfer]:
     """Connects the receiving rsync with the sender, until both ends have succeeded."""
     feed = _Feed(end, partial(copies.free_space, start.volume))
     feeding, watching = asyncio.create_task(feed.run(requests)), asyncio.create_task(feed.watch())
@@ -374,7 +372,7 @@ class _Listing:
             yield request.versions
         raise Unavailable("the sender stopped; the copy is as it was")
 
-    async def patches(self) -> AsyncGenerator[FilePatch, None]:
+    async def patches(self) -> AsyncGenerator[FilePatch]:
         """Yields the patches, which follow the last chunk."""
         for _ in range(self._patches):
             if (request := await anext(self._requests, None)) is None:

@@ -6,8 +6,6 @@ or if Prometheus itself did not run. Once the series of a lost host have left th
 Counts are also lost when an agent restarts, and before a task's first scrape and after its last.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from statistics import median_low
 from typing import Any

@@ -1,7 +1,5 @@
 """Asks the Prometheus of `monitoring enable`. It publishes no port, so the agent of its node makes each request."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable
@@ -68,5 +66,5 @@ def _data(body: bytes) -> Any:
         if document["status"] == "success":
             return document["data"]
         raise SwarmError(f"it refused a query ({document['errorType']})")  # the message may quote other teams' labels
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise SwarmError("it is not ready yet, or serves its API at another path") from None

@@ -1,7 +1,5 @@
 """Runs the queries of one dashboard within one deadline. A request that fails has no result, and its reason is kept."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from functools import partial

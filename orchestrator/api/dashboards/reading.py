@@ -1,7 +1,5 @@
 """Reads one dashboard. What fails becomes a notice, and the rest is still shown."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from functools import partial

@@ -1,7 +1,5 @@
 """Turns Prometheus's results into the panels of a response. Pure."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """What a dashboard is about, within what its caller sees. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ connection. The old connection closes when its calls have ended, at the latest a
 Each connection takes 100 kB and pings every two seconds. So only some stay open without a call, and only for a while.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

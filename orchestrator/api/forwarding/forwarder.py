@@ -17,8 +17,6 @@ A request is refused if it has a field that older managers of the swarm would dr
 The leader replaces the client's request id by the id that the store remembers (`request_ids`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import random
@@ -286,16 +284,14 @@ class Forwarder:
         leadership = self.consensus.leadership()
         return leadership.is_leader or is_forwarded() or not leadership.leader_id
 
-    async def _stream_locally(self, method: _Method, data: bytes, context: _Context) -> AsyncGenerator[bytes, None]:
+    async def _stream_locally(self, method: _Method, data: bytes, context: _Context) -> AsyncGenerator[bytes]:
         current_call().is_forwarded = False
         request = method.handler.request_deserializer(data)
         async with aclosing(method.handler.unary_stream(request, context)) as responses:
             async for response in responses:
                 yield _serialized(method, response)
 
-    async def _stream_while_leading(
-        self, method: _Method, data: bytes, context: _Context
-    ) -> AsyncGenerator[bytes, None]:
+    async def _stream_while_leading(self, method: _Method, data: bytes, context: _Context) -> AsyncGenerator[bytes]:
         """This member's responses while it leads. The stream ends with its leadership, or it would show outdated data."""
         term = self.consensus.leadership().term
         async with CancellableStream(self._stream_locally(method, data, context)) as responses:
@@ -326,7 +322,7 @@ class Forwarder:
 
     async def _forwarded_stream(
         self, method: _Method, data: bytes, leader: Member, channel: grpc.aio.Channel, context: _Context
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         call_method: grpc.aio.UnaryStreamMultiCallable[bytes, bytes] = channel.unary_stream(method.path)
         call = _start_call(call_method, leader, data, context.time_remaining())
         watch = asyncio.ensure_future(self._cancel_when_deposed(call, leader))

@@ -1,7 +1,5 @@
 """Finds the leader for a call that `forwarder` forwards, and explains why none responded."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

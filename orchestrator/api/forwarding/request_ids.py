@@ -5,8 +5,6 @@ and get its response, for example another node's certificate. So the stored id i
 request. Only the same caller with the same request gets the response again.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 from google.protobuf.message import Message

@@ -1,7 +1,5 @@
 """The calls about the swarm's own images: to publish, list and remove them."""
 
-from __future__ import annotations
-
 import re
 
 from swarm.basics.errors import InvalidArgument

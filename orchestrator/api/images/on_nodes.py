@@ -1,7 +1,5 @@
 """Asks nodes about their images, for the swarm's catalog."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from functools import lru_cache

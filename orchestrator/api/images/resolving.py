@@ -8,8 +8,6 @@ let every local experiment hide a name of Docker Hub. Workers are never asked, b
 other nodes run. Hosts report the age of a name, so their clocks need not agree.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -7,8 +7,6 @@ Saved images are a second file beside the snapshot. So the snapshot's format sta
 file, and other tools can read the images.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
@@ -128,9 +126,7 @@ class ImageArchive:
                 reason = f'node "{node_name(node)}": {error}'
         raise FailedPrecondition(f"the layer {diff_id[7:19]} of {subject} cannot be saved: {reason}")
 
-    async def _fetch(
-        self, node: Node, image_id: str, layers: Sequence[str]
-    ) -> AsyncGenerator[FetchImageResponse, None]:
+    async def _fetch(self, node: Node, image_id: str, layers: Sequence[str]) -> AsyncGenerator[FetchImageResponse]:
         requests = (FetchImageRequest(digest=image_id), FetchImageRequest(layers=layers))
         call = ImagePeersStub(self._agent_channel(node)).Fetch(iter(requests))
         try:
@@ -143,7 +139,7 @@ class ImageArchive:
         except grpc.aio.AioRpcError as error:
             raise_if_cancelled()
             raise from_rpc(error, "its agent") from error
-        except (TimeoutError, asyncio.CancelledError):  # or the channel was closed
+        except TimeoutError, asyncio.CancelledError:  # or the channel was closed
             raise_if_cancelled()
             raise Unavailable("it stopped responding") from None
         finally:

@@ -4,8 +4,6 @@ The leader does not know which images the nodes store. It learns holders from th
 nodes that finish a download. Only if neither these nor the registry deliver does it ask all agents.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Has this host's agent verify images, and stores the results. `orchestrator.core.images.trust` decides by them."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Iterable
 

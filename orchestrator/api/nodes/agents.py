@@ -6,12 +6,9 @@ and the manager would serve no other calls meanwhile. So each command has a conc
 Keeping all connections open would take too much memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from typing import TypeVar
 
 import grpc
 from swarm.basics.errors import FailedPrecondition, SwarmError, Unavailable, from_rpc
@@ -21,10 +18,8 @@ from swarm.v1 import types_pb2
 
 from orchestrator.core.store.tables import node_name
 
-T = TypeVar("T")
-ResponseT = TypeVar("ResponseT")
 AgentChannel = Callable[[types_pb2.Node], grpc.aio.Channel]
-Answer = tuple[types_pb2.Node, ResponseT | SwarmError]
+type Answer[ResponseT] = tuple[types_pb2.Node, ResponseT | SwarmError]
 
 MAX_CONCURRENT = 50  # calls of one command
 SLOT_TIMEOUT = 0.5  # seconds; a slower call continues, but frees its slot
@@ -46,7 +41,7 @@ class ConcurrencyLimit:
             yield
 
 
-async def map_limited(
+async def map_limited[T, ResponseT](
     items: Iterable[T], call: Callable[[T], Awaitable[ResponseT]], slot_timeout: float = SLOT_TIMEOUT
 ) -> list[ResponseT]:
     """Starts the calls in the order of `items` under a concurrency limit, and returns their results in this order."""
@@ -59,7 +54,7 @@ async def map_limited(
     return await asyncio.gather(*map(limited, items))
 
 
-async def call_each(
+async def call_each[ResponseT](
     nodes: Iterable[types_pb2.Node],
     ask: Callable[[types_pb2.Node], Awaitable[ResponseT]],
     found: Callable[[Answer[ResponseT]], None],
@@ -83,7 +78,7 @@ async def call_each(
     await map_limited(nodes, ask_one)
 
 
-def by_name(answers: Iterable[Answer[ResponseT]]) -> tuple[list[Answer[ResponseT]], list[str]]:
+def by_name[ResponseT](answers: Iterable[Answer[ResponseT]]) -> tuple[list[Answer[ResponseT]], list[str]]:
     """The responses and errors, and a sentence for each unreachable node. Both are sorted by the nodes' names."""
     found, missing = [], []
     for node, response in sorted(answers, key=lambda answer: (node_name(answer[0]), answer[0].id)):
@@ -94,7 +89,7 @@ def by_name(answers: Iterable[Answer[ResponseT]]) -> tuple[list[Answer[ResponseT
     return found, missing
 
 
-async def call_agents(
+async def call_agents[ResponseT](
     nodes: Iterable[types_pb2.Node], ask: Callable[[types_pb2.Node], Awaitable[ResponseT]]
 ) -> tuple[list[Answer[ResponseT]], list[str]]:
     """Calls `ask` for all `nodes`. Returns what `by_name` returns."""
@@ -103,7 +98,7 @@ async def call_agents(
     return by_name(answers)
 
 
-async def call_agent(
+async def call_agent[ResponseT](
     node: types_pb2.Node,
     ask: Callable[[types_pb2.Node], Awaitable[ResponseT]],
     unreachable: type[SwarmError] = FailedPrecondition,

@@ -3,8 +3,6 @@
 A manager cannot be demoted or removed if the remaining managers would have no quorum. The error says how many are reachable.
 """
 
-from __future__ import annotations
-
 from swarm.basics.errors import AlreadyExists, Conflict, FailedPrecondition
 from swarm.rules.task_causes import is_out_of_service
 from swarm.text.advice import swarmctl

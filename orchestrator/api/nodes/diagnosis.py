@@ -1,7 +1,5 @@
 """Evaluates what nodes report about their clocks and about the packets that they exchange. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 
 from swarm.basics.clock import seconds_of

@@ -7,8 +7,6 @@ A deployment asks once, and then names that node in each call. So it can prefer 
 build may itself fill its node, and the next call would then miss its image. With several platforms, each build asks again.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 

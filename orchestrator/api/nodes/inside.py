@@ -4,8 +4,6 @@ Every manager serves it from its own replica, even if there is no leader. The ma
 between the caller and the node's agent. Each caller has its own call to the agent, so a slow reader does not delay others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import shlex
@@ -198,7 +196,7 @@ class InsideService(InsideServicer):
         """The task that a reference means. If `any_state` is set, it need not run."""
         try:
             return running_task(self._seen(), reference, any_state=any_state)
-        except (NotFound, FailedPrecondition):
+        except NotFound, FailedPrecondition:
             # This manager's replica may be outdated.
             if self.consensus.leadership().is_leader:
                 await self.consensus.read_barrier(timeout=READ_TIMEOUT)

@@ -1,7 +1,5 @@
 """What the removal of a node gives up, in sentences."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.clock import seconds_of

@@ -1,11 +1,8 @@
 """Passes the answers of many nodes on in parts, so that a command can show the first ones while others are missing."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from swarm.basics.errors import SwarmError
 from swarm.basics.names import some_of
@@ -15,14 +12,12 @@ from swarm.v1.types_pb2 import Node
 from orchestrator.api.nodes.agents import Answer, by_name
 from orchestrator.core.store.tables import node_name
 
-ResponseT = TypeVar("ResponseT")
-
 PART_INTERVAL = 0.2  # seconds
 MAX_NAMED = 3  # nodes in `waiting_for`
 
 
 @dataclass
-class AnswerBatch(Generic[ResponseT]):
+class AnswerBatch[ResponseT]:
     """Some answers, sorted by the nodes' names."""
 
     responses: list[tuple[Node, ResponseT]]
@@ -42,7 +37,7 @@ class AnswerBatch(Generic[ResponseT]):
 
 
 @dataclass(frozen=True)
-class NodeQuestion(Generic[ResponseT]):
+class NodeQuestion[ResponseT]:
     """A question to many nodes.
 
     `ask` calls its argument with the answer of each of the `nodes`. `then` names what else it waits for."""
@@ -56,7 +51,7 @@ class NodeQuestion(Generic[ResponseT]):
         await self.ask(answers.append)
         return AnswerBatch.of(answers)
 
-    async def parts(self) -> AsyncGenerator[AnswerBatch[ResponseT], None]:
+    async def parts(self) -> AsyncGenerator[AnswerBatch[ResponseT]]:
         """Yields the answers in parts, as they arrive. There is only one part if all nodes answer quickly."""
         waiting = {node.id: node_name(node) for node in sorted(self.nodes, key=node_name)}
         async with aclosing(in_parts(self.ask, PART_INTERVAL)) as parts:

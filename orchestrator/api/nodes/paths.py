@@ -1,7 +1,5 @@
 """Finds the TCP ports that nodes cannot reach at other nodes, by asking agents to connect."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 

@@ -6,8 +6,6 @@ agent of the node that its metadata names. Without a name, `image_hosts` chooses
 The messages are passed on as bytes. The server hides what the caller may not see, as in every response (`swarm.rpc.servers`).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext

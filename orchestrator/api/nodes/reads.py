@@ -5,26 +5,22 @@ no session, and a read may fail or be too large. Those nodes get an ordinary cal
 wrong with them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
-from google.protobuf.message import DecodeError
+from google.protobuf.message import DecodeError, Message
 from swarm.basics.errors import DeadlineExceeded, Unavailable
 from swarm.concurrency.cancellation import cancel_and_wait
-from swarm.rpc.reads import Read, RequestT, ResponseT
+from swarm.rpc.reads import Read
 from swarm.rules.task_causes import takes_calls
 from swarm.v1.dispatcher_pb2 import ReadResult
 from swarm.v1.types_pb2 import Node
 
 from orchestrator.api.nodes.agents import AgentChannel, Answer, by_name, call_agents, call_each
 from orchestrator.core.store import Store
-
-T = TypeVar("T")
 
 DOWN_CHECK_INTERVAL = 1.0  # seconds between two looks at a node whose call has not ended
 
@@ -47,7 +43,7 @@ class AgentReader:
     channel: AgentChannel
     sessions: AskSessions = no_sessions
 
-    async def read(
+    async def read[RequestT: Message, ResponseT: Message](
         self, read: Read[RequestT, ResponseT], requests: Iterable[tuple[Node, RequestT]], timeout: float
     ) -> tuple[list[Answer[ResponseT]], list[str]]:
         """Calls a unary method, once for each node. Returns what `by_name` returns."""
@@ -55,7 +51,7 @@ class AgentReader:
         await self.read_each(read, list(requests), timeout, answers.append)
         return by_name(answers)
 
-    async def read_each(
+    async def read_each[RequestT: Message, ResponseT: Message](
         self,
         read: Read[RequestT, ResponseT],
         requests: Sequence[tuple[Node, RequestT]],
@@ -81,13 +77,13 @@ class AgentReader:
         await self.each_in_sessions(read, requests, timeout, take)
         await call_each([node for node, _ in rest.values()], call, found)
 
-    async def call(
+    async def call[T](
         self, nodes: Iterable[Node], ask: Callable[[Node], Awaitable[T]]
     ) -> tuple[list[Answer[T]], list[str]]:
         """Makes calls that may take long, as `call_agents` does, but gives up on nodes that go down."""
         return await call_agents(nodes, lambda node: self.while_up(node, ask(node)))
 
-    async def while_up(self, node: Node, call: Awaitable[T]) -> T:
+    async def while_up[T](self, node: Node, call: Awaitable[T]) -> T:
         """Awaits a call to a node.
 
         Raises Unavailable if the node goes down first. The connection to a hanging agent would last a minute."""
@@ -102,7 +98,7 @@ class AgentReader:
         finally:
             await cancel_and_wait(asking)
 
-    async def in_sessions(
+    async def in_sessions[RequestT: Message, ResponseT: Message](
         self, read: Read[RequestT, ResponseT], requests: Sequence[tuple[Node, RequestT]], timeout: float
     ) -> list[list[ResponseT] | DeadlineExceeded | None]:
         """The responses to each request. None means that the caller must call that node's port."""
@@ -110,7 +106,7 @@ class AgentReader:
         await self.each_in_sessions(read, requests, timeout, found.__setitem__)
         return [found.get(number) for number in range(len(requests))]
 
-    async def each_in_sessions(
+    async def each_in_sessions[RequestT: Message, ResponseT: Message](
         self,
         read: Read[RequestT, ResponseT],
         requests: Sequence[tuple[Node, RequestT]],

@@ -1,7 +1,5 @@
 """Asks the agents what they run, for `status` on a manager that has no leader."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import DeadlineExceeded, SwarmError
 from swarm.v1 import types_pb2 as types
 from swarm.v1.system_pb2 import Running, RunningRequest

@@ -3,14 +3,13 @@
 Every manager serves it from its own replica, even if there is no leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from google.protobuf.message import Message
 from swarm.basics.clock import Clock
 from swarm.basics.errors import SwarmError
 from swarm.basics.ids import IdSource
@@ -18,7 +17,6 @@ from swarm.basics.names import AGENT_PORT
 from swarm.network.addresses import join_address
 from swarm.network.mesh import SMALLEST_PATH_MTU, TUNNELS, WIREGUARD_OVERHEAD, address_in, port_of, sending_generation
 from swarm.rpc import reads
-from swarm.rpc.reads import RequestT, ResponseT
 from swarm.rpc.silence import Examine, SilenceCause
 from swarm.rules.task_causes import has_left, has_only_lost_tunnels, takes_calls
 from swarm.text.advice import swarmctl, without_arrow
@@ -131,7 +129,7 @@ class SystemService(SystemServicer):
             lambda node: self._agent(node).GetReport(request, timeout=DIAGNOSIS_TIMEOUT),
         )
 
-    def _read(
+    def _read[RequestT: Message, ResponseT: Message](
         self, read: reads.Read[RequestT, ResponseT], request: RequestT, references: Iterable[str], timeout: float
     ) -> NodeQuestion[ResponseT]:
         nodes = _chosen(self._store.snapshot(), references)

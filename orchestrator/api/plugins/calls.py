@@ -1,7 +1,5 @@
 """The calls of `Control` about managed plugins."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Decides how requests change managed plugins, and what responses show of them. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from copy import deepcopy

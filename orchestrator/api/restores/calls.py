@@ -1,7 +1,5 @@
 """The call that begins the restore of a stack."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Plans the restore of a stack: a node for each volume, and the release. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 

@@ -3,8 +3,6 @@
 These are no refusals: a node may still have an image, and a program may give up its port.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 

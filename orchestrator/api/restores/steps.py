@@ -3,8 +3,6 @@
 Each function may be called again: it returns no changes if its step is done. `stack` is the stored one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.clock import timestamp

@@ -3,8 +3,6 @@
 It takes the real `steps`, and writes the release as the leader does. So it has no checks of its own that could fall behind.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.clock import timestamp

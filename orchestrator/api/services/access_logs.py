@@ -1,7 +1,5 @@
 """Merges the access logs of all proxies into one stream, as `logs` does for tasks."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.identity.authorization import is_team_member
 from swarm.rules.log_lines import Line

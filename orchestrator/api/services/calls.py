@@ -1,7 +1,5 @@
 """The calls about services: to create, change, watch, move and remove them, and to read their logs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress

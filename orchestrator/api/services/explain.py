@@ -1,7 +1,5 @@
 """Explains where the tasks of a service run, and why not elsewhere."""
 
-from __future__ import annotations
-
 from swarm.specs.scheduling.modes import mode_name
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import ExplainServiceResponse, NodeVerdict, WaitingTask

@@ -1,7 +1,5 @@
 """Reads the configuration of a service's image. The registry knows it, and so does each node that has the image."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import SwarmError
 from swarm.rpc.servers import current_peer
 from swarm.v1 import types_pb2 as types

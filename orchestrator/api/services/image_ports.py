@@ -3,8 +3,6 @@
 Only services with these routes read the image's configuration for that.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 
@@ -55,6 +53,6 @@ async def set_image_ports(
 def _tcp_ports(config: str) -> Sequence[int]:
     try:
         exposed = exposed_ports(map(str, json.loads(config)["ExposedPorts"]))
-    except (ValueError, LookupError, TypeError, RecursionError):  # an image may have any configuration
+    except ValueError, LookupError, TypeError, RecursionError:  # an image may have any configuration
         return ()
     return sorted(number for number, protocol in exposed if protocol == "tcp")

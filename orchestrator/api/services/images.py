@@ -11,8 +11,6 @@ uses that image already, or a node can run it.
 The swarm's own images come first, and no registry is asked about them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence

@@ -14,8 +14,6 @@ Nodes also keep the logs of tasks that have left the store. With `archived`, the
 If a node is unreachable, the stream contains a notice and continues.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import math

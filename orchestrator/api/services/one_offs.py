@@ -4,8 +4,6 @@ A job gets its image, addresses, secrets and volumes like any service. Its clien
 `orchestrator.core.controllers.one_offs`.
 """
 
-from __future__ import annotations
-
 from swarm.basics.errors import FailedPrecondition
 from swarm.basics.ids import IdSource
 from swarm.specs.commands import command_job

@@ -4,8 +4,6 @@ A service is refused if a node cannot give it a port that it publishes. The node
 after a join, or if a process took the port while the agent was down (`NodeDescription.port_conflicts`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 

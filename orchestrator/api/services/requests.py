@@ -1,7 +1,5 @@
 """Decides the changes and responses for the requests about one service. New specs pass `services.gate`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarm.basics.clock import timestamp

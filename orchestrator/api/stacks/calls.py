@@ -1,7 +1,5 @@
 """The calls about stacks: to check, deploy, roll back, approve, watch and forget them."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Iterator

@@ -3,8 +3,6 @@
 Each part is created in a temporary copy of the state. So the next part is checked as if the ones before were there.
 """
 
-from __future__ import annotations
-
 import hmac
 
 from swarm.basics.errors import FailedPrecondition, SwarmError

@@ -4,8 +4,6 @@ It polls when the interval has passed, when the source was changed, and after ea
 becomes an ordinary request for the stack as it is now. Each image gets a request of its own, so a failure names one digest.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import suppress

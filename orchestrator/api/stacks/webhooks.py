@@ -1,7 +1,5 @@
 """The gRPC service `Webhooks`, which the console calls for a Git server."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

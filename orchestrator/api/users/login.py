@@ -3,8 +3,6 @@
 Anybody may call it. So the manager that receives a call limits the attempts of each address, before the leader sees them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import logging

@@ -1,7 +1,5 @@
 """The service `Users`: creates, lists and ends the credentials of users, and checks their providers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 

@@ -1,7 +1,5 @@
 """The gRPC service `SiteLogin`, with which consoles log browsers in at routes that have the option `login`."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """What moves and promotions both check."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import FailedPrecondition
 from swarm.specs.scheduling.modes import mode_name
 from swarm.v1 import types_pb2

@@ -1,7 +1,5 @@
 """Asks the nodes which volumes have no files right now."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Finds the node that a volume would leave, and refuses the moves that could not end well."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import FailedPrecondition, NotFound
 from swarm.basics.names import some_of
 from swarm.rules.stay_causes import why_stays

@@ -4,8 +4,6 @@ These functions only write the operator's decision into `Volume.home`. `orchestr
 carries it out.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 

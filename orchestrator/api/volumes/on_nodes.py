@@ -5,8 +5,6 @@ for removals and transfers, the nodes are asked. The response names the nodes th
 the volume too.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
@@ -188,7 +186,7 @@ class NodeVolumes:
         snapshot: Snapshot,
         requests: AsyncIterator[control_pb2.VolumeTransfer],
         on_restored: Callable[[control_pb2.VolumeTransfer.Start, str], Awaitable[None]],
-    ) -> AsyncGenerator[control_pb2.VolumeTransfer, None]:
+    ) -> AsyncGenerator[control_pb2.VolumeTransfer]:
         """Copies an archive from a node to the caller, or from the caller to a node.
 
         `on_restored` is called with the node's id when the node has restored the volume."""

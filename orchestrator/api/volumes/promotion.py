@@ -4,8 +4,6 @@ These functions only write the operator's decision into `Volume.home`. `orchestr
 carries it out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument

@@ -3,8 +3,6 @@
 It releases single slots in their record. The scheduler then places them like new ones, and the old files stay on their node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from posixpath import normpath
 

@@ -1,7 +1,5 @@
 """Writes the files of a build's result to this machine. They are not trusted: nothing is written outside the destination."""
 
-from __future__ import annotations
-
 import io
 import itertools
 import os

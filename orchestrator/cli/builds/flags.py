@@ -1,7 +1,5 @@
 """Parses the values of `image build`'s flags, as `docker buildx build` does. All functions raise InvalidArgument."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

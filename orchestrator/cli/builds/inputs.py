@@ -1,7 +1,5 @@
 """What the user wants to build, and how that becomes the node's options and the client's offer."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import sys

@@ -3,8 +3,6 @@
 Emulation would need QEMU on the hosts, and is several times slower.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace

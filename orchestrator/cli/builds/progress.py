@@ -3,8 +3,6 @@
 Each line begins with the number of its step, so steps that run in parallel can be told apart.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Runs one build on a node and shows its progress on stderr."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator

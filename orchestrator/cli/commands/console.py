@@ -1,7 +1,5 @@
 """`swarmctl console enable | disable | open`."""
 
-from __future__ import annotations
-
 import sys
 import time
 import webbrowser

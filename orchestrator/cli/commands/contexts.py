@@ -1,7 +1,5 @@
 """`swarmctl context`: names for several swarms."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """`swarmctl secret | config`: the commands for secrets and configs, which services pass to their containers as files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any

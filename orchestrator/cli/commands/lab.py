@@ -1,7 +1,5 @@
 """`swarmctl lab`: the commands with their options and output. `orchestrator.lab` does the work."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """`swarmctl monitoring`: runs Prometheus in the swarm, or lets one outside read the metrics."""
 
-from __future__ import annotations
-
 import ipaddress
 import sys
 from collections.abc import Collection, Mapping

@@ -1,7 +1,5 @@
 """`swarmctl network create | ls | inspect | rm | prune | connect | disconnect`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from contextlib import suppress

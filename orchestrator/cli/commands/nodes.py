@@ -1,7 +1,5 @@
 """`swarmctl node ls | inspect | ps | update | promote | demote | lead | rm`."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections import Counter
@@ -267,7 +265,7 @@ def _until_worker(context: typer.Context, managers: Managers, node: types.Node) 
         time.sleep(POLL_INTERVAL)
         try:
             node = get_node(managers, node.id)
-        except (NotFound, Unavailable):  # it was removed; or it is the manager that we talk to, which has stopped
+        except NotFound, Unavailable:  # it was removed; or it is the manager that we talk to, which has stopped
             return
         if node.spec.desired_role == types.NODE_ROLE_MANAGER:
             contexts.note_role(context.find_root().obj.context_name, node.id, is_manager=True)

@@ -1,7 +1,5 @@
 """`swarmctl plugin install | ls | inspect | set | enable | disable | upgrade | rm`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """`swarmctl route ls`."""
 
-from __future__ import annotations
-
 import time
 
 import typer

@@ -1,7 +1,5 @@
 """`swarmctl route ca | renew`: the certificates of routes."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

@@ -1,7 +1,5 @@
 """`swarmctl team create | ls | inspect | update | usage | key | rm`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """`swarmctl trust add | ls | inspect | rm | verify`: the rules for signed images."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """The flags for scheduled backups, of volumes and of the swarm's state."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Annotated
 

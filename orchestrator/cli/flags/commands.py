@@ -1,7 +1,5 @@
 """The flags that `exec` and `service run` share."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from typing import Annotated

@@ -1,7 +1,5 @@
 """The flags of `swarm init` and `swarm update` for the encryption of traffic between hosts."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Annotated
 

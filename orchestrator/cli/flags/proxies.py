@@ -1,7 +1,5 @@
 """The flags of `swarm init` and `swarm update` for the proxies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial

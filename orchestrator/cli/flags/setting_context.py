@@ -1,7 +1,5 @@
 """Gives the settings of new services and containers access to the user's machine."""
 
-from __future__ import annotations
-
 import os
 
 from swarm.specs.syntax.setting import SettingContext

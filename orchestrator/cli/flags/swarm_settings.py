@@ -1,7 +1,5 @@
 """The flags and helpers that the `swarm` commands share: addresses, the swarm's settings and the unlock key."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass

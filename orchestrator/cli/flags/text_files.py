@@ -1,7 +1,5 @@
 """Reads the files that users name, and standard input. Each read has a limit, because a pipe or a device may never end."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Parses the times of flags such as `--since`, `--until` and `--at`."""
 
-from __future__ import annotations
-
 import re
 
 from google.protobuf.timestamp_pb2 import Timestamp

@@ -4,8 +4,6 @@
 module only if it has a `--format`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from copy import deepcopy
 from functools import cache, reduce

@@ -3,8 +3,6 @@
 Each function takes an object in Docker's JSON, as the client does. Our own tables say more.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Findings as text, for `status` and `doctor`."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import textwrap

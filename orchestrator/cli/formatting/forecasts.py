@@ -1,7 +1,5 @@
 """Asks for forecasts and prints them, for `status`, `deploy`, `node drain` and `node rm`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

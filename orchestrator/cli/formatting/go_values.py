@@ -3,8 +3,6 @@
 The function `json` keeps the values of the API.
 """
 
-from __future__ import annotations
-
 import re
 import stat
 from binascii import a2b_base64

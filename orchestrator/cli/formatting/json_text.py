@@ -1,7 +1,5 @@
 """Writes JSON that cannot control a terminal."""
 
-from __future__ import annotations
-
 import json
 from binascii import b2a_base64
 from typing import Any

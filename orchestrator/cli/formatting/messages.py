@@ -9,8 +9,6 @@ member. Values are converted as follows:
 * Bytes are text if they are ASCII (for example PEM), otherwise base64.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable
 from typing import Any

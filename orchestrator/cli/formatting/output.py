@@ -4,8 +4,6 @@ A terminal gets tables with colours, and a pipe gets plain aligned text. If a ta
 `tables` drops columns and shortens cells. Pipes and `--no-trunc` always get the whole table.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

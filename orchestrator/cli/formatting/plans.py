@@ -1,7 +1,5 @@
 """Prints the plan of a risky command, and asks whether to carry it out."""
 
-from __future__ import annotations
-
 import sys
 
 import typer

@@ -1,7 +1,5 @@
 """Formats objects for `inspect --pretty`. Each function returns lines."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from swarm.basics.clock import rfc3339, seconds_of

@@ -5,8 +5,6 @@ JSON (`messages.as_json`), which has the fields that Docker lacks. A template ma
 `.published_ports` or `.PublishedPorts`. Objects that Docker does not have, such as teams, have only our fields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tells users where a service answers after a change of its routes."""
 
-from __future__ import annotations
-
 from swarm.basics.names import some_of
 from swarm.specs.https.closed import open_routes
 from swarm.specs.https.routes import route_name

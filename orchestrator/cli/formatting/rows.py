@@ -1,7 +1,5 @@
 """Nodes and services as table rows. Commands and `swarmctl watch` share them."""
 
-from __future__ import annotations
-
 from swarm.specs.networking import ports
 from swarm.specs.scheduling.modes import is_autoscaled, is_job, mode_name
 from swarm.v1 import control_pb2 as control

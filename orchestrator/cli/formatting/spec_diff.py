@@ -1,7 +1,5 @@
 """Prints the differences between two service specs, and their effect on the tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 from swarm.v1 import control_pb2 as control

@@ -10,8 +10,6 @@ If a table is too wide, these steps shorten it, in this order and only until it 
 Error messages are never cut. They continue on further lines of their column, or below their row if the column is too narrow.
 """
 
-from __future__ import annotations
-
 import sys
 import textwrap
 from collections.abc import Iterator, Sequence
@@ -173,7 +171,7 @@ def _wrapped(text: str, width: int) -> list[str]:
 def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
     """The lines of a plain table. Each column is as wide as its widest cell."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return [(" " * GAP).join(map(str.ljust, row, widths)).rstrip() for row in rows]
+    return [(" " * GAP).join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows]
 
 
 def column_widths(columns: Sequence[str], rows: Sequence[Sequence[Cell]]) -> list[int]:

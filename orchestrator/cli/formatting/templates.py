@@ -3,8 +3,6 @@
 `swarm.text.go_templates` evaluates them. This module adds the functions of Docker's client, and `records` finds the fields.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Any

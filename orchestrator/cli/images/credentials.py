@@ -3,8 +3,6 @@
 Credentials are only sent for images of their registry. So commands must know which registry an image name without a host means.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from typing import TYPE_CHECKING

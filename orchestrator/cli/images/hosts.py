@@ -1,7 +1,5 @@
 """Which node builds or receives the image of which platform. The managers name one node for each platform of the swarm."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 

@@ -1,22 +1,17 @@
 """Repeats a change while the managers refuse it because a registry does not answer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
-from typing import TypeVar
 
 from swarm.basics.errors import RegistrySilent
 from swarm.concurrency.retry import Backoff, retry_blocking
 
 from orchestrator.cli.formatting import output
 
-T = TypeVar("T")
-
 BACKOFF = Backoff(first=5.0, maximum=10.0, timeout=30.0)  # slow, because the registry may be limiting its rate
 
 
-def retry_lookups(change: Callable[[], T], otherwise: str) -> T:
+def retry_lookups[T](change: Callable[[], T], otherwise: str) -> T:
     """Repeats a change while a registry does not answer.
 
     Raises RegistrySilent when the time is up. `otherwise` tells the user how to do without the registry."""

@@ -1,7 +1,5 @@
 """Makes new images the swarm's own, so that every node can run them without a registry."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 
 from swarm.basics.errors import FailedPrecondition, SwarmError, Unavailable

@@ -1,7 +1,5 @@
 """Image transfers between a command and the node daemon: progress, credentials and archives."""
 
-from __future__ import annotations
-
 import base64
 import sys
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Attaches the user's terminal to a standalone container until it exits: for `run`, `start --attach` and `attach`."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Hands a secret link to the user's browser."""
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -3,8 +3,6 @@
 One `poll` waits for all events. A second thread receives gRPC's responses and wakes the `poll` through a socket.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets
@@ -177,7 +175,7 @@ class Client:
             self._receiver.join(CLOSE_TIMEOUT)
 
     @contextlib.contextmanager
-    def _signal_handlers(self) -> Generator[None, None, None]:
+    def _signal_handlers(self) -> Generator[None]:
         """Forwards signals to the command. The second signal of a kind stops this process."""
         numbers = (*_FORWARDED_SIGNALS, signal.SIGWINCH) if self._forward_signals else ()
         before: dict[int, Any] = {number: signal.getsignal(number) for number in numbers}

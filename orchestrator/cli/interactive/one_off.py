@@ -1,7 +1,5 @@
 """Runs a one-off command on the user's terminal: creates its job, attaches to the task, and removes the job."""
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import nullcontext, suppress

@@ -1,7 +1,5 @@
 """Controls the user's terminal for `exec -t`: sets it to raw mode and always restores it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys
@@ -11,7 +9,7 @@ from collections.abc import Generator
 
 
 @contextlib.contextmanager
-def raw(descriptor: int) -> Generator[None, None, None]:
+def raw(descriptor: int) -> Generator[None]:
     """Passes every key to the command in the block, even Ctrl-C."""
     before = termios.tcgetattr(descriptor)
     try:

@@ -3,10 +3,7 @@
 The `network` commands handle them together with the swarm's networks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
-from typing import TypeVar
 
 from swarm.basics.errors import FailedPrecondition, NotFound, PermissionDenied, SwarmError, Unavailable
 from swarm.specs.networking.networks import BUILTIN, check_bridge_name, mtu_of
@@ -18,7 +15,6 @@ from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
 from orchestrator.client.session import Session
 from orchestrator.docker.networks import is_wanted
 
-T = TypeVar("T")
 BRIDGE, OVERLAY = "bridge", "overlay"
 
 
@@ -75,7 +71,9 @@ def find(host: ContainerHost, reference: str) -> containers.LocalNetwork:
     return host.containers.call(lambda stub: stub.GetNetwork, request)
 
 
-def in_swarm_or_on_host(host: ContainerHost, reference: str, in_swarm: Callable[[], T], on_host: Callable[[], T]) -> T:
+def in_swarm_or_on_host[T](
+    host: ContainerHost, reference: str, in_swarm: Callable[[], T], on_host: Callable[[], T]
+) -> T:
     """Tries the networks of the swarm, then those of this host. If the host is another node, tries only its networks."""
     if host.node or not host.session.has_managers:
         return on_host()
@@ -84,7 +82,7 @@ def in_swarm_or_on_host(host: ContainerHost, reference: str, in_swarm: Callable[
     except NotFound as missing:
         try:
             find(host, reference)
-        except (NotFound, Unavailable, FailedPrecondition, PermissionDenied):  # the last one: for a member
+        except NotFound, Unavailable, FailedPrecondition, PermissionDenied:  # the last one: for a member
             raise missing from None
     return on_host()
 

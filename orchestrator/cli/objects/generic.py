@@ -9,12 +9,10 @@ A module in `commands` describes its kind once and gets the commands from this d
 `change`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import typer
 from swarm.basics.packing import packed, unpacked
@@ -34,7 +32,6 @@ from orchestrator.client.objects import change_object, get_object, list_objects
 from orchestrator.wording import words
 
 Command = Callable[..., None]
-CommandT = TypeVar("CommandT", bound=Command)
 
 
 @dataclass
@@ -56,10 +53,6 @@ def change_labels(spec: Any, flags: ChangeFlags) -> None:
     """Changes the labels of a spec as the flags say."""
     remove_keys(spec.labels, flags.label_rm or (), "--label-rm", output.warn)
     spec.labels.update(labels(flags.label_add or (), "--label-add"))
-
-
-FlagsT = TypeVar("FlagsT", bound=NewFlags)
-ChangesT = TypeVar("ChangesT", bound=ChangeFlags)
 
 
 class ObjectCommands:
@@ -109,7 +102,7 @@ class ObjectCommands:
 
         return rm
 
-    def create(self, flags: type[FlagsT], spec: Callable[[FlagsT], Any]) -> Command:
+    def create[FlagsT: NewFlags](self, flags: type[FlagsT], spec: Callable[[FlagsT], Any]) -> Command:
         """Builds the command `create`. `spec` converts the flags to a spec. The name and the labels are added here."""
 
         @takes(flags)
@@ -123,7 +116,9 @@ class ObjectCommands:
 
         return create
 
-    def update(self, flags: type[ChangesT], change: Callable[[Any, ChangesT], None] = lambda *_: None) -> Command:
+    def update[ChangesT: ChangeFlags](
+        self, flags: type[ChangesT], change: Callable[[Any, ChangesT], None] = lambda *_: None
+    ) -> Command:
         """Builds the command `update`. `change` changes a spec as the flags say. Labels are changed here."""
 
         @takes(flags)
@@ -202,7 +197,7 @@ class ObjectCommands:
         yield field_line("Created", moment(obj.meta.created_at))
         yield field_line("Updated", moment(obj.meta.updated_at))
 
-    def _with_references(self, command: CommandT) -> CommandT:
+    def _with_references[CommandT: Command](self, command: CommandT) -> CommandT:
         """Names the argument `references` after the kind, and completes it to the names of its objects."""
         argument = typer.Argument(
             metavar=f"{self._kind.upper()}…", help="Names or ids", autocompletion=completion.names_of(self._kind)

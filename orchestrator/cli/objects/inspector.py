@@ -1,7 +1,5 @@
 """Fetches objects of any kind, and shows them as `docker inspect` does."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
@@ -74,7 +72,7 @@ class Inspector:
         for kind in self._kinds if in_swarm else _OF_HOSTS:
             try:
                 return self._kinds[kind](reference)
-            except (NotFound, PermissionDenied):
+            except NotFound, PermissionDenied:
                 continue
             except SwarmError as error:
                 if kind != "image" or not isinstance(error, InvalidArgument):  # images allow fewer names

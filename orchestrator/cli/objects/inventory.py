@@ -1,7 +1,5 @@
 """Reads from the managers what `swarm upgrade` needs to name its changes."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from swarm.basics.errors import DeadlineExceeded, Unavailable

@@ -1,7 +1,5 @@
 """The way from the commands to Docker's fields. It imports their translation only when a command needs it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The table of tasks in `service ps` and `node ps`. The tasks that a slot's current task replaced are indented below it."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Finds and removes volumes, for the `volume`, `service` and `system` commands."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 

@@ -1,10 +1,8 @@
 """Takes the answers of all nodes in parts, and says meanwhile which nodes are missing."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from google.protobuf.message import Message
 from swarm.text.escaping import visible
@@ -17,9 +15,6 @@ from orchestrator.wording import words
 class PartialResponse(Protocol):
     @property
     def waiting_for(self) -> str: ...
-
-
-PartT = TypeVar("PartT", bound=PartialResponse)
 
 
 def answers(
@@ -36,7 +31,7 @@ def answers(
         yield from with_waiting_line(managers.stream(in_parts, lambda: request, timeout=timeout, resume=False))
 
 
-def with_waiting_line(parts: Iterable[PartT]) -> Iterator[PartT]:
+def with_waiting_line[PartT: PartialResponse](parts: Iterable[PartT]) -> Iterator[PartT]:
     """Between two parts, a terminal shows what the managers wait for. After Ctrl-C, a note says so."""
     waiting_for = ""
     try:

@@ -1,7 +1,5 @@
 """The responses of a routed service's revisions side by side, for the progress of updates and for `service compare`."""
 
-from __future__ import annotations
-
 from swarm.rules import traffic
 from swarm.v1.control_pb2 import Comparison
 

@@ -1,7 +1,5 @@
 """Shows the progress of a service. A terminal is redrawn, a pipe gets a line for each change, and `--quiet` shows nothing."""
 
-from __future__ import annotations
-
 import sys
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """What the commands that change a service do afterwards: print a dry run, or wait."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from orchestrator.cli.formatting import output

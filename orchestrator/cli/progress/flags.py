@@ -1,7 +1,5 @@
 """The common flags of commands that change a service, and the managers' warnings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Annotated

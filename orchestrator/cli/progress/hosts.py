@@ -1,7 +1,5 @@
 """Shows the progress of work on several hosts: one line for each step, so that it also reads well in a log."""
 
-from __future__ import annotations
-
 import textwrap
 import threading
 from collections.abc import Iterable

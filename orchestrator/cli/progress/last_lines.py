@@ -4,8 +4,6 @@ The lines go to stderr, before the command's error. That error matters more, so 
 They often end up in the log of a CI job, so the node masks the task's secrets.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Collects the responses of `WatchService` after a change of a service, and summarises them."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 

@@ -4,8 +4,6 @@ The managers report the progress and the outcome. If a manager is lost, the clie
 waiting, not the service.
 """
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import threading
@@ -89,7 +87,7 @@ def wait_for_own(managers: Caller[ControlStub], service: types.Service, *, quiet
     The managers learn of a failure, so that `update || rollback` undoes nothing else."""
     try:
         wait(managers, service, quiet=quiet, timeout=timeout, version=service.meta.version)
-    except (NotConverged, Overtaken):
+    except NotConverged, Overtaken:
         if service.edits and not _repeats_finished_update(service):
             request = control.UpdateServiceRequest(reference=service.id, failed_version=service.meta.version)
             with contextlib.suppress(SwarmError):  # the user needs the first error

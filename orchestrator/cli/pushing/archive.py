@@ -5,8 +5,6 @@ image. The others are in OCI's `index.json`, beside attestations and platforms w
 compressed with gzip or zstd.
 """
 
-from __future__ import annotations
-
 import json
 import posixpath
 import shutil

@@ -1,7 +1,5 @@
 """Chooses the images of an archive that a push sends. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

@@ -3,8 +3,6 @@
 It runs the `docker` command, which knows DOCKER_HOST, contexts, TLS and `ssh://`, and agrees on a version with its daemon.
 """
 
-from __future__ import annotations
-
 import subprocess
 import tempfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Pushes an image to the swarm, from an archive, from Docker or from a node, and publishes it there."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Sends one image to one node, and shows which of its layers the node had."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Gathers a bug report with the caller's own rights, and writes it. `missing.log` says what could not be read, and why."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import itertools
@@ -16,7 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import IO, Any, TypeVar
+from typing import IO, Any
 
 from google.protobuf.message import Message
 from swarm.basics.clock import timestamp
@@ -32,7 +30,6 @@ from orchestrator.cli.report.fields import Censor
 from orchestrator.client.calls import listed, task_pages
 from orchestrator.client.session import Session
 
-T = TypeVar("T")
 Checks = Callable[[system.DiagnoseResponse], Any]  # runs those of `--full`, and returns a JSON document
 
 MAX_NODES = 50  # whose logs a report has
@@ -159,7 +156,7 @@ class _Gathering:
             self.missing.append(f"{field}: a report has only the first {MAX_PAGES} pages")
         return [one for page in first[:MAX_PAGES] for one in getattr(page, field)]
 
-    def _attempt(self, what: str, fetch: Callable[[], T]) -> T | None:
+    def _attempt[T](self, what: str, fetch: Callable[[], T]) -> T | None:
         try:
             return fetch()
         except SwarmError as error:

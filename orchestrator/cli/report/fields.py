@@ -4,8 +4,6 @@ Numbers, times, flags and enums stay. A text stays only if `_TEXTS` lists its fi
 adds it here. Sentences may quote a setting, so `Censor` also removes the hidden values from them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 
@@ -84,7 +82,7 @@ class Censor:
                     for key, text in shown.items()
                 }
             elif isinstance(values[0], Fields):
-                inner = list(map(self._document, value if field.is_repeated else [value], values))
+                inner = list(map(self._document, value if field.is_repeated else [value], values, strict=False))
                 kept[name] = inner if field.is_repeated else inner[0]
             elif field.type not in (field.TYPE_STRING, field.TYPE_BYTES):
                 kept[name] = shown

@@ -1,7 +1,5 @@
 """The help of a command with many options shows the common ones first."""
 
-from __future__ import annotations
-
 from typing import Any
 
 _MAX_TERM = 30  # characters of the first column

@@ -1,7 +1,5 @@
 """Keeps libraries from importing modules that a command rarely needs, so that `swarmctl` starts quickly."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import threading

@@ -6,8 +6,6 @@ to complete command names. Only running a command, or completing its arguments, 
 A command is a function with typer annotations. It may also be a whole `typer.Typer` application, like the lab's.
 """
 
-from __future__ import annotations
-
 import importlib
 import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence

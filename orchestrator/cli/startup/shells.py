@@ -4,8 +4,6 @@ typer has these options too, but it guesses the shell from the parent processes.
 completion. Here the user can name the shell. The default is the login shell.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Sets up the standard streams of `swarmctl`: text is UTF-8 whatever the locale says."""
 
-from __future__ import annotations
-
 import io
 import sys
 

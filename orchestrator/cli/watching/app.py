@@ -1,7 +1,5 @@
 """The screen of `swarmctl watch`: a table of services, nodes, tasks or problems that follows the swarm."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from typing import ClassVar, Protocol

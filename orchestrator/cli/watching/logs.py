@@ -1,7 +1,5 @@
 """The screen that follows the logs of a service or task."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Sequence

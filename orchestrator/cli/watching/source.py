@@ -1,7 +1,5 @@
 """What the live view shows: queries the managers and converts their responses to rows. Knows nothing of the screen."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

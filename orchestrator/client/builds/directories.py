@@ -1,7 +1,5 @@
 """Lists and reads the files of a build context. All functions raise OSError."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import stat

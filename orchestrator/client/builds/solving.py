@@ -4,8 +4,6 @@ The caller's thread reads the node's messages. Each request gets a thread of its
 secret or the progress. These threads wait while gRPC has enough to send.
 """
 
-from __future__ import annotations
-
 import os
 import queue
 import socket
@@ -55,7 +53,7 @@ class Transferred(NamedTuple):
 
 def solve(
     images: Caller[ImagesStub], options: BuildOptions, offer: Offer, now_ns: Callable[[], int] = time.time_ns
-) -> Generator[BuildOutput | Transferred, None, None]:
+) -> Generator[BuildOutput | Transferred]:
     """Yields the build's progress, files and result. Closing the generator cancels the build. Raises SwarmError."""
     responder = _Responder(offer, now_ns)
     try:
@@ -124,7 +122,7 @@ class _Responder:
                 self._room.acquire()
                 self._outbox.put(response)
 
-    def _or_error(self, request: BuildOutput, channel: _Channel) -> Generator[BuildInput, None, None]:
+    def _or_error(self, request: BuildOutput, channel: _Channel) -> Generator[BuildInput]:
         try:
             for response in self._responses(request, channel):
                 yield _smallest(response) if request.accepts_frames else response

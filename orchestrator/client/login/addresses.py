@@ -3,8 +3,6 @@
 The form is `swarm://HOST[:PORT],…/DIGEST[/TOKEN]`. The digest is that of the swarm's CA. With a token, it is an invitation.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 

@@ -1,9 +1,7 @@
 """A verified connection to the service `UserLogin`. No secret is sent before the server has proved that it is a manager."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import grpc
 from swarm.basics.errors import SwarmError, Unavailable, from_rpc
@@ -22,8 +20,6 @@ from orchestrator.client.login.addresses import LoginAddress
 
 TIMEOUT = 90.0  # seconds; the leader may have to ask an identity provider several times
 
-ResponseT = TypeVar("ResponseT")
-
 
 class LoginPort(NamedTuple):
     """The enrolment port of one manager, and the CAs that may have signed its certificate."""
@@ -31,7 +27,7 @@ class LoginPort(NamedTuple):
     address: str
     ca_pem: bytes
 
-    def call(
+    def call[ResponseT](
         self, method: Callable[[UserLoginStub], grpc.UnaryUnaryMultiCallable[Any, ResponseT]], request: Any
     ) -> ResponseT:
         """Calls a method of the login service.

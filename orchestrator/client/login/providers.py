@@ -1,7 +1,5 @@
 """Logs in at an identity provider: with a browser on this machine, or with a code on any other device."""
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import os

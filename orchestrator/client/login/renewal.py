@@ -3,8 +3,6 @@
 The session's token proves who the user is. So this also works after the certificate has expired, or its CA was replaced.
 """
 
-from __future__ import annotations
-
 import time
 
 from swarm.basics.errors import SwarmError, Unauthenticated, Unavailable

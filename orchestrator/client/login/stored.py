@@ -4,8 +4,6 @@ The directory has the files of `TlsFiles`, links to them by Docker's names, and 
 with the session's token.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Reads the objects that a plan needs, and asks the managers whether they would accept the plan."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterable
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Answers the questions that the translation of manifests has about the swarm."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING, Any

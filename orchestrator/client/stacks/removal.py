@@ -1,7 +1,5 @@
 """Removes a stack, or the objects that its files no longer name. `say` gets a line for each step."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 
 from swarm.specs.https.closed import newly_closed

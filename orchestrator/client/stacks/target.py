@@ -1,7 +1,5 @@
 """The client's `PlanTarget`: executes each step of a plan with a call."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Each line of the input holds `ConsoleSettings` as JSON, and gets an empty line i
 input. Only `swarmd` starts it (`agent.proxy.console`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Reads the requests of browsers as the proxy passes them on, and builds redirects and cookies."""
 
-from __future__ import annotations
-
 import ipaddress
 import math
 import re

@@ -1,7 +1,5 @@
 """Checks each request to the console, and passes it to a login or to the pages of its session."""
 
-from __future__ import annotations
-
 import logging
 from urllib.parse import quote, urlencode
 

@@ -4,8 +4,6 @@ While the browser is at the provider, a cookie holds the secrets of its attempt.
 Each attempt has a cookie of its own, because several tabs may be at the provider.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import re

@@ -1,7 +1,5 @@
 """The pages that a browser sees before its login. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from urllib.parse import urlencode
 

@@ -1,7 +1,5 @@
 """Where the console's calls go. It knows no local socket, which would make every caller an administrator."""
 
-from __future__ import annotations
-
 from swarm.identity.peers import TlsMaterial
 from swarm.network.addresses import join_address, split_address
 from swarm.specs.https.console import ConsoleSettings

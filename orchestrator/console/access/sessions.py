@@ -4,13 +4,10 @@ This is only a cache. A session is dropped if it is idle, if its rights or the C
 certificate. Its open responses then end, and its next request asks the managers again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable
 from contextlib import aclosing, suppress
 from dataclasses import replace
-from typing import TypeVar
 
 from swarm.basics.clock import Clock
 from swarm.basics.errors import PermissionDenied, ResourceExhausted, SwarmError, Unauthenticated, UserDisabled
@@ -32,8 +29,6 @@ CHECK_TIMEOUT = 5.0  # seconds
 RESPONSE_TIMEOUT = 60.0  # seconds until a response begins
 IDLE = 120.0  # seconds
 MAX_STREAMS = 32  # live pages and terminals of one session
-
-T = TypeVar("T")
 
 
 class BrowserSession:
@@ -84,12 +79,12 @@ class BrowserSession:
         """Tries first the manager that answered the last check, so that no page waits for a lost one."""
         return Session(Endpoints(tuple(self.caller.endpoints()), (), remote=True))
 
-    async def _parts(self, parts: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+    async def _parts(self, parts: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
         async with aclosing(parts):
             while not self._has_ended and (part := await self._while_open(anext(parts, None))) is not None:
                 yield part
 
-    async def _while_open(self, work: Awaitable[T]) -> T | None:
+    async def _while_open[T](self, work: Awaitable[T]) -> T | None:
         """Awaits the work, or returns None if `end_streams` cancels it."""
         with suppress(TimeoutError):
             async with asyncio.timeout(0 if self._has_ended else None) as stream:

@@ -10,8 +10,6 @@ Tabs that begin together each get a first cookie, and the browser keeps only the
 step, and begin again with that cookie. So the browser holds one cookie, however many logins are under way.
 """
 
-from __future__ import annotations
-
 import secrets
 from urllib.parse import urlencode
 

@@ -1,7 +1,5 @@
 """Receives the webhooks of Git servers. The body is ignored, so all servers work alike: the leader only polls."""
 
-from __future__ import annotations
-
 from swarm.http.messages import Document, Request, plain
 from swarm.specs.https.console import WEBHOOKS_PATH
 from swarm.v1.sources_pb2 import TriggerPollRequest

@@ -8,8 +8,6 @@ back button return to the same confirmation, and any console can check it:
 * They carry the version that was checked, so the check is repeated if another client writes first.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping, Sequence
 from contextlib import closing

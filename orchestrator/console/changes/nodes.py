@@ -1,7 +1,5 @@
 """Changes of nodes, and of the certificates that their proxies serve."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any

@@ -3,16 +3,13 @@
 Only `confirmation` carries out a plan, so no change can avoid its checks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
-from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
     from orchestrator.client.session import Session
 
-T = TypeVar("T")
 
 Form = Mapping[str, str]
 Facts = Mapping[str, str]  # short texts by their titles; addresses hold them, so they must not be secret
@@ -21,7 +18,7 @@ HOST = "host"  # the request's header of that name, which a confirmed form gets 
 
 
 @dataclass(frozen=True)
-class Subject(Generic[T]):
+class Subject[T]:
     """What a change is about. If one of its `facts` changes, the confirmations that were shown before are stale."""
 
     kind: str
@@ -55,6 +52,6 @@ class Plan:
 
 
 @dataclass(frozen=True)
-class ConsoleChange(Generic[T]):
+class ConsoleChange[T]:
     read: Callable[[Session, str], Subject[T]]  # takes the field `of`
     plan: Callable[[Session, T, Form], Plan]

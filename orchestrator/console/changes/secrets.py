@@ -1,7 +1,5 @@
 """Rotates a secret, as `secret update` does."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Invites users, changes their rights, and ends their access."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence

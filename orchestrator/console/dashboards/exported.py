@@ -1,7 +1,5 @@
 """The section of a dashboard with a service's own metrics: a search, a page of charts, and links to the rest. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.v1.dashboards_pb2 import Dashboard

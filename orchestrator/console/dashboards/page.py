@@ -1,7 +1,5 @@
 """The page of a dashboard: first what is wrong and why, then the figures, the charts and the tables. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from itertools import groupby

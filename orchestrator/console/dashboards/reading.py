@@ -1,7 +1,5 @@
 """Asks the managers for a dashboard."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Mapping

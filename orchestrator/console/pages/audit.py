@@ -1,7 +1,5 @@
 """The page of the audit log."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from urllib.parse import urlencode
 

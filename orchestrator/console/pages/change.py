@@ -1,7 +1,5 @@
 """The confirmation before a change, the report after it, and the error page. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from orchestrator.console.changes.confirmation import Question, Stale

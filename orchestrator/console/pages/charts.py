@@ -1,7 +1,5 @@
 """The charts on the page of a service or a node: requests, errors, latency, CPU and memory."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Sequence
 

@@ -1,7 +1,5 @@
 """The settings that differ between two specs, with the signs of `service diff`. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from orchestrator.console.health import BAD, GOOD, WAIT

@@ -1,7 +1,5 @@
 """The page of the routes, with their certificates and requests."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarm.specs.https.closed import is_closed

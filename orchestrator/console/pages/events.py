@@ -1,7 +1,5 @@
 """The page that follows the events of a service or of the swarm. The browser adds the lines that `live` sends."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 

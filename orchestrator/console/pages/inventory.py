@@ -1,7 +1,5 @@
 """The pages of stacks, volumes, secrets, configs and images. Pure."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any

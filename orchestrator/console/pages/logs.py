@@ -4,8 +4,6 @@ Nodes send their lines independently, so the time of one line does not say which
 the page therefore asks again from an earlier time, and `static/log.js` skips the lines that it has already.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """The page of one node, where it can be drained. Pure."""
 
-from __future__ import annotations
-
 from swarm.v1 import types_pb2 as types
 from swarm.v1.monitoring_pb2 import UsageHistory
 

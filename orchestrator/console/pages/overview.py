@@ -1,7 +1,5 @@
 """The first page: the swarm at a glance. Nodes are columns, and their tasks are cells. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 
 from swarm.basics.names import STACK_LABEL

@@ -1,7 +1,5 @@
 """The elements that several pages have."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby
 from typing import NamedTuple

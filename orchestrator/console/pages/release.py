@@ -1,7 +1,5 @@
 """The page of one release: what it changed, in the words of `stack diff`. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 

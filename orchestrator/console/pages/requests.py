@@ -1,7 +1,5 @@
 """The part of a stack's page about its requests and rehearsals."""
 
-from __future__ import annotations
-
 from swarm.v1.stacks_pb2 import Release, StackRequest
 
 from orchestrator.console.health import BAD, DONE, WAIT

@@ -1,7 +1,5 @@
 """The page of one service: its health, its updates, and its tasks with the reasons of their failures. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice, zip_longest
 

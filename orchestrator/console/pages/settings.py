@@ -3,8 +3,6 @@
 They have a page of their own, so that variables appear only when the user asks for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from swarm.specs.syntax.setting import Section

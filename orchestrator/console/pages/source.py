@@ -1,7 +1,5 @@
 """The part of a stack's page about the repository and the images that it follows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.v1.sources_pb2 import Source, SourceDeployment

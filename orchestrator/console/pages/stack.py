@@ -1,7 +1,5 @@
 """The page of one stack: its services, its requests, and its releases with their rollback."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarm.basics.names import some_of

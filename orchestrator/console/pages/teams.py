@@ -1,7 +1,5 @@
 """The list of teams, and the page of one. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.specs.teams.ownership import owns_name, prefixes_of, show_ports

@@ -1,7 +1,5 @@
 """The page of a terminal in a task. `static/terminal.js` connects it to `shell`."""
 
-from __future__ import annotations
-
 from urllib.parse import urlencode
 
 from orchestrator.console.markup import Page, tag

@@ -1,7 +1,5 @@
 """The list of users, and the page of one with the user's rights, sessions, invitations and tokens. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from swarm.v1.teams_pb2 import TeamSpec

@@ -4,8 +4,6 @@ A node lists its requests in its description, and the results are in `Node.attac
 long as the node repeats the request unchanged. A request for an encrypted network has no result until the node has its key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import cache, partial
 

@@ -5,8 +5,6 @@ become unreachable, and hosts would lose any other network there. These checks r
 allocator chooses a subnet, and when a host joins.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable
 from functools import lru_cache

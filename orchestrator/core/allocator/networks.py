@@ -5,8 +5,6 @@ of a node, or a network of a host. If possible, it also avoids the address range
 route (`is_summary`) is the last resort. The gateway is the first address of the subnet unless the user chose another one.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Collection, Iterable, Iterator
 

@@ -5,8 +5,6 @@ only, and no task can use it in host mode. Chosen numbers are from 30000 to 3276
 spec publishes the same target port. The swarm's own ports are never chosen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from swarm.specs.networking.ports import SWARM_PORTS, PortKey, port_key

@@ -4,8 +4,6 @@ This is only a hint. It stays in the leader's memory and is not replicated. A ne
 in its snapshot.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable
 from dataclasses import dataclass, field

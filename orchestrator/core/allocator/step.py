@@ -10,8 +10,6 @@ A task whose allocation fails stays NEW, and its status says why. If a network i
 address of its predecessor. The controllers then stop that task first, and nothing else gets the address.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import cached_property
 from typing import Any, NamedTuple

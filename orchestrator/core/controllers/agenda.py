@@ -8,8 +8,6 @@ If the service itself changes, it gets a new agenda, whose first round looks at 
 round decides the same as one with a new agenda.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Iterable
 from dataclasses import dataclass, field

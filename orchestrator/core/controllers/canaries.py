@@ -6,12 +6,9 @@ moved like all others, and fail like the new tasks of an update. After `service 
 The service keeps its spec, so scaling, Docker's clients and Compose files need not know of canaries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from itertools import count, islice
-from typing import TypeVar
 
 from swarm.specs.scheduling.modes import current_replicas
 from swarm.v1.types_pb2 import (
@@ -35,10 +32,8 @@ from orchestrator.core.store import Change, Decision, Update, copy_of, earliest
 from orchestrator.core.store.states import is_serving
 from orchestrator.core.store.task_table import SlotKey
 
-StateT = TypeVar("StateT", bound=ServiceState)
 
-
-def canary_state(state: StateT) -> StateT | None:
+def canary_state[StateT: ServiceState](state: StateT) -> StateT | None:
     """The service's canary as a service of its own, or None if there is none."""
     canary = state.service.canary
     revision = state.snapshot.revisions.get(canary.revision_id)

@@ -10,8 +10,6 @@ must be notified of every change (`touch`) before it decides on a snapshot that 
 An exception sets aside only the service, node or step that raised it (`Faults`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Only tasks of a dependency's current revision count. So if several services are 
 a condition was met once, the service no longer waits, even if the dependency fails later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from swarm.basics.clock import seconds_of

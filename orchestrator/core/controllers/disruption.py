@@ -13,8 +13,6 @@ So `node reboot` asks before it begins.
 For the members of a quorum, the rule of `majority` applies instead, whatever the update's settings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from functools import cached_property

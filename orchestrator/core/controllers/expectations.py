@@ -1,7 +1,5 @@
 """What a new task has to show before it replaces another. Pure. `agent.tasks.readiness` acts on it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cached_property

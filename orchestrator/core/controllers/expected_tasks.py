@@ -7,8 +7,6 @@ findings, metrics and forecasts compare what runs with this one.
 Only these lower it: the user stops, scales or removes the service, or its tasks finish and are meant to.
 """
 
-from __future__ import annotations
-
 from swarm.basics.names import UNFINISHED_DEPLOY
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1.types_pb2 import TASK_STATE_COMPLETE, Service

@@ -11,12 +11,10 @@ Proxies do not see the tasks of an application behind a routed service such as n
 front's responses before and after they began to serve.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from math import exp, lgamma
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import STACK_LABEL
@@ -42,8 +40,6 @@ ENOUGH = 20  # requests that show that a task works
 SIGNIFICANCE = 1e-5  # small, because a canary is looked at again and again
 SUSPICIOUS = 0.25  # share of errors; one error in a handful of requests delays no update
 EXTENSION = VERDICT_TIMEOUT - 2.0  # seconds that suspects are watched longer; the rest is for storing the verdict
-
-T = TypeVar("T")
 
 
 class Rate(NamedTuple):
@@ -87,7 +83,7 @@ def chance(new: Rate, old: Rate) -> float:
 
 
 @dataclass(frozen=True)
-class Windows(Generic[T]):
+class Windows[T]:
     """Periods that all end now: their lengths in seconds, or the responses in them."""
 
     recent: T

@@ -10,8 +10,6 @@ The leader times a lease with its monotonic clock, from the moment when it first
 leader starts counting again. Clocks of different hosts are never compared.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
 

@@ -9,8 +9,6 @@ thread, so heartbeats and the API are not blocked. After a long round that chang
 round took. Otherwise each status report of a wide update would start another round, and they would saturate the CPU.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

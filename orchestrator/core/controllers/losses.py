@@ -6,8 +6,6 @@ A leader that hears almost nobody may be cut off itself. It replaces nothing for
 It also remembers which nodes keep falling silent. A new leader begins without that knowledge.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from dataclasses import dataclass, field
 

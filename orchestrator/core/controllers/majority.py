@@ -8,8 +8,6 @@ always stop.
 The rule reads only the store, so a new leader continues the work of the old one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 

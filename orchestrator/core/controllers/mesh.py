@@ -13,8 +13,6 @@ A missing key keeps new tasks away from a node, but stops no running task. Other
 tasks. Requests avoid a node's tasks only once it reports that it cannot encrypt, because all nodes lack a key at first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarm.basics.clock import seconds_of, timestamp

@@ -1,7 +1,5 @@
 """Begins the moves that rebalancing planned. Each move creates another task in the same slot."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from swarm.basics.clock import timestamp

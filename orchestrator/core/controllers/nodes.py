@@ -5,8 +5,6 @@ ORPHANED if their node has been down for a day or was removed from the swarm. Th
 confirms that the tasks have stopped, or until the node is removed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarm.basics.clock import seconds_of, timestamp

@@ -3,8 +3,6 @@
 The node notices that a client is gone, and stops the task. So a command needs no lease, and continues without a leader.
 """
 
-from __future__ import annotations
-
 from swarm.basics.clock import seconds_of
 from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, Service
 

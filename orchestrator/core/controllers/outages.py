@@ -14,8 +14,6 @@ Silence is only a suspicion. So what can be undone happens early, and what canno
 A task on an unfit node may be the last one that serves. So it stays until its successor can take over, as in a drain.
 """
 
-from __future__ import annotations
-
 from swarm.basics.clock import seconds_of
 from swarm.rules.task_causes import has_left, is_out_of_service, is_silent
 from swarm.specs.scheduling.modes import is_job

@@ -1,7 +1,5 @@
 """Measures the progress of one change of a service, while others may change the service too."""
 
-from __future__ import annotations
-
 from swarm.v1.control_pb2 import OUTCOME_OVERTAKEN, OUTCOME_ROLLED_BACK
 from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_STARTED, UpdateStatus
 

@@ -4,8 +4,6 @@ While a prepared task takes over, its slot has no serving task. Several may be r
 a registry is back or a node has room again. `HandoverLimiter` keeps them from taking over all at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import cached_property

@@ -4,8 +4,6 @@ Consecutive times form one period. If there are too many periods, the two neares
 were missed, and keeps the wide gap that a wrong clock has jumped over.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from swarm.basics.clock import seconds_of, timestamp

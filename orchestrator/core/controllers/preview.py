@@ -1,7 +1,5 @@
 """Shows how a change of a service would affect its tasks. Runs the controllers and discards their changes."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from swarm.v1.types_pb2 import Task

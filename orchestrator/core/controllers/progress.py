@@ -8,8 +8,6 @@ soon after their start. A change does not wait for vacant slots (`disruption`), 
 The managers decide this, so that clients need no copy of the rules for restarts.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field

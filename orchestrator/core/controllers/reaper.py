@@ -10,8 +10,6 @@ the tasks that show where its data is, even if the service no longer has that sl
 were ready, wrote, and had a snapshot. They show whether it is a database, which version has opened its data, and the way back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 

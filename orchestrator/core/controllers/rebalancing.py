@@ -13,8 +13,6 @@ directories.
 The members of a quorum move only to get apart, one at a time (`separation`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field

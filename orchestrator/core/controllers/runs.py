@@ -18,8 +18,6 @@ A run that exceeds the job's timeout gets no new tasks. It ends when its tasks h
 The desired state of a job's tasks is RUNNING, not COMPLETE as in Docker. So agents need no special case for jobs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

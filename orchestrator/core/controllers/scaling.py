@@ -7,8 +7,6 @@ minutes, so it does not swing. If figures are missing, the wish is at least the 
 Wishes are not stored. A new leader begins with the current count, so it waits five minutes before it shrinks a service.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

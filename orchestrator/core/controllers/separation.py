@@ -4,8 +4,6 @@ Each move takes a healthy member to a node with fewer other members, or with as 
 move in circles. Unlike other tasks, members also move with their volumes, but only by a command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

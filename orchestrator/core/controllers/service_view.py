@@ -5,8 +5,6 @@ two current tasks, the newest will replace the older one. A task is *leaving* fr
 until it has stopped.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Reconciles one service: adds and removes slots, continues its update and canary, reconciles the other slots, and reaps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from swarm.specs.storage.writers import project_paths

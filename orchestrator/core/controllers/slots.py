@@ -22,8 +22,6 @@ successor gets its address.
 Start-first waits for the monitor period, unlike in Docker, so that a version that crashes after a second causes no outage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 

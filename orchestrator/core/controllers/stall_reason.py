@@ -4,8 +4,6 @@ Pure. The progress of commands, `service ps`, `status` and alerts use the same s
 counts as a stall only after `SLOW` seconds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarm.basics.clock import seconds_of

@@ -1,7 +1,5 @@
 """Passes the changed limits of teams on to their tasks, so that an allowed destination opens without a restart."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.v1.types_pb2 import TASK_STATE_NEW, Egress, TaskLimits

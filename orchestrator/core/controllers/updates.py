@@ -16,8 +16,6 @@ While the first new tasks of a worker are watched (`services.watching`), only sl
 An update also fails if that of another service of its quorum fails before this one has replaced its members.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from math import inf

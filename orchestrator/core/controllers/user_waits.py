@@ -3,8 +3,6 @@
 A command does not sit these out. They are no failure, so no update or release rolls back for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from swarm.v1.types_pb2 import Service, Task

@@ -12,8 +12,6 @@ not notice. A manager that misses its leader for two heartbeat periods ends its 
 manager before the leader would declare them down.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -20,8 +20,6 @@ kernel of its manager notices a dead host within 3 s (`swarm.rpc.keepalive`).
 This is a pure state machine. The caller passes times as monotonic seconds.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field

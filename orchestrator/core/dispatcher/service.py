@@ -1,7 +1,5 @@
 """The dispatcher as part of the manager process: creates the hub, its gRPC services and its uplinks."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

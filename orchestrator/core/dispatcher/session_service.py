@@ -14,8 +14,6 @@ A node may start only a limited number of sessions and send a limited number of 
 must wait, and other nodes are not affected.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable
@@ -80,7 +78,7 @@ async def _write_all(context: grpc.aio.ServicerContext[Any, Any], messages: list
     try:
         for message in messages:
             await context.write(message)
-    except (grpc.aio.InternalError, grpc.aio.UsageError):
+    except grpc.aio.InternalError, grpc.aio.UsageError:
         return False
     return True
 

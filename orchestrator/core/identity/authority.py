@@ -12,8 +12,6 @@ Times are arguments, in seconds since the epoch. Managers call this module throu
 that create or restore a cluster call it directly.
 """
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import re

@@ -8,8 +8,6 @@ The first release kept no list. Its certificates are listed when they are used (
 revoked before that by name or serial number.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -8,8 +8,6 @@ A join or renewal costs the leader a signature, and a join also makes a transact
 request checks it first (`admit`): the secret of a join, or how often a node renews.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import logging
@@ -89,7 +87,7 @@ class EnrolmentService(EnrolmentServicer):
         Raises Unauthenticated if the secret is wrong. A manager that is catching up leaves the check to the leader."""
         try:
             self._authenticate(request)
-        except (Unauthenticated, FailedPrecondition):
+        except Unauthenticated, FailedPrecondition:
             # The token may be newer than this replica. The delay also slows down guessing.
             await asyncio.sleep(WRONG_SECRET_DELAY)
             if self.is_current():

@@ -1,7 +1,5 @@
 """Decides whether a host can join with the addresses that it has. Pure."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import FailedPrecondition
 from swarm.v1 import types_pb2 as types
 from swarm.v1.enrolment_pb2 import JoinRequest

@@ -4,8 +4,6 @@ Node numbers come from `next_node_number` in the cluster object. The same transa
 so no two nodes get the same number.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import random
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Creates and discards the credentials of the managers' monitoring port."""
 
-from __future__ import annotations
-
 import hmac
 import secrets
 

@@ -9,8 +9,6 @@ administrator has removed the nodes that it meant.
 Each function changes `cluster`, a copy that the caller's transaction writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 from swarm.basics.errors import InvalidArgument

@@ -8,8 +8,6 @@ A certificate that is not valid yet needs no token, only its key: a clock was ah
 later anyway.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from swarm.basics.clock import seconds_of

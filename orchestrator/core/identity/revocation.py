@@ -8,8 +8,6 @@ A demoted manager counts as a worker. Its old certificate would otherwise still 
 in the log.
 """
 
-from __future__ import annotations
-
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import HistoryCut
 from swarm.identity.peers import JOINING_GRACE, Peer, Role

@@ -16,8 +16,6 @@ A node that is down delays the last step until it returns, is removed, or its ce
 Distributing the new CA first would take two rounds, and lock out nodes that miss the first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 A process for each signature would save some memory, but would make joining slow.
 """
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The unlock key of a swarm with autolock, as text in Docker Swarm's format: `SWMKEY-1-…`."""
 
-from __future__ import annotations
-
 import base64
 import os
 

@@ -5,8 +5,6 @@ The id of an `Image` is the digest that services pin: the image id if it has one
 There is one `Image` for each digest, not for each name, so an image that a revision pins outlives its tag.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set
 from difflib import get_close_matches
 from typing import cast

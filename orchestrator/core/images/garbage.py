@@ -7,8 +7,6 @@ While the swarm delays its clean-up, garbage stays. It may fill only half of wha
 keep working however long the delay lasts.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

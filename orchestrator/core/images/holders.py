@@ -11,8 +11,6 @@ A node reports an image only if its copy has arrived or is missing (`ImageReport
 node touches only the images that it holds, and those that lack holders.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Decides what changes when a name is given to one of the swarm's own images, or removed. Pure."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Sequence
 

@@ -5,8 +5,6 @@ again. Its age counts from when the leader first saw it, because publishers choo
 A failed rehearsal has changed nothing, so `source sync` repeats it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from copy import deepcopy
 

@@ -10,8 +10,6 @@ Workers may lie. So one node takes only one of the pulls and only some of a hold
 holder excludes that holder only for itself.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field

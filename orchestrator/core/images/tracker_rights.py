@@ -5,8 +5,6 @@ does not know which ones it needs. An administrator who builds on a worker alrea
 build's secrets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.specs.containers.task_parts import image_users

@@ -3,8 +3,6 @@
 A rule applies to the images that a change adds to a service or plugin. What runs already may scale and fail over.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

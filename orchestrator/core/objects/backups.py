@@ -1,7 +1,5 @@
 """Checks the plans of backups against the swarm's secrets, and takes requests for backups outside the schedule."""
 
-from __future__ import annotations
-
 from itertools import chain
 from shlex import quote
 

@@ -1,7 +1,5 @@
 """Checks the requests that turn encryption on or off, and keeps the mesh's UDP ports free."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarm.basics.errors import FailedPrecondition

@@ -1,7 +1,5 @@
 """Checks whether services still use an object, or may need it for a rollback."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from swarm.basics.errors import InUse

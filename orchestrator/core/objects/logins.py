@@ -1,7 +1,5 @@
 """Checks registry credentials (`Login` objects), and stores those of a service."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarm.basics.errors import ResourceExhausted

@@ -1,7 +1,5 @@
 """Decides the changes for creating and removing a network."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import AlreadyExists, FailedPrecondition, InUse, InvalidArgument
 from swarm.basics.ids import IdSource
 from swarm.basics.names import DEFAULT_NETWORK, STACK_LABEL
@@ -111,6 +109,6 @@ def time_to_leave(snapshot: Snapshot, network: types_pb2.Network) -> float:
     except _StillLeaving:
         revisions = (snapshot.revisions.get(task.revision_id) for task in snapshot.tasks.on_network(network.id))
         return stop_timeout(each.spec.task.container for each in revisions if each)
-    except (InUse, FailedPrecondition):
+    except InUse, FailedPrecondition:
         pass
     return 0.0

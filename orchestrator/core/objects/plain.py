@@ -3,8 +3,6 @@
 `PLAIN` lists these kinds and the additional checks for each.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any

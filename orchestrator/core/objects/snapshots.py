@@ -3,8 +3,6 @@
 A release asks for them when nothing else keeps it from writing. `backups.release_snapshots` takes them, or ends the release.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The checks of sources that need the state of the swarm."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, ResourceExhausted
 from swarm.v1.sources_pb2 import Source, SourceSpec
 

@@ -3,8 +3,6 @@
 The members could publish an image of that name, which would hide Docker Hub's at the next deployment of those services.
 """
 
-from __future__ import annotations
-
 from swarm.basics.errors import InUse
 from swarm.specs.containers.task_parts import image_users
 from swarm.specs.images.references import swarm_name

@@ -5,8 +5,6 @@ created, or its tasks last changed. A later declaration would give the next task
 So that is refused while a service uses the name.
 """
 
-from __future__ import annotations
-
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, ResourceExhausted
 from swarm.basics.names import is_volume_name
 from swarm.specs.storage.volumes import DRIVER, has_primary, is_directory, volume_mounts

@@ -1,7 +1,5 @@
 """What the store knows about changed addresses of nodes."""
 
-from __future__ import annotations
-
 from swarm.basics.names import ADDRESS_LOST
 from swarm.rules.task_causes import takes_calls
 from swarm.v1.types_pb2 import HostProblem, Node

@@ -1,7 +1,5 @@
 """What `swarm.text.advice` needs to know from the store."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from swarm.basics.names import STACK_LABEL, some_of

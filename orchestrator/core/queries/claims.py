@@ -8,8 +8,6 @@ the slot claims the rest for a rollback (`scheduler.rollback_room`).
 No claim is stored. It follows from the slot's tasks, so a new leader knows it too.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace

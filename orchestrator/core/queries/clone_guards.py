@@ -7,8 +7,6 @@ A clone has other domains, so a path is compared as the tasks get it. It is guar
 same service, unless a route there makes just this path public. A route of the clone with a guard of its own stays as it is.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Finds the clone of a stack that a name belongs to, says where its tasks may connect, and whether its disks run short."""
 
-from __future__ import annotations
-
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import DISK_FILLING, DISK_FULL, STACK_LABEL
 from swarm.specs.teams.egress import is_open, parse_destination

@@ -3,8 +3,6 @@
 A change of a route replaces no task, so the task's status may name a port to which no route leads any more.
 """
 
-from __future__ import annotations
-
 from swarm.network.listeners import STARTED_ALTHOUGH
 from swarm.rules.task_causes import started_with_closed_port
 from swarm.v1.types_pb2 import TASK_CAUSE_ROUTE_CLOSED, Service, Task

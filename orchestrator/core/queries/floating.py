@@ -1,7 +1,5 @@
 """Which nodes may hold the floating addresses, and what they need to know for their election. Pure."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address, ip_network
 
 from swarm.specs.https.proxies import is_proxy_node

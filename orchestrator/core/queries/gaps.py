@@ -1,7 +1,5 @@
 """Says how long moves and clones wait for a node that may only be in a gap of the network. Pure."""
 
-from __future__ import annotations
-
 from swarm.basics.clock import seconds_of
 from swarm.rpc.keepalive import GAP_TIMEOUT
 from swarm.rules.task_causes import is_silent

@@ -4,8 +4,6 @@ The new nodes of an isolated swarm (`swarm.rules.restores`) give their tasks the
 get past those rules waits. A worker of the original connects only if the operator tells it to, so its tasks are not limited.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.names import HOST_NETWORK, capability_name

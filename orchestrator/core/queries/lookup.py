@@ -4,8 +4,6 @@ An exact id takes precedence over a name, and a name over the beginning of an id
 them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any
@@ -17,7 +15,7 @@ from swarm.basics.names import STACK_LABEL, some_of, task_name
 from swarm.v1 import types_pb2
 
 from orchestrator.core.store import Kind, Snapshot, kinds
-from orchestrator.core.store.objects import ObjectT
+from orchestrator.core.store.objects import StoreObject
 from orchestrator.core.store.states import is_live
 from orchestrator.core.store.tables import Table
 
@@ -33,7 +31,7 @@ _LISTED_BY = {
 _OF_STACKS = ("service", "secret", "config")
 
 
-def find(snapshot: Snapshot, kind: Kind[ObjectT], reference: str) -> ObjectT:
+def find[ObjectT: StoreObject](snapshot: Snapshot, kind: Kind[ObjectT], reference: str) -> ObjectT:
     """The object of this kind that `reference` means. Raises NotFound, InvalidArgument (ambiguous)."""
     table = snapshot.table(kind)
     return _find(kind.name, reference, table, table.named(reference))
@@ -98,7 +96,7 @@ def _tasks_named(snapshot: Snapshot, reference: str) -> Sequence[types_pb2.Task]
     return (current_task(tasks),) if tasks else ()
 
 
-def _find(kind: str, reference: str, table: Table[ObjectT], named: Sequence[ObjectT]) -> ObjectT:
+def _find[ObjectT: StoreObject](kind: str, reference: str, table: Table[ObjectT], named: Sequence[ObjectT]) -> ObjectT:
     if not reference:
         raise InvalidArgument(f"the name or id of a {kind} is needed")
     exact = table.get(reference)

@@ -1,7 +1,5 @@
 """Decides whether a node can use an encrypted network: it needs a key of the mesh's current generation."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from swarm.network.mesh import sending_generation

@@ -4,8 +4,6 @@ If there are several reasons against a node, only the first one counts. `explain
 sentence that `service ps` shows.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, field, replace

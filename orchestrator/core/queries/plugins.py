@@ -1,7 +1,5 @@
 """Which volume plugins tasks need, and what the nodes report about them."""
 
-from __future__ import annotations
-
 from swarm.specs.storage.volumes import driver_name, plugin_of
 from swarm.v1.plugins_pb2 import Plugin, PluginOnNode
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, TaskSpec, VolumeDriver

@@ -10,8 +10,6 @@ Nothing stores which services form a pod; it follows from their specs. All other
 updates of their own, and join whichever partner they find.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Says which services have low priority. `yielding` explains what that means for their tasks. Pure."""
 
-from __future__ import annotations
-
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.store import Snapshot
 

@@ -1,7 +1,5 @@
 """Says which nodes must run a proxy."""
 
-from __future__ import annotations
-
 from swarm.specs.https.proxies import forgeable_constraints, is_proxy_node, meets
 from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, Cluster, Node
 

@@ -7,8 +7,6 @@ A service without the label may replicate too, if it has a volume for each slot.
 members: they stay apart, and a drain moves them in turn. But nothing counts their majority.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import count, filterfalse, islice
 from typing import NamedTuple

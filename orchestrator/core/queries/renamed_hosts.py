@@ -1,7 +1,5 @@
 """The former names of hosts. A task keeps its node if a constraint names the host as it was called in the task's time."""
 
-from __future__ import annotations
-
 from swarm.basics.clock import seconds_of, timestamp
 from swarm.specs.scheduling.constraints import HOST_NAME, Constraint
 from swarm.v1.types_pb2 import Node, Task

@@ -1,7 +1,5 @@
 """Finds the rehearsals that hold the requests of a stack until they are released."""
 
-from __future__ import annotations
-
 from swarm.v1.stacks_pb2 import Release
 
 from orchestrator.core.store import Snapshot

@@ -4,8 +4,6 @@ The decision uses only data from the store, such as the slot's history and the n
 continues where the last one stopped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarm.basics.clock import seconds_of

@@ -1,7 +1,5 @@
 """Says whether the restore of a stack runs, what it waits for, whether it has failed halfway, and whose backups are read."""
 
-from __future__ import annotations
-
 from swarm.basics.names import some_of, task_name
 from swarm.v1.stacks_pb2 import Stack, StackRestore
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Service, Task

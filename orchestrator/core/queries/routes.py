@@ -1,7 +1,5 @@
 """All that proxies serve: the routes of services, and that of the console."""
 
-from __future__ import annotations
-
 from swarm.basics.names import some_of
 from swarm.specs.https.closed import open_routes
 from swarm.specs.https.console import CONSOLE_ID, console_spec

@@ -1,7 +1,5 @@
 """Where the labels of a service say that its tasks export metrics."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import suppress

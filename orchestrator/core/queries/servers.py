@@ -1,7 +1,5 @@
 """Tells servers from programs that may be meant to finish. Exit code 0 of a server is an outage. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarm.specs.scheduling.modes import is_job

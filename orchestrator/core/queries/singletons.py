@@ -5,8 +5,6 @@ controllers decide. They only have to stop the older task. The runs of a job sha
 come before all tasks of a new service with the same name. The same holds for sole writers that have a lease.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.v1.types_pb2 import (

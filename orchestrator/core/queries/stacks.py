@@ -1,7 +1,5 @@
 """Finds the stacks, and the services of a stack."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from swarm.basics.names import STACK_LABEL

@@ -8,8 +8,6 @@ reach nothing outside (`isolated_nodes`).
 The mark is a label, because a snapshot may have any feature level.
 """
 
-from __future__ import annotations
-
 from swarm.rules.feature_levels import RESTORED_LABEL
 from swarm.text.advice import swarmctl
 from swarm.v1.types_pb2 import NODE_STATE_READY, Cluster, Node

@@ -1,7 +1,5 @@
 """Counts the tasks and free resources of a node. The scheduler updates these counts while it places tasks."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field

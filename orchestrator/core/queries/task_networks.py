@@ -1,7 +1,5 @@
 """Which networks the tasks of a service join."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarm.basics.names import DEFAULT_NETWORK, PREDEFINED_NETWORKS

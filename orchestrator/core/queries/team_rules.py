@@ -1,7 +1,5 @@
 """What the tasks of a service get from the team that owns it. Specs do not show this, so a change of the team is no drift."""
 
-from __future__ import annotations
-
 from swarm.specs.teams.limits import task_limits
 from swarm.v1.types_pb2 import ServiceSpec, Task, TaskLimits
 

@@ -1,7 +1,5 @@
 """Says where a node's tunnels end, and which networks they can carry."""
 
-from __future__ import annotations
-
 from swarm.v1.types_pb2 import Node
 
 SETTLED = 30.0  # seconds after a node's return in which all agents have tried it again

@@ -16,8 +16,6 @@
 Decisions read the state and the cause. The message is for users.
 """
 
-from __future__ import annotations
-
 from swarm.basics.clock import timestamp
 from swarm.v1 import types_pb2 as types
 

@@ -4,8 +4,6 @@ Begin with `core`, which has the order of one tick. The manager's process runs t
 It imports only `orchestrator.core.consensus` and `swarm`. docs/internals/raft.md describes its guarantees.
 """
 
-from __future__ import annotations
-
 import socket
 
 _ntop = socket.inet_ntop

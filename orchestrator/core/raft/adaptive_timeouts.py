@@ -12,8 +12,6 @@ heartbeats less often.
 * Single late responses do not count. They occur when a link was cut for a moment, or a process was stopped.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Iterable

@@ -8,8 +8,6 @@ a new log, the leader first removes the member with the old one.
 Whoever gets the request also tries the address in it, so that managers find each other without a leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -4,8 +4,6 @@ Every proposal gets exactly one response: the result of its entry, an error if i
 this member can no longer find out.
 """
 
-from __future__ import annotations
-
 import logging
 import queue
 from collections.abc import Iterator
@@ -137,7 +135,7 @@ class Commands(Handover):
         """
         try:
             return Committed(index, self.machine.apply(index, command))
-        except (SwarmError, MemoryError):
+        except SwarmError, MemoryError:
             raise
         except Exception as error:
             log.exception("entry %d could not be applied", index)

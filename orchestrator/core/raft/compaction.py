@@ -4,8 +4,6 @@ The tick thread only takes the state machine's copy-on-write view, and shortens 
 Writing, checking and restoring run in the background, one at a time.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 from typing import Any

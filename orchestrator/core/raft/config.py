@@ -4,8 +4,6 @@
 two busy cores (docs/internals/raft.md). `adaptive_timeouts` multiplies them if the managers are slower than that.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields

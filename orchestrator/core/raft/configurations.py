@@ -4,8 +4,6 @@ A configuration is in force as soon as its entry is appended: this module then o
 library's sets of voters and learners. If the entry is truncated, the previous configuration is in force again.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any

@@ -15,8 +15,6 @@ Everything here runs on one thread, in ticks. Each tick wraps the library's own 
 The order in step 3 makes acknowledgements true: no acknowledgement leaves before its records are synced.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 from collections.abc import Callable

@@ -5,8 +5,6 @@ replaces both classes by versions that lose, tear and reorder unsynced writes. C
 so a full disk raises `DiskFull` at a safe moment and never in the middle of a record.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Protocol

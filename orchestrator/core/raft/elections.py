@@ -16,8 +16,6 @@ recently. So a member that returns from a partition never deposes a healthy lead
   has forgotten its vote and the entries that it acknowledged. It must not help an outdated candidate.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

@@ -8,8 +8,6 @@ The library reads the time from one global function. `ticking` gives each member
 several members in one process.
 """
 
-from __future__ import annotations
-
 import enum
 import hashlib
 import logging

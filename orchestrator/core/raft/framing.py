@@ -1,7 +1,5 @@
 """Packs Raft messages into frames far below gRPC's size limit, and unpacks them. Nothing is unpickled."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from google.protobuf.message import DecodeError

@@ -5,8 +5,6 @@ for a write, the write waits until another member leads, and its caller is redir
 disks mean.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -16,8 +16,6 @@ In memory the journal is what `pysyncobj` expects: a list of (command, index, te
 entry that was applied long ago. Only its index and term matter.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from typing import Any, overload

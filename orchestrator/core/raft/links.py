@@ -4,8 +4,6 @@ An implementation delivers messages in order in each direction, each at most onc
 All events are handled on the tick thread; other threads only call `post`.
 """
 
-from __future__ import annotations
-
 import queue
 from collections.abc import Callable
 from typing import Any, Protocol

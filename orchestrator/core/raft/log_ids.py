@@ -4,8 +4,6 @@ The id must be lost with the log. So a new journal gets a new id, even if the fi
 an older version has no id yet and gets one at its next start.
 """
 
-from __future__ import annotations
-
 from swarm.basics.ids import IdSource, is_id
 
 from orchestrator.core.raft.disk import DiskFull, RaftDirectory

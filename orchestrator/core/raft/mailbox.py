@@ -1,19 +1,15 @@
 """Carries events and responses from the tick thread to the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
 from collections import deque
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from swarm.basics.errors import Unavailable
 
 log = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 
 class Mailbox:
@@ -54,7 +50,7 @@ class Mailbox:
             timer.cancel()
 
 
-def resolve(future: asyncio.Future[T], value: T) -> None:
+def resolve[T](future: asyncio.Future[T], value: T) -> None:
     if not future.done():
         future.set_result(value)
 

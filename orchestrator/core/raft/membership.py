@@ -15,8 +15,6 @@ appended. If its entry is truncated, the previous one is in force again. Each ch
 The functions are pure. `ConfigurationHistory` remembers which entry holds which configuration.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarm.basics.errors import FailedPrecondition, NotFound

@@ -9,8 +9,6 @@ The member stops taking part, and every call fails with the reason. `on_failure`
 process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextlib

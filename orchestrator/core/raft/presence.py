@@ -6,8 +6,6 @@ messages carry the term, but they acknowledge and commit nothing, and do not cou
 LONGEST seconds, because the others must replace a member whose disk hangs permanently.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

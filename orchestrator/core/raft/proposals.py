@@ -5,8 +5,6 @@ The response is `Committed` or an error. `Unavailable` means that the command is
 commands as lost. Callers repeat commands themselves: the state machine recognises a repeated command by its request id.
 """
 
-from __future__ import annotations
-
 import enum
 import threading
 from collections.abc import Callable

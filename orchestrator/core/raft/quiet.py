@@ -9,8 +9,6 @@ end the pause, and a live leader sends a heartbeat at once. A request for votes 
 Only timeouts change. Commits and reads still need responses from a majority, so safety does not depend on this module.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -5,8 +5,6 @@ sent after the read arrived. Once the noted index is applied too, the local stat
 commit an entry of its own term, because until then it cannot know what was committed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

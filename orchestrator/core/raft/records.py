@@ -6,8 +6,6 @@ cut off. *Damage* is an unreadable record that was synced once. It is an error, 
 acknowledged writes and votes.
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 import zlib

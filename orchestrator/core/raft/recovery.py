@@ -9,8 +9,6 @@ A saved snapshot is not encrypted, since other hosts must be able to read it: ke
 raise the cluster's epoch, so that agents and lost managers learn that history was cut.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads the segments of a journal back (`journal` has the rules)."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field, replace
 

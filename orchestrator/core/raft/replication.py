@@ -9,8 +9,6 @@ A follower changes its log only from the first entry that differs from the leade
 compared *and* synced, so responses wait for the end of the tick. It commits no further than what this message verified.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from dataclasses import dataclass, field

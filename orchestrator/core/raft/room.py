@@ -6,8 +6,6 @@ then ask the new leader. If too many disks are full or members absent for any ma
 once and names those members. If it appended such a write to its log, the outcome would be unknown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -6,8 +6,6 @@ decrypted before it is sent and encrypted again on arrival; TLS protects it on t
 stay readable.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

@@ -4,12 +4,10 @@ The certificate of the connection identifies the caller, which must be a manager
 the tick thread, and responses go back on the same stream. Only the newest stream of each member is used.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 from swarm.basics.errors import InvalidArgument, Unavailable
@@ -23,8 +21,6 @@ from orchestrator.core.raft.framing import RESPONSE_KINDS, Reassembly, frames
 from orchestrator.core.raft.sessions import ResponseQueue
 from orchestrator.core.raft.snapshots import file_name
 from orchestrator.core.raft.transport import GrpcLinks, wanted_log
-
-T = TypeVar("T")
 
 
 class RaftService(rpc.RaftServicer):
@@ -105,7 +101,7 @@ class RaftService(rpc.RaftServicer):
         return peer.name
 
 
-async def _in_thread(work: Callable[..., T], *arguments: Any) -> T:
+async def _in_thread[T](work: Callable[..., T], *arguments: Any) -> T:
     """Runs `work` on a thread and returns its result. Waits for the thread even if the call is cancelled.
 
     Otherwise the caller would close the file while the thread still writes, perhaps into another file that got the same

@@ -1,7 +1,5 @@
 """Responses to one member, on the stream that it opened. The tick thread adds them, and the event loop sends them."""
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import contextlib

@@ -6,8 +6,6 @@ with a final name is complete. If it is unreadable, the disk has damaged it: tha
 Writing and sending run off the tick thread, which only takes the state machine's copy-on-write view.
 """
 
-from __future__ import annotations
-
 import itertools
 import struct
 import zlib

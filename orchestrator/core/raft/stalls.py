@@ -3,8 +3,6 @@
 The tick thread then cannot learn that it is behind, or that another member leads. So the event loop watches it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

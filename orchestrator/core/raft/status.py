@@ -1,7 +1,5 @@
 """What a member knows of the others. The event loop looks this up while the tick thread runs."""
 
-from __future__ import annotations
-
 from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.consensus import ConsensusStatus, Leadership, Member, MemberStatus

@@ -1,7 +1,5 @@
 """The interfaces through which the core runs slow work and reports events."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

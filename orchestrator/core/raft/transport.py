@@ -6,8 +6,6 @@ server side (`service`) runs on the manager's event loop. While that loop is blo
 silence then proves nothing. Snapshots use separate channels.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -5,8 +5,6 @@ both get the rule while they share all nodes, neither successor is ever placed. 
 rule itself is never broken.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import permutations

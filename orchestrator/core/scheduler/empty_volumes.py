@@ -1,7 +1,5 @@
 """Chooses the node where the tasks of a volume start without its contents."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from swarm.v1.types_pb2 import Node, Task, Volume

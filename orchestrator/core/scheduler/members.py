@@ -4,8 +4,6 @@ The scheduler, drains and rebalancing all rank nodes by `Crowds`. It is only a p
 itself still runs.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 

@@ -6,8 +6,6 @@ step counts this node again. A tree is updated when it is next used. An empty ca
 Small services with the same placement share a tree. Their rankings differ only in the few nodes that have their tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import NamedTuple

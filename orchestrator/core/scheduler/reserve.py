@@ -6,8 +6,6 @@ use the reserve on the node where its slot was last, if it reserves no more memo
 rollback, because the failed update may have lowered the reservation.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from swarm.v1.types_pb2 import Resources, Task

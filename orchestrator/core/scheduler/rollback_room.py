@@ -5,8 +5,6 @@ stack's service lasts as long as its release, and all services of that stack may
 has given up room itself, so that two updates never wait for each other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass

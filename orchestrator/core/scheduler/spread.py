@@ -21,8 +21,6 @@ Choosing a node costs O(branches + log nodes), and so does a change of one node.
 Scaling down and moves of volumes count a service's tasks in the same tree (`Spread`), so they keep the tasks spread.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -22,8 +22,6 @@ The main task of a pod is placed with the volumes, constraints and reservations 
 next step. A loose sidecar goes to a node with a task of its partner. These are placed last, so their partners have nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass

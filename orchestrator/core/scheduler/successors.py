@@ -4,8 +4,6 @@ These tasks get an early turn. If one finds no place even then, its claim ends, 
 cannot use it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 

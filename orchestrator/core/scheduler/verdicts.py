@@ -1,7 +1,5 @@
 """Explains for each node whether it can take another task of a service. Uses the filters of the scheduler itself."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ Their reservations of CPUs and memory do not count, because nodes give them only
 GPUs and other generic resources cannot be divided that way. So these tasks are placed last, and stop if another needs theirs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

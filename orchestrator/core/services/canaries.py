@@ -1,7 +1,5 @@
 """Decides the changes that start, resize, promote and end a canary. `controllers.canaries` runs its tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from copy import deepcopy
 

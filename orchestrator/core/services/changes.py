@@ -4,8 +4,6 @@ A service gets a new revision only if its task spec changes. The new revision ca
 settings, for example replicas, labels and ports, change without a new revision.
 """
 
-from __future__ import annotations
-
 from swarm.basics.errors import Conflict, FailedPrecondition, InvalidArgument
 from swarm.basics.ids import IdSource
 from swarm.rules.feature_levels import SUPPORTED

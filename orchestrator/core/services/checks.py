@@ -1,7 +1,5 @@
 """Checks a service's name, dependencies and ports against the rest of the swarm."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound

@@ -4,8 +4,6 @@ A release asks this for each of its services, and writes one between two questio
 their settings, and a config, which may be large, is searched only once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from weakref import WeakKeyDictionary
 

@@ -3,8 +3,6 @@
 `swarm.specs.https.closed` says what a closed route is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from swarm.basics.names import STACK_LABEL

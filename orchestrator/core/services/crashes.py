@@ -4,8 +4,6 @@ A loop alternates between a running task and none. So nothing here depends on wh
 lasts until a task has clearly outlived the ones that crashed. So its finding keeps its kind and its severity.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Sequence
 from typing import NamedTuple

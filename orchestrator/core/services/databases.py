@@ -4,8 +4,6 @@ A new version of a database may convert its files, and the old one may then fail
 a volume has no such format, and belongs with its workers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Announces that an update will take a service down for a moment, and says how to avoid that. Pure."""
 
-from __future__ import annotations
-
 from swarm.basics.names import STACK_LABEL
 from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import is_job, replicas_of

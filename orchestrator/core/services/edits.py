@@ -10,8 +10,6 @@ Automatic rollbacks leave none. An `OwnChange` is one command's or one release's
 Waits and rollbacks both decide by this.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """What happens to a service whose update has failed: it rolls back, or the update pauses. Pure."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import FailedPrecondition, SwarmError
 from swarm.basics.ids import IdSource
 from swarm.v1 import types_pb2 as types

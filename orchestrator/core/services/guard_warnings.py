@@ -3,8 +3,6 @@
 A warning comes once, with the change that causes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Keeps the clones of stacks isolated, whichever command writes to them or to their originals."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from copy import deepcopy
 from typing import Any

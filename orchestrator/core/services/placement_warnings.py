@@ -1,7 +1,5 @@
 """Warns of a global service that fits no node. It gets no pending task that could say so."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.names import UNFINISHED_DEPLOY

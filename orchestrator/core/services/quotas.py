@@ -6,8 +6,6 @@ Only growth is refused. A team above its quota can still update and shrink its s
 Clones never block a release: previews get what production leaves, and rehearsals have room of their own.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Fills in the ids of the networks, volumes, secrets and configs that a spec names."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.basics.names import PREDEFINED_NETWORKS
 from swarm.specs.containers.secret_variables import bind_secrets

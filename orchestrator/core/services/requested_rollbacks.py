@@ -1,7 +1,5 @@
 """`service rollback`: which change it undoes, or why it changes nothing. `undoing` does the rest. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from swarm.basics.errors import FailedPrecondition, NotFound

@@ -1,7 +1,5 @@
 """Lets the updates that came with a snapshot continue when the restored swarm leaves its isolation. Pure."""
 
-from __future__ import annotations
-
 from swarm.rules.restores import is_isolated
 from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Cluster
 

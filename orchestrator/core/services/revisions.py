@@ -1,7 +1,5 @@
 """Makes and compares the revisions of a service."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 from swarm.basics.ids import IdSource

@@ -1,7 +1,5 @@
 """Marks a new task as an application's or a sole writer's. The scheduler and the nodes act on that. Pure."""
 
-from __future__ import annotations
-
 from swarm.specs.storage.volumes import volume_mounts
 from swarm.v1.types_pb2 import TASK_LEASE_RENEWED, Service, Task
 

@@ -8,8 +8,6 @@ back, and then takes the newest version of its secret, so that a removed user st
 of its quorum.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from copy import deepcopy
 

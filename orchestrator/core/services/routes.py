@@ -1,7 +1,5 @@
 """Checks the routes of a service against the rest of the swarm: other services, secrets, and ports 80 and 443."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from swarm.basics.errors import AlreadyExists, NotFound

@@ -5,8 +5,6 @@ successor can start when the host is lost. But that lease also kills the task wh
 a single manager's failure would do that, or if no other node could take over. See `volumes.shared_storage` for the rest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from swarm.basics.names import DATABASE_LABEL

@@ -1,7 +1,5 @@
 """Warns of services that share volumes, but that their data holds on different nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from swarm.basics.names import some_of

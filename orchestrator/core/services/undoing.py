@@ -10,8 +10,6 @@ the result is an update instead. If that update fails, the service goes back wit
 The service remembers which revisions were rolled back, so that a further rollback does not bring them back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 

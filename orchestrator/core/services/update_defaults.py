@@ -4,8 +4,6 @@ A failed update rolls back. The new task starts first if the service serves requ
 other's way. Specs stay as users wrote them, so a change of the swarm's setting applies to all services at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from copy import deepcopy
 

@@ -4,8 +4,6 @@
 `agent.tasks.snapshots` takes those of an application.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 

@@ -9,8 +9,6 @@ The controllers, the progress of commands, releases and findings all ask here. T
 * A revision *has served* if a rollback may return to it. That is decided when another revision replaces it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
 

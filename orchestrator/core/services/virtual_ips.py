@@ -1,7 +1,5 @@
 """Checks the virtual IPs that a service asks for."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import AlreadyExists, InvalidArgument
 from swarm.v1 import types_pb2 as types
 

@@ -5,8 +5,6 @@ working task, and does not complete, until its first new task has run for WATCH_
 period, so the watch delays an update only once, however many replicas it has.
 """
 
-from __future__ import annotations
-
 from swarm.basics.clock import seconds_of
 from swarm.v1 import types_pb2 as types
 

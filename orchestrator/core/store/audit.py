@@ -4,8 +4,6 @@ The log is part of the replicated state, like the events. So a change and its re
 new managers and backups get the log with their snapshot.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Iterator, Sequence

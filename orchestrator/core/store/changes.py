@@ -5,8 +5,6 @@ agents report the status, and controllers set the desired state. Both parts only
 a status report never makes a controller's transaction fail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -8,19 +8,14 @@ cycles, so reference counting frees them. Therefore each collection first takes 
 and a frozen cycle would keep its snapshot in memory forever.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import gc
 from collections.abc import Iterator
 from itertools import chain, compress
-from typing import TypeVar
 
 from swarm.v1.stacks_pb2 import ReleasedService
 from swarm.v1.types_pb2 import Node, Service, ServiceRevision, ServiceSpec, Task, TaskStatus
-
-T = TypeVar("T", bound=type)
 
 THRESHOLDS = (20_000, 1 << 30, 1 << 30)  # only young objects; `footprint.keep_small` collects the others
 WRITES_BETWEEN = 1_000  # objects that a store writes between two young collections, at most
@@ -30,7 +25,7 @@ _untrack = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", cty
 _exempt: set[type] = {Task, TaskStatus, Node, Service, ServiceRevision, ServiceSpec, ReleasedService}
 
 
-def acyclic(kind: T) -> T:
+def acyclic[T: type](kind: T) -> T:
     """Marks a class with an object for each task or service, which is never part of a cycle."""
     _exempt.add(kind)
     return kind

@@ -1,7 +1,5 @@
 """What a controller, the allocator or the scheduler decides: changes to commit, and when to run again."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Converts objects and their keys to and from the messages of the log and of snapshots."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from swarm.basics.packing import packed, unpacked

@@ -4,8 +4,6 @@ Types, actions and attributes have Docker's names where Docker has them. The act
 containers. Every new kind of object has the events `create`, `update` and `remove` without any code here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 

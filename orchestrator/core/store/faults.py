@@ -5,8 +5,6 @@ object is set aside: the round leaves it as it is, and continues with the others
 ends with the first round in which it does not recur, for example after an update of the object.
 """
 
-from __future__ import annotations
-
 import logging
 from types import TracebackType
 from typing import Any, NamedTuple

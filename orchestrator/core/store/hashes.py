@@ -4,8 +4,6 @@ A kind's hash is the XOR of those of its objects. So the order does not matter, 
 the same while only equal objects change. Two followers can therefore be compared through the leader, at different indexes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from hashlib import sha256
 from typing import Any

@@ -1,7 +1,5 @@
 """Removes hidden fields from responses. Each kind declares its hidden fields in `Kind.hidden`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -7,8 +7,6 @@ Each action of each type of object has its own limit. So a service that restarts
 events, for example who used `exec`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

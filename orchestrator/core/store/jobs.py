@@ -1,7 +1,5 @@
 """Gives each stored object that needs work a supervised task of its own. So the errors of one object delay no other."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple

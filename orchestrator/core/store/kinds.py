@@ -4,11 +4,9 @@ All generic code reads these declarations: snapshots, persistence, watches, look
 the API. docs/internals/extending.md explains how to add a kind.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol
+from typing import Any, Protocol
 
 from swarm.rules.feature_levels import OLDEST
 from swarm.specs.containers.secret_variables import secrets_of
@@ -24,7 +22,7 @@ from swarm.v1.trust_pb2 import TrustRule, VerifiedImage
 from swarm.v1.users_pb2 import Credential, IdentityProvider, User
 
 from orchestrator.core.store import rules, tables
-from orchestrator.core.store.objects import ObjectT, StoreObject
+from orchestrator.core.store.objects import StoreObject
 from orchestrator.core.store.releases import ReleaseFileTable, ReleaseTable
 from orchestrator.core.store.tables import Table
 from orchestrator.core.store.task_table import TaskTable
@@ -39,7 +37,7 @@ class Reference(Protocol):
 
 
 @dataclass(frozen=True, eq=False)
-class Kind(Generic[ObjectT]):
+class Kind[ObjectT: StoreObject]:
     """The properties of one kind. The defaults suit an object whose `spec` has a unique `name`."""
 
     name: str  # used in messages and requests
@@ -63,7 +61,7 @@ KINDS: dict[str, Kind[Any]] = {}  # by name
 _BY_MESSAGE: dict[type, Kind[Any]] = {}
 
 
-def declare(kind: Kind[ObjectT]) -> Kind[ObjectT]:
+def declare[ObjectT: StoreObject](kind: Kind[ObjectT]) -> Kind[ObjectT]:
     """Registers `kind` with the store."""
     KINDS[kind.name] = _BY_MESSAGE[kind.message] = kind
     return kind

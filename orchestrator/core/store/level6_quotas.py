@@ -4,8 +4,6 @@ This is a stored format. An entry of that level must have the same result on eve
 let it use no other arithmetic. `services.quotas` has the rules that the leader checks before it proposes an entry.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

@@ -9,8 +9,6 @@ changes how an entry is applied. One new level for each release is enough. Setti
 the option `known_since` of their field holds them back (`swarm.rules.feature_levels`). See docs/internals/extending.md.
 """
 
-from __future__ import annotations
-
 from swarm.basics.errors import FailedPrecondition, InternalError
 from swarm.rules.feature_levels import FINISH_UPGRADE, OLDEST, SUPPORTED
 from swarm.v1.types_pb2 import Cluster

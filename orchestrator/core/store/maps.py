@@ -7,22 +7,17 @@ The library `immutables` is faster than `rpds`, but has no wheel for Python 3.14
 The order of a map differs between managers, and that of a trie is random. Sort the keys if the order matters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from rpds import HashTrieMap
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 LARGEST_DICT = 1_000  # copying this many entries takes about as long as one write to a trie
 _BATCH = 1_000  # entries for each call of `rpds`, which blocks all other threads
 
 
-class TrieDraft(Generic[K, V]):
+class TrieDraft[K, V]:
     """Collects the writes to a trie, because a batch copies fewer of its nodes. Values cannot be None."""
 
     __slots__ = ("_trie", "_written")
@@ -46,7 +41,7 @@ class TrieDraft(Generic[K, V]):
         return _updated(self._trie, self._written)
 
 
-class Filtered(Mapping[K, V]):
+class Filtered[K, V](Mapping[K, V]):
     """The entries of a map whose values pass a test. It copies nothing."""
 
     def __init__(self, entries: Mapping[K, V], keep: Callable[[V], object]) -> None:
@@ -67,28 +62,28 @@ class Filtered(Mapping[K, V]):
         return filter(self._keep, self._entries.values())
 
 
-Draft = dict[K, V] | TrieDraft[K, V]
+type Draft[K, V] = dict[K, V] | TrieDraft[K, V]
 EMPTY: Mapping[Any, Any] = {}
 
 
-def opened(entries: Mapping[K, V]) -> Draft[K, V]:
+def opened[K, V](entries: Mapping[K, V]) -> Draft[K, V]:
     """A draft with the same entries. Changing it does not change `entries`."""
     return entries.copy() if isinstance(entries, dict) else TrieDraft(HashTrieMap.convert(entries))
 
 
-def closed(draft: Draft[K, V]) -> Mapping[K, V]:
+def closed[K, V](draft: Draft[K, V]) -> Mapping[K, V]:
     """The map with the draft's entries. The caller must not change the draft afterwards."""
     if isinstance(draft, TrieDraft):
         return draft.finish()
     return draft if len(draft) <= LARGEST_DICT else _updated(HashTrieMap(), draft)
 
 
-def interruptible(items: Iterable[V]) -> Iterator[V]:
+def interruptible[V](items: Iterable[V]) -> Iterator[V]:
     """Lets other threads run during an iteration. `list` of a trie with 100,000 entries would block them for 0.3 s."""
     return (item for item in items)
 
 
-def _updated(trie: HashTrieMap[K, V], entries: dict[K, V]) -> HashTrieMap[K, V]:
+def _updated[K, V](trie: HashTrieMap[K, V], entries: dict[K, V]) -> HashTrieMap[K, V]:
     items = iter(entries.items())
     while batch := dict(islice(items, _BATCH)):
         trie = trie.update(batch)

@@ -4,9 +4,7 @@ Objects are the protobuf messages of `types.proto`. All readers share the object
 place. Use `copy_of` and change the copy.
 """
 
-from __future__ import annotations
-
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from swarm.v1.types_pb2 import Meta
 
@@ -21,10 +19,7 @@ class StoreObject(Protocol):
     def meta(self) -> Meta: ...
 
 
-ObjectT = TypeVar("ObjectT", bound=StoreObject)
-
-
-def copy_of(obj: ObjectT) -> ObjectT:
+def copy_of[ObjectT: StoreObject](obj: ObjectT) -> ObjectT:
     """A copy that the caller may change."""
     copy: ObjectT = obj.__deepcopy__(None)  # type: ignore[attr-defined]  # a third quicker than `CopyFrom`
     return copy

@@ -5,8 +5,6 @@ how many objects there are. `load` accepts the stream in chunks of any size. Obj
 their maps are not, so equal states may give different bytes; `hashes` compares states.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass

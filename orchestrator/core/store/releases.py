@@ -1,7 +1,5 @@
 """The tables of releases and their files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarm.basics.names import STACK_LABEL

@@ -8,8 +8,6 @@ Each rule takes the editor of the kind's table, the old object (None for a new o
 AlreadyExists or Conflict if the change would break the rule. `orchestrator/core/store/kinds.py` assigns a rule to each kind.
 """
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from swarm.basics.errors import AlreadyExists, Conflict

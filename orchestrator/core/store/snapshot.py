@@ -7,8 +7,6 @@ has two callers:
 * `Snapshot.with_changes` builds a provisional state, so that one decision can build on another before both are committed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, cast
@@ -33,7 +31,7 @@ from orchestrator.core.store import kinds
 from orchestrator.core.store.changes import Change, Create, Remove, SetTaskStatus, Update
 from orchestrator.core.store.collector import acyclic
 from orchestrator.core.store.kinds import Key, Kind, key_of, kind_of
-from orchestrator.core.store.objects import ObjectT, StoreObject, copy_of
+from orchestrator.core.store.objects import StoreObject, copy_of
 from orchestrator.core.store.releases import ReleaseTable
 from orchestrator.core.store.states import is_final
 from orchestrator.core.store.tables import (
@@ -86,12 +84,12 @@ class Snapshot:
     def teams(self) -> TeamTable:
         return cast(TeamTable, self.table(kinds.TEAM))
 
-    def table(self, kind: Kind[ObjectT]) -> Table[ObjectT]:
+    def table[ObjectT: StoreObject](self, kind: Kind[ObjectT]) -> Table[ObjectT]:
         """The objects of one kind."""
         found = self._tables.get(kind)
         return kind.table() if found is None else found
 
-    def get(self, kind: Kind[ObjectT], id_: str) -> ObjectT | None:
+    def get[ObjectT: StoreObject](self, kind: Kind[ObjectT], id_: str) -> ObjectT | None:
         """The object of that kind and id, or None."""
         return self.table(kind).get(id_)
 

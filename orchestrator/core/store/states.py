@@ -4,8 +4,6 @@ The observed state of a task only moves forward (`TaskState` is ordered). The ma
 agent sets those from ACCEPTED, and the node controller sets ORPHANED.
 """
 
-from __future__ import annotations
-
 from swarm.basics.clock import is_ahead, seconds_of
 from swarm.rules.task_causes import cause_of
 from swarm.v1.types_pb2 import (

@@ -7,8 +7,6 @@ The store remembers the request id of a successful command for REQUEST_WINDOW en
 changes nothing and returns the result of the first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque

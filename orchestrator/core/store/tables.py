@@ -6,12 +6,10 @@ table. The new table shares all unchanged parts with the old one. Readers on oth
 An index maps a key to a short tuple of ids. Tasks have a table of their own kind (`task_table`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from copy import copy
 from ipaddress import IPv4Network
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from swarm.basics.names import STACK_LABEL
 from swarm.specs.containers.task_parts import image_users
@@ -41,8 +39,6 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.store.maps import EMPTY, Draft, Filtered, closed, interruptible, opened
 from orchestrator.core.store.objects import StoreObject
 
-T = TypeVar("T", bound=StoreObject)
-
 IndexKey = tuple[str, Hashable]  # (name of the index, key in it)
 _ANY_SOURCE = ""  # the key for a name with placeholders
 
@@ -64,7 +60,7 @@ def bare_address(cidr: str) -> str:
     return cidr.partition("/")[0]
 
 
-class Table(Generic[T]):
+class Table[T: StoreObject]:
     """Objects of one kind, by id and by name (`spec.name`). Iteration yields the objects in no particular order."""
 
     __slots__ = ("_index", "_objects")
@@ -129,7 +125,7 @@ class Table(Generic[T]):
         return Editor(self)
 
 
-class Editor(Generic[T]):
+class Editor[T: StoreObject]:
     """Collects changes of one table. `finish` returns a new table; the original table does not change."""
 
     def __init__(self, table: Table[T]) -> None:
@@ -464,7 +460,7 @@ def _mount_keys(spec: ServiceSpec) -> list[IndexKey]:
     return [("mount", key) for key in {_ANY_SOURCE if "{{" in each else each for each in sources}]
 
 
-class VersionTable(Table[T]):
+class VersionTable[T: StoreObject](Table[T]):
     """Objects whose content never changes. New content becomes a new object with the same name and a higher `number`.
 
     The name refers to the newest version."""
@@ -544,7 +540,7 @@ class ImageTable(Table[Image]):
         return keys
 
 
-class UnnamedTable(Table[T]):
+class UnnamedTable[T: StoreObject](Table[T]):
     """Objects that have no name."""
 
     __slots__ = ()

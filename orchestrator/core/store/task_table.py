@@ -5,8 +5,6 @@ Every other index is a *tally*, which counts members. `_entries` says what a tas
 to which tallies, and the editor applies the difference between the old and the new task.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from itertools import islice

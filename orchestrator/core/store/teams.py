@@ -1,7 +1,5 @@
 """The table of teams, and the rule that no two teams own the same thing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from swarm.basics.errors import AlreadyExists

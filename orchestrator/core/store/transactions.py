@@ -5,8 +5,6 @@ objects or raises an error. The rules of the store are checked when the entry is
 of all writes known.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 

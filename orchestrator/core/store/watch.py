@@ -5,8 +5,6 @@ changes of one object are merged into one, so a slow reader gets fewer and large
 pending, the reader gets a resync instead: `changes` is None, and the reader has to look at the whole snapshot.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -6,8 +6,6 @@ not the difference: whoever chooses the command of a service with an administrat
 The checks raise PermissionDenied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from itertools import chain
 from typing import Any

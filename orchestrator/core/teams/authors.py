@@ -4,8 +4,6 @@ An administrator's check has an `author` without limits. A check that has no `au
 Anybody who may deploy its stack could have stored it, so it gets the fewest rights that one of them has.
 """
 
-from __future__ import annotations
-
 from swarm.basics.errors import PermissionDenied
 from swarm.v1.sources_pb2 import Source, SourceSpec
 from swarm.v1.stacks_pb2 import Author, Release, ReleaseCheck

@@ -1,7 +1,5 @@
 """Judges what members ask of the node that builds or receives their images. All teams share that node's image store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ A team may use its own images and those of nobody. An image that a deployment ha
 Registries for which the swarm has a login are closed, because nodes would pull with that login, or have the image already.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import product
 from weakref import WeakKeyDictionary

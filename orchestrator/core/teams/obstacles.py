@@ -3,8 +3,6 @@
 A refusal names the member's own way first. It advises a command for administrators only if that command would help.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Its stack owns the images that its deployments have built, and those that are na
 without images could, and those. A build comes before the request that could wait for approval, so its checks refuse.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from swarm.basics.errors import PermissionDenied

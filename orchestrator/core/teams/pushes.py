@@ -4,8 +4,6 @@ Such a push may use free domains, its stack's own objects, and what its stack us
 the stack's label. One without a label is if its name begins with `STACK_`, and nothing outside the stack uses it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any

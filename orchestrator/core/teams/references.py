@@ -1,7 +1,5 @@
 """Finds the things of others that a member's spec names: objects, networks, images, ports and domains."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A field belongs in `_FREE` if no value of it gives access to a host or to the th
 who owns what it names. The tables go by message type, so they apply wherever that type occurs.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any

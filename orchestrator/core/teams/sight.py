@@ -4,8 +4,6 @@ Reads run on `seen_by(snapshot, caller)`, in which the objects of others do not 
 messages need no code for teams. A kind that is not named here is empty for members.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import deepcopy
 from operator import attrgetter

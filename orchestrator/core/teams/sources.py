@@ -4,8 +4,6 @@ Outside the teams it calls as an administrator, but with the settings of a team:
 hosts. `pushes` and `push_images` keep it from the things of others. `authorization._SOURCES_MAY` lists the calls of both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 `references` judges these uses for a team, and `pushes` for a push without a team. So a new kind of reference goes here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 

@@ -3,8 +3,6 @@
 Every way of choosing a node passes this check, so no task starts with outdated contents, or with none if some are known.
 """
 
-from __future__ import annotations
-
 from swarm.specs.storage.volumes import has_primary, plugin_of
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import Node, Task, TaskSpec

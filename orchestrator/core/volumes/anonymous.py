@@ -4,8 +4,6 @@ Each task's status names all volumes of its slot. So the last task that held the
 they were moved since. A slot that starts elsewhere gets volumes with other names, and the old ones stay.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from math import inf
 from posixpath import normpath

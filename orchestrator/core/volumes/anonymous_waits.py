@@ -1,7 +1,5 @@
 """The status of a task that waits for an anonymous volume of its slot."""
 
-from __future__ import annotations
-
 from swarm.specs.scheduling.schedules import show_time
 from swarm.v1.types_pb2 import (
     NODE_STATE_DOWN,

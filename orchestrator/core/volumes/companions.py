@@ -10,8 +10,6 @@ services that ask to spread. Services of one stack whose volumes have copies als
 fail over to one moment (`sets`).
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass

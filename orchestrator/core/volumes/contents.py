@@ -11,8 +11,6 @@ Any node can report anything. So if a node that was given the volume has data, t
 (`ignored_nodes`). Otherwise they do: a standalone container may have filled the volume, and a task must not start empty then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ possible. They should also be able to run the tasks that use the volume. The cop
 its copy until enough others have complete ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from functools import partial

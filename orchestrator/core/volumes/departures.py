@@ -4,8 +4,6 @@ It starts from the volumes that the node reports, so it also finds those that no
 not the node is drained, or up. Caches, volumes without files, and volumes with options or a plugin are left out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 

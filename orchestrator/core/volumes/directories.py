@@ -4,8 +4,6 @@ A directory binds a numbered slot once a task of that slot has changed a file th
 mount, with the service's label `swarm.fresh=true`, or with `volume promote --empty SERVICE:PATH`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import PurePosixPath
 from typing import NamedTuple

@@ -6,8 +6,6 @@ newer than a restored snapshot, or of another swarm. Each node has its own list 
 If another service mounts a volume by its name, that volume stays for good, like any named one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from swarm.specs.storage.anonymous import AnonymousOwner, owner_of_anonymous

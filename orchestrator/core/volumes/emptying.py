@@ -3,8 +3,6 @@
 A node's report never calls a volume empty while a task uses it. So the API asks the nodes, and passes their answers as `empty`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from copy import deepcopy
 from dataclasses import dataclass

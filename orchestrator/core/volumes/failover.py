@@ -13,8 +13,6 @@ A primary that is up is lost too if it once reported the contents (`filled`) and
 No automatic decision discards newer or diverged contents, except those of the lost primary and of a copy that gave way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Finds the first primary node of a volume that tasks have used before it got copies or backups."""
 
-from __future__ import annotations
-
 from swarm.v1.types_pb2 import Volume
 
 from orchestrator.core.store import Snapshot

@@ -7,8 +7,6 @@ The managers cannot know the past of a node that joins, or that returns after th
 everything in its first report counts as given.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 

@@ -3,11 +3,8 @@
 A task needs all its volumes on one node. So two volumes are in one group if a slot uses both, also through further volumes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from swarm.rules import volume_versions as versions
 from swarm.rules.reports import is_cut
@@ -33,7 +30,7 @@ from orchestrator.core.volumes.users import Owner, User, Users
 
 NAMESAKES_SINCE = 11  # the feature level that `Volume.namesake` needs
 
-Cause: TypeAlias = control.StayCause.ValueType
+type Cause = control.StayCause.ValueType
 MOVES = control.STAY_CAUSE_UNSPECIFIED
 
 

@@ -5,8 +5,6 @@ first primary is the node with the contents. If there are none, the scheduler ch
 Later a move (`moves`) or the loss of the node (`failover`) changes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from copy import deepcopy
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ That is a new service with the same name, or one of the same stack that mounts t
 report their volumes, but not their directories. So the managers keep a list of them (`Cluster.left_directories`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import partial
 

@@ -1,7 +1,5 @@
 """What moves have left behind: older contents of a volume, all of whose writes its primary node has."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

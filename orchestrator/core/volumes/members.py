@@ -5,8 +5,6 @@ the program may crash or lose confirmed writes. An empty member can even make th
 member gets no older contents alone, and advice for a service that only looks like a member begins with a warning.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Checks the changes of a service's volume mounts. Only a node knows the options of its volumes, so it has the last word."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.errors import InvalidArgument

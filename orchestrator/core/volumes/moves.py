@@ -5,8 +5,6 @@ the same name on different nodes. It has an object only while it moves. Afterwar
 where it is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.ids import IdSource

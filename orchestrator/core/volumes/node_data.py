@@ -4,8 +4,6 @@ The forecast names all of it. A node may not leave while it has the only content
 This builds on `departures`, so a node may go if its drain has left no data behind.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 

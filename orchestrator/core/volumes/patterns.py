@@ -5,8 +5,6 @@ with options. A volume gets a declaration like the one that a user would write, 
 follows that pattern until a user gives it other copies or backups. If the pattern is removed, it keeps what it has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 

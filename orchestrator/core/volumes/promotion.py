@@ -1,7 +1,5 @@
 """Carries out the choice that `volume promote` has written into `Volume.home`."""
 
-from __future__ import annotations
-
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.v1.types_pb2 import Volume
 

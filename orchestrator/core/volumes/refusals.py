@@ -2,8 +2,6 @@
 
 Each function returns the refusal, or "" if the node may go."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from swarm.basics.names import FRESH_LABEL

@@ -1,7 +1,5 @@
 """Explains why a task waits for a volume, and gives a command for each remedy, with the contents that it continues from."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from swarm.basics.names import STACK_LABEL

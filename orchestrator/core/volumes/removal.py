@@ -1,7 +1,5 @@
 """Whether the contents of a volume on one node may be removed or replaced."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarm.basics.errors import InUse

@@ -5,8 +5,6 @@ missed gets the removed node as its lost primary, and `failover` handles it like
 there keep that node in their record. Their tasks wait until the host joins again, or a user chooses other contents.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Says whether the replicas of a service share their named volumes. Each node has its own, so they then need one node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarm.specs.scheduling.declarations import quorum_of

@@ -4,8 +4,6 @@ Volumes are related if services of one stack use them, or one service does, also
 copies and the same primary node are a set (`Volume.copy_set`): the node copies them at one moment, and they fail over together.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 

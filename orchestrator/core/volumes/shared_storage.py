@@ -4,8 +4,6 @@ A host that has lost the managers may still reach that storage. If its task has 
 nothing stops it. So the successor of a sole writer (`Task.is_sole_writer`) waits until the node returns, or is removed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

@@ -3,8 +3,6 @@
 A volume with the label `swarm.single-writer=true` refuses that. For other volumes it causes a warning.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.errors import FailedPrecondition

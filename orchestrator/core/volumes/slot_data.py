@@ -5,8 +5,6 @@ tasks. What no task can show is stored in `Service.slot_data`: that the node was
 A stored entry holds until another task of the slot uses that data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from copy import deepcopy
 from posixpath import normpath

@@ -1,7 +1,5 @@
 """Declares the volumes of a service's new slots, if its files gave copies or backups to the volume of each slot."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

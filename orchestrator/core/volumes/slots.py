@@ -8,8 +8,6 @@ Nodes report their volumes. So a new slot finds a volume that a removed service 
 They also report volumes whose files are gone, as after a change of the disk. Tasks that use those wait.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Finds the slots that cannot run where their data is. Only these may give it up with `volume promote --empty`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from weakref import WeakKeyDictionary

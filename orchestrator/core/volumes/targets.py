@@ -1,7 +1,5 @@
 """Finds the nodes to which a group of volumes may move."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cached_property
 

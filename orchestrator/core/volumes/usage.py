@@ -1,7 +1,5 @@
 """Which services and tasks use a volume, and on which nodes."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from functools import cache

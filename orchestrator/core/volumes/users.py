@@ -1,7 +1,5 @@
 """Finds the slots that use a volume, starting from its name, and the node where each of them has its data."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

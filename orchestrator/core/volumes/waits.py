@@ -3,8 +3,6 @@
 The status has them as one message, and apart as its `Remedy`.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from swarm.rules.task_causes import cause_of

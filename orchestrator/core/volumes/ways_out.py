@@ -4,8 +4,6 @@ The commands are the same for all kinds of volumes. If the node is up, the data 
 Otherwise it continues from a copy or a backup (`remedies`). Only `volume promote --empty` starts it without its data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from swarm.specs.scheduling.declarations import quorum_of

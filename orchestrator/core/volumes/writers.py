@@ -1,7 +1,5 @@
 """Keeps a new task from writing to a volume while the task that it replaces is still stopping."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import cached_property
 

@@ -1,7 +1,5 @@
 """Translates how BuildKit's clients describe files and choose them."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 import re

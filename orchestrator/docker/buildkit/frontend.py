@@ -1,7 +1,5 @@
 """Reads a build request: the options of BuildKit's frontend `dockerfile.v0`, and where the result goes."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

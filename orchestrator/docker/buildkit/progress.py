@@ -1,7 +1,5 @@
 """Translates the steps of `Images.Solve` into BuildKit's status updates."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """`docker buildx du` and `docker buildx prune`."""
 
-from __future__ import annotations
-
 import time
 
 from swarm.basics.clock import timestamp

@@ -1,7 +1,5 @@
 """The client's side of `Images.Solve`: sends the options, and has each request of the node served by a task of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
@@ -37,7 +35,7 @@ class Channel:
 Serve = Callable[[Channel], Awaitable[None]]  # sends the response with its `end`. Raises SwarmError
 
 
-async def converse(node: LocalDaemon, options: BuildOptions, serve: Serve) -> AsyncGenerator[BuildOutput, None]:
+async def converse(node: LocalDaemon, options: BuildOptions, serve: Serve) -> AsyncGenerator[BuildOutput]:
     """Yields steps, warnings, files and at last the result. Closing it cancels the build. Raises SwarmError."""
     unsent: asyncio.Queue[BuildInput | None] = asyncio.Queue(MAX_UNSENT)
     channels: dict[int, tuple[Channel, asyncio.Task[None]]] = {}
@@ -48,7 +46,7 @@ async def converse(node: LocalDaemon, options: BuildOptions, serve: Serve) -> As
             yield message
 
     try:
-        async with aclosing(cast("AsyncGenerator[BuildOutput, None]", node.images.Solve(inputs()))) as outputs:
+        async with aclosing(cast("AsyncGenerator[BuildOutput]", node.images.Solve(inputs()))) as outputs:
             async for output in outputs:
                 kind = output.WhichOneof("part")
                 if kind in _SHOWN:

@@ -4,8 +4,6 @@ The client first lists the files that we chose, and numbers them. Then it sends 
 files at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import posixpath
@@ -33,7 +31,7 @@ class Listing:
         self._call = call
         self._files: list[tuple[int, bytes, int]] = []  # by position in our list: the client's number, path and size
 
-    async def entries(self) -> AsyncGenerator[FileList, None]:
+    async def entries(self) -> AsyncGenerator[FileList]:
         batch, size, number = FileList(), 0, 0
         while (packet := await received(self._call)).HasField("stat"):
             if number >= MAX_FILES:
@@ -50,7 +48,7 @@ class Listing:
                 batch, size = FileList(), 0
         yield batch
 
-    async def contents(self, positions: Sequence[int]) -> AsyncGenerator[FileContents, None]:
+    async def contents(self, positions: Sequence[int]) -> AsyncGenerator[FileContents]:
         """The contents of regular files of the list, whatever their size is by now."""
         missing = {self._files[position][0]: position for position in positions}
         begun: set[int] = set()

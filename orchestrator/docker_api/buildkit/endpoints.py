@@ -1,7 +1,5 @@
 """The two connections of BuildKit's clients. Both begin as HTTP requests, and then carry gRPC."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from functools import cache
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Sends the files of a build's result to the client: `--output type=tar` and `type=local`. The node sends them as tar."""
 
-from __future__ import annotations
-
 import asyncio
 import tarfile
 import tempfile

@@ -2,8 +2,6 @@
 
 It opens a session like newer clients. But it asks for the build with `POST /build`, and reads the steps in the response."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json
@@ -23,7 +21,7 @@ from orchestrator.docker_api.call import Call
 FROM_SESSION, FROM_REQUEST = "client-session", "upload-request"
 
 
-async def build(call: Call, sessions: BuildSessions, attributes: Mapping[str, str]) -> AsyncGenerator[bytes, None]:
+async def build(call: Call, sessions: BuildSessions, attributes: Mapping[str, str]) -> AsyncGenerator[bytes]:
     """The parts of the response. `attributes` are the options of the query."""
     session, remote = call.query.get("session", ""), call.query.get("remote", "")
     if session:

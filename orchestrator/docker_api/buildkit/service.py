@@ -1,10 +1,8 @@
 """BuildKit's gRPC services, as clients call them on one connection."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, SwarmError
@@ -45,7 +43,6 @@ _NO_LLB = "file not found: this host cannot pass remote files to the client; dow
 _AFRESH = ("no-cache", "image-resolve-mode")
 
 Context = grpc.aio.ServicerContext[Any, Any]
-T = TypeVar("T")
 
 
 class Build:
@@ -108,7 +105,7 @@ async def _hide(update: control.StatusResponse) -> None:
     """Drops an update, because the client has seen these steps."""
 
 
-async def _with_status(context: Context, work: Awaitable[T]) -> T:
+async def _with_status[T](context: Context, work: Awaitable[T]) -> T:
     """Turns a SwarmError into the status that clients expect."""
     try:
         return await work
@@ -158,9 +155,7 @@ class _Control(ControlServicer):
             }
         )
 
-    async def Status(
-        self, request: control.StatusRequest, context: Any
-    ) -> AsyncGenerator[control.StatusResponse, None]:
+    async def Status(self, request: control.StatusRequest, context: Any) -> AsyncGenerator[control.StatusResponse]:
         async for update in self._connection.build(request.Ref).updates.read():
             yield update
 
@@ -171,7 +166,7 @@ class _Control(ControlServicer):
 
     async def ListenBuildHistory(
         self, request: control.BuildHistoryRequest, context: Any
-    ) -> AsyncGenerator[control.BuildHistoryEvent, None]:
+    ) -> AsyncGenerator[control.BuildHistoryEvent]:
         await context.abort(grpc.StatusCode.UNIMPLEMENTED, "this host keeps no history of builds")
         yield control.BuildHistoryEvent()
 
@@ -180,7 +175,7 @@ class _Control(ControlServicer):
             record=await _with_status(context, cache.usage(self._connection.node, request))
         )
 
-    async def Prune(self, request: control.PruneRequest, context: Any) -> AsyncGenerator[control.UsageRecord, None]:
+    async def Prune(self, request: control.PruneRequest, context: Any) -> AsyncGenerator[control.UsageRecord]:
         for record in await _with_status(context, cache.prune(self._connection.node, request)):
             yield record
 

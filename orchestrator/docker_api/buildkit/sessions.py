@@ -1,7 +1,5 @@
 """Sessions: connections on which we call the client of a build."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -51,7 +49,7 @@ class BuildSession:
         with _ending(FileSyncStub(self._channel).DiffCopy(metadata=_metadata(choice))) as call:
             yield Listing(call)
 
-    async def uploaded(self, path: str) -> AsyncGenerator[bytes, None]:
+    async def uploaded(self, path: str) -> AsyncGenerator[bytes]:
         """The archive that the client got on its standard input. Raises SwarmError."""
         with _ending(UploadStub(self._channel).Pull(iter(()), metadata=(("urlpath", path),))) as call:
             async for message in call:
@@ -75,7 +73,7 @@ class BuildSession:
             return False
         return True
 
-    async def agent(self, name: str, requests: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
+    async def agent(self, name: str, requests: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
         """One connection to an SSH agent. Yields its responses. Raises SwarmError."""
 
         async def pass_on(call: Any) -> None:

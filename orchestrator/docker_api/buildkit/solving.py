@@ -1,7 +1,5 @@
 """One build of a client with a session: serves the node's requests from the session, and passes on what the node reports."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import aclosing
@@ -37,7 +35,7 @@ async def build(
     progress = BuildProgress(request.Ref)
     image = ""
 
-    async def archive() -> AsyncGenerator[bytes, None]:
+    async def archive() -> AsyncGenerator[bytes]:
         """Runs the build. Yields nothing unless the result consists of files."""
         nonlocal image
         async with aclosing(converse(node, options, client.serve)) as outputs:
@@ -68,7 +66,7 @@ async def build(
     return image
 
 
-async def _chained(first: bytes, rest: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+async def _chained(first: bytes, rest: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
     yield first
     async for part in rest:
         yield part
@@ -154,6 +152,6 @@ class _Client:
                         await channel.send(contents=contents)
 
 
-async def _data(channel: Channel) -> AsyncGenerator[bytes, None]:
+async def _data(channel: Channel) -> AsyncGenerator[bytes]:
     while True:
         yield (await channel.received.get()).data

@@ -3,8 +3,6 @@
 So each connection gets a private Unix socket, with grpcio at its other end. The socket's file exists only until both ends
 are connected."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager
@@ -44,7 +42,7 @@ async def serve(stream: Stream, add_services: Callable[[grpc.aio.Server], None])
 
 
 @asynccontextmanager
-async def calling(stream: Stream) -> AsyncGenerator[tuple[grpc.aio.Channel, asyncio.Task[None]], None]:
+async def calling(stream: Stream) -> AsyncGenerator[tuple[grpc.aio.Channel, asyncio.Task[None]]]:
     """A channel to the gRPC server at the other end of `stream`, and a task that lasts as long as the connection."""
     accepted: asyncio.Future[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = asyncio.Future()
 

@@ -1,7 +1,5 @@
 """Carries the progress of a build to the call that shows it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 
@@ -22,7 +20,7 @@ class Updates:
     def close(self) -> None:
         self._queue.put_nowait(None)
 
-    async def read(self) -> AsyncGenerator[StatusResponse, None]:
+    async def read(self) -> AsyncGenerator[StatusResponse]:
         """Yields all updates, until `close`."""
         while (update := await self._queue.get()) is not None:
             self._room.release()

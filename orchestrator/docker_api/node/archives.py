@@ -1,7 +1,5 @@
 """`docker cp`, `export` and `commit`: the files of containers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
@@ -46,7 +44,7 @@ async def read(call: Call) -> Document:
     )
     headers: dict[str, str] = {}
 
-    async def parts() -> AsyncGenerator[bytes, None]:
+    async def parts() -> AsyncGenerator[bytes]:
         with Pipe() as pipe:
             request.pipe = pipe.path
             responses: Any = call.node.containers.ReadFiles(request)
@@ -98,7 +96,7 @@ async def write(call: Call) -> None:
 async def export(call: Call) -> Document:
     request = containers.ContainerRequest(reference=await lookup.reference(call))
 
-    async def parts() -> AsyncGenerator[bytes, None]:
+    async def parts() -> AsyncGenerator[bytes]:
         with Pipe() as pipe:
             request.pipe = pipe.path
             responses: Any = call.node.containers.Export(request)

@@ -6,8 +6,6 @@ long after the client connected: `docker run` attaches before it starts the cont
 Clients take the end of the stream for the container's exit. So the stream ends only when the node has cleaned up and shows it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, suppress

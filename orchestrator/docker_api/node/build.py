@@ -1,7 +1,5 @@
 """The classic build: a client sends an archive or names a URL, and gets what each step prints."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import AsyncGenerator, Sequence
@@ -60,7 +58,7 @@ async def _has_any(call: Call, images: list[str]) -> bool:
     return False
 
 
-async def _built(call: Call, options: BuildOptions, logins: Sequence[LoginSpec]) -> AsyncGenerator[bytes, None]:
+async def _built(call: Call, options: BuildOptions, logins: Sequence[LoginSpec]) -> AsyncGenerator[bytes]:
     async def serve(channel: Channel) -> None:
         """Answers one request of the build for the context or a login. These clients have no secrets and no SSH agents."""
         if channel.kind == "read_archive":

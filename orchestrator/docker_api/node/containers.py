@@ -1,7 +1,5 @@
 """The endpoints that list, inspect, create, change and remove a node's containers."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncGenerator, AsyncIterable
 
@@ -180,7 +178,7 @@ async def prune(call: Call) -> Json:
 async def _is_removed(call: Call, each: containers.LocalContainer) -> bool:
     try:
         await call.node.containers.Remove(containers.RemoveContainerRequest(reference=each.id), timeout=CREATE_TIMEOUT)
-    except (NotFound, FailedPrecondition):  # it was started or removed meanwhile
+    except NotFound, FailedPrecondition:  # it was started or removed meanwhile
         return False
     return True
 
@@ -196,7 +194,7 @@ async def wait(call: Call) -> Document:
     return await streamed(_waited(call, request))
 
 
-async def _waited(call: Call, request: containers.WaitContainerRequest) -> AsyncGenerator[bytes, None]:
+async def _waited(call: Call, request: containers.WaitContainerRequest) -> AsyncGenerator[bytes]:
     """Continues if `swarmd` restarts, as the container and its terminal do."""
     watches = False
 

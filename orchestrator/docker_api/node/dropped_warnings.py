@@ -4,8 +4,6 @@
 `network create`, and the response to `network connect` has no place for one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """`docker events`: of the containers, images, networks and volumes of a node, and of the swarm if a manager runs here."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, aclosing
@@ -37,7 +35,7 @@ async def events(call: Call) -> Document:
     return await streamed(merged(sources))
 
 
-async def _own(call: Call, filters: dict[str, list[str]]) -> AsyncGenerator[bytes, None]:
+async def _own(call: Call, filters: dict[str, list[str]]) -> AsyncGenerator[bytes]:
     request = containers.LocalEventsRequest(since=call.time("since"), until=call.time("until"), batches=True)
     async for message in call.node.containers.Events(request):
         found = [message] if message.type else message.batch
@@ -45,14 +43,14 @@ async def _own(call: Call, filters: dict[str, list[str]]) -> AsyncGenerator[byte
             yield b"".join(line_of(shown_event(event)) for event in wanted)
 
 
-async def merged(sources: list[AsyncGenerator[bytes, None]]) -> AsyncGenerator[bytes, None]:
+async def merged(sources: list[AsyncGenerator[bytes]]) -> AsyncGenerator[bytes]:
     """The parts of all sources as they come, until all have ended.
 
     Each source yields an empty part once it has subscribed. The client may cause events as soon as it gets the first part, so
     this waits for all of them."""
     queue: asyncio.Queue[bytes | None] = asyncio.Queue(QUEUE)
 
-    async def pump(source: AsyncGenerator[bytes, None]) -> None:
+    async def pump(source: AsyncGenerator[bytes]) -> None:
         try:
             async for part in source:
                 await queue.put(part)

@@ -1,7 +1,5 @@
 """Reads the facts about this host that `docker info` and `docker inspect` show."""
 
-from __future__ import annotations
-
 import os
 import platform
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The endpoints of images."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import os
@@ -139,7 +137,7 @@ def refuse_other_platform(call: Call) -> None:
         )
 
 
-async def _pulled(call: Call, name: str) -> AsyncGenerator[bytes, None]:
+async def _pulled(call: Call, name: str) -> AsyncGenerator[bytes]:
     before = ""
     with suppress(NotFound):
         before = (await call.node.images.Inspect(node.InspectImageRequest(reference=name))).image.id
@@ -186,7 +184,7 @@ async def push(call: Call) -> Document:
     return await streamed(_pushed(call, name, wanted))
 
 
-async def _published(call: Call, repository: str, names: list[str]) -> AsyncGenerator[bytes, None]:
+async def _published(call: Call, repository: str, names: list[str]) -> AsyncGenerator[bytes]:
     yield line_of({"status": f"The push refers to the swarm's own repository [{repository}]"})
     for name in names:
         try:
@@ -209,7 +207,7 @@ def _push_result(name: str, digest: str, size: int) -> Iterator[bytes]:
     yield line_of({"progressDetail": {}, "aux": {"Tag": tag, "Digest": digest, "Size": size}})
 
 
-async def _pushed(call: Call, repository: str, names: list[str]) -> AsyncGenerator[bytes, None]:
+async def _pushed(call: Call, repository: str, names: list[str]) -> AsyncGenerator[bytes]:
     yield line_of({"status": f"The push refers to repository [{repository}]"})
     for name in names:
         request = node.ImageRequest(reference=name, registry_auth=_registry_auth(call, name), with_manifest_size=True)
@@ -254,7 +252,7 @@ async def _in_messages(parts: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
     yield bytes(waiting)
 
 
-async def _imported(call: Call) -> AsyncGenerator[bytes, None]:
+async def _imported(call: Call) -> AsyncGenerator[bytes]:
     if call.query["fromSrc"] != "-":
         raise InvalidArgument("this host fetches no files; download the archive and send it with the request")
     _check_size(call)
@@ -283,7 +281,7 @@ async def load(call: Call) -> Document:
         async for part in _in_messages(call.request.body):
             yield node.ImageChunk(data=part)
 
-    async def parts() -> AsyncGenerator[bytes, None]:
+    async def parts() -> AsyncGenerator[bytes]:
         try:
             async for response in call.node.images.Load(requests()):
                 kind = "image ID" if response.reference.startswith("sha256:") else "image"
@@ -299,7 +297,7 @@ async def load(call: Call) -> Document:
 async def save(call: Call) -> Document:
     names = [call.name] if call.name else [name for text in call.query.every("names") for name in text.split(",")]
 
-    async def parts() -> AsyncGenerator[bytes, None]:
+    async def parts() -> AsyncGenerator[bytes]:
         with known(", ".join(names)):
             async for chunk in call.node.images.Save(node.SaveImageRequest(references=map(as_typed, names))):
                 yield chunk.data

@@ -1,7 +1,5 @@
 """`docker logs`: what a container has written, and what it writes from now on."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 
 from swarm.basics.clock import rfc3339_fixed
@@ -39,7 +37,7 @@ async def logs(call: Call) -> Document:
         in_runs=True,
     )
 
-    async def parts() -> AsyncGenerator[bytes, None]:
+    async def parts() -> AsyncGenerator[bytes]:
         async for record in call.node.logs.TaskLogs(request):
             lines = []
             for at, source, text in lines_of(record):
@@ -61,7 +59,7 @@ def _details(container: containers.LocalContainer) -> str:
     return log_drivers.details(task.log.options, labels_of(container), container.environment, values)
 
 
-async def lines_before(call: Call, container_id: str) -> AsyncGenerator[tuple[int, bytes], None]:
+async def lines_before(call: Call, container_id: str) -> AsyncGenerator[tuple[int, bytes]]:
     """What the container has written so far, with the number of each line's stream."""
     request = node.TaskLogsRequest(task_ids=[container_id], tail=-1, in_runs=True)
     async for record in call.node.logs.TaskLogs(request):

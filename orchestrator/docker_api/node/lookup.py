@@ -1,7 +1,5 @@
 """Finds the containers of a node. Docker's clients expect those of tasks among them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarm.basics.errors import FailedPrecondition

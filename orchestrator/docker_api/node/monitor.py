@@ -4,8 +4,6 @@ A client that does not read blocks the container. So this client always reads, i
 stays full for `stall_timeout` seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from pathlib import Path

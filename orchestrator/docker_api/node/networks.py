@@ -1,7 +1,5 @@
 """The networks of a node: its own, and those of the swarm if a manager runs here."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A pipe between this process and the one that copies a container's files. Through gRPC, archives cost four times the CPU."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Processes, changed files and resource usage: `docker top`, `stats`, `diff`, and `docker system df`."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 import time
@@ -69,7 +67,7 @@ async def stats(call: Call) -> Document | Json:
     streams, one_shot = call.flag("stream", default=True), call.flag("one-shot")
     request = inside.LookRequest(references=[found.id], hosts=True)
 
-    async def parts() -> AsyncGenerator[bytes, None]:
+    async def parts() -> AsyncGenerator[bytes]:
         before = None
         while True:
             now = await call.node.inside.Look(request)

@@ -1,7 +1,5 @@
 """The volumes of a node. Standalone containers and tasks share them."""
 
-from __future__ import annotations
-
 import secrets
 from contextlib import suppress
 

@@ -1,19 +1,14 @@
 """Version checks and retries for requests that change the swarm's objects."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from swarm.basics.errors import AlreadyExists, Conflict, InUse, InvalidArgument
 from swarm.concurrency.retry import Backoff
 
 from orchestrator.docker_api.call import Call
-
-T = TypeVar("T")
 
 RESOLVE_TIMEOUT = 30.0  # seconds for a call in which a manager may ask a registry
 REMOVAL = Backoff(maximum=0.25, timeout=60.0)  # until the tasks of a removed service have left its networks
@@ -27,7 +22,7 @@ def index(call: Call) -> int:
     return int(number)
 
 
-async def in_sequence(change: Awaitable[T]) -> T:
+async def in_sequence[T](change: Awaitable[T]) -> T:
     """Awaits the change, and gives a Conflict the words by which clients recognise it."""
     try:
         return await change
@@ -35,7 +30,7 @@ async def in_sequence(change: Awaitable[T]) -> T:
         raise Conflict(f"update out of sequence: {error}") from error
 
 
-async def retry_while_removing(
+async def retry_while_removing[T](
     change: Callable[[], Awaitable[T]], is_being_removed: Callable[[], Awaitable[bool]]
 ) -> T:
     """Repeats a change while a removed service still has its name or networks.
@@ -44,7 +39,7 @@ async def retry_while_removing(
     for wait in REMOVAL.delays(random.Random()):
         try:
             return await change()
-        except (InUse, AlreadyExists):
+        except InUse, AlreadyExists:
             if not await is_being_removed():
                 raise
         await asyncio.sleep(wait)

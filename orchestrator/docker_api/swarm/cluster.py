@@ -1,7 +1,5 @@
 """The endpoints of the swarm itself: inspect and update, and init, join, leave and unlock on this host."""
 
-from __future__ import annotations
-
 import random
 from copy import deepcopy
 

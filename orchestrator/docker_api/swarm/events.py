@@ -1,7 +1,5 @@
 """Events of the swarm."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncGenerator
 
@@ -22,7 +20,7 @@ async def events(call: Call) -> Document:
     return await streamed(swarm_events(call))
 
 
-async def swarm_events(call: Call) -> AsyncGenerator[bytes, None]:
+async def swarm_events(call: Call) -> AsyncGenerator[bytes]:
     """Past events from `since` on, then new ones until `until`. Without both, only new ones. The first part is empty."""
     request = overview.ListEventsRequest(
         filters=lookup.messages({key: values for key, values in call.filters().items() if key != "scope"}),

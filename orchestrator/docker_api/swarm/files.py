@@ -1,7 +1,5 @@
 """The endpoints of secrets and configs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarm.basics.packing import packed, unpacked

@@ -1,7 +1,5 @@
 """The output of services and tasks."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
@@ -46,9 +44,7 @@ async def logs_of(call: Call, reference: str) -> Document:
     return await streamed(_frames(call, request, service), stream_type(call, terminal=False))
 
 
-async def _frames(
-    call: Call, request: control.ServiceLogsRequest, service: types.Service
-) -> AsyncGenerator[bytes, None]:
+async def _frames(call: Call, request: control.ServiceLogsRequest, service: types.Service) -> AsyncGenerator[bytes]:
     wanted = {control.LOG_STREAM_STDOUT: call.flag("stdout"), control.LOG_STREAM_STDERR: call.flag("stderr")}
     shown = _shown_as(service, timestamps=call.flag("timestamps"), details=call.flag("details"))
     yield b""

@@ -4,8 +4,6 @@ A call costs more than all other work for most requests. So the managers send th
 (`Related`). If a response lacks them, further calls read them.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple

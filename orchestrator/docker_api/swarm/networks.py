@@ -1,7 +1,5 @@
 """The swarm's networks."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The endpoints of the swarm's nodes."""
 
-from __future__ import annotations
-
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.docker import swarm_specs

@@ -1,7 +1,5 @@
 """The endpoints of managed plugins. Unlike Docker's, they change all nodes, so only managers serve them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from swarm.basics.errors import (

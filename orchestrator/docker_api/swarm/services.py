@@ -1,7 +1,5 @@
 """The endpoints of services and their tasks."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterable
 from typing import Any

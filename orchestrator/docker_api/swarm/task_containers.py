@@ -1,7 +1,5 @@
 """The endpoints of containers in the API of a whole swarm: the tasks of all nodes, as if they ran on one host."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time
@@ -81,7 +79,7 @@ async def stats(call: Call) -> Document:
     return await streamed(_stats(call))
 
 
-async def _stats(call: Call) -> AsyncGenerator[bytes, None]:
+async def _stats(call: Call) -> AsyncGenerator[bytes]:
     """One sample a second, until the container exits. With `stream=0`, only one."""
     found = await _find_running(call)
     previous = None if call.flag("one-shot") else await _sample(call, found)

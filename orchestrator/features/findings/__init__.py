@@ -8,8 +8,6 @@ Begin with `all_findings` below, which runs each check. The checks are grouped b
 decides which members see a finding.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from swarm.v1.overview_pb2 import Finding

@@ -4,8 +4,6 @@ Some findings know that from the state. All others get the time at which this ma
 dates, and a file keeps them across its restarts. So a new leader reports nearly the same times as the old one.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Iterable

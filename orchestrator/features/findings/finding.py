@@ -1,7 +1,5 @@
 """The fields of a finding, and what the managers know besides the replicated state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, NewType

@@ -1,7 +1,5 @@
 """Collects what the findings need on a manager."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

@@ -1,7 +1,5 @@
 """Which team a finding belongs to, and which findings the members of teams get. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from swarm.basics.names import DISK_FULL

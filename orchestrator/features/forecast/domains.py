@@ -1,7 +1,5 @@
 """What becomes of each domain. It needs a proxy that visitors find, and the services of its routes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarm.rules.forecast_outcomes import NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN, inherit

@@ -3,8 +3,6 @@
 It counts ready tasks, so it also protects a database that replicates itself, whose forecast is "unknown".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from swarm.basics.names import some_of

@@ -4,8 +4,6 @@ The agents are ideal: they start and stop tasks, and compare and move volumes, a
 from starting.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection, Iterator, Sequence
 

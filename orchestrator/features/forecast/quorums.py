@@ -1,7 +1,5 @@
 """What becomes of services that replicate their own data. A declared quorum works while a majority of its members does."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import ceil
 

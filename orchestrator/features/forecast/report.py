@@ -1,7 +1,5 @@
 """One forecast, and the sentence that sums up several."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """What becomes of each service: by its own tasks, by its volumes, and by the services that it needs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from math import ceil
 

@@ -1,7 +1,5 @@
 """What is left of the volumes, directories and images on lost nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from swarm.basics.names import some_of

@@ -5,8 +5,6 @@ The internal CA is not the cluster's. So a browser that trusts it trusts no node
 It also survives a rotation of the cluster's CA, so users import it only once.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Decides who signs a domain: an ACME authority, named by the URL of its directory, or the internal CA. Pure."""
 
-from __future__ import annotations
-
 import ipaddress
 from urllib.parse import urlsplit
 

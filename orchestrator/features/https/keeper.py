@@ -1,13 +1,10 @@
 """The leader's task that keeps the certificates of routes: it runs the decisions of `upkeep` and `orders`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
-from typing import TypeVar
 
 from swarm.basics.clock import Clock
 from swarm.basics.errors import Conflict, SwarmError
@@ -26,7 +23,6 @@ from orchestrator.features.https.issuers import directory_of
 from orchestrator.features.https.upkeep import acme_spec, dns_secret, upkeep
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 
 PAUSE = 0.1  # seconds between two passes, however often services change
 PERIOD = 30.0  # seconds between two passes if nothing changes
@@ -97,7 +93,7 @@ class CertificateKeeper:
         return directory_of(acme_spec(snapshot), in_lab=self.in_lab)
 
     @staticmethod
-    async def _stored(write: Callable[[], Awaitable[T]]) -> T:
+    async def _stored[T](write: Callable[[], Awaitable[T]]) -> T:
         """Repeats `write` until it succeeds. An error would restart all the leader's work, and could lose a certificate."""
         while True:
             try:

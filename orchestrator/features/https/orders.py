@@ -7,8 +7,6 @@ A failed order waits for its backoff. Each order is stored before it starts, so 
 leader dies. The next leader then simply orders again.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 It asks each proxy as a client would. A node's state would say less: its proxy also serves while its `swarmd` is down.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
@@ -57,7 +55,7 @@ async def is_healthy(address: str, port: int = PROXY_PORTS[0]) -> bool:
     try:
         async with asyncio.timeout(TIMEOUT):
             response = await client.fetch("GET", url, {"User-Agent": HEALTH_CHECKER}, max_body=1024)
-    except (client.HttpError, OSError):
+    except client.HttpError, OSError:
         return False
     return response.status == 200 and response.body.strip() == b"ok"
 

@@ -1,7 +1,5 @@
 """Orders a certificate only to see whether that works, for `doctor --full`. Nothing is stored."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import FailedPrecondition
 from swarm.specs.https.proxies import STAGING_DIRECTORY
 from swarm.v1.site_certificates_pb2 import SiteProblem

@@ -1,7 +1,5 @@
 """Describes the certificate of a route, for `route ls`, findings and metrics. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from swarm.basics.clock import rfc3339, seconds_of
@@ -53,7 +51,7 @@ def _of_secret(snapshot: Snapshot, domain: str, reference: RouteSecret, now: flo
     issuer, secret = f"secret {reference.name}", snapshot.table(kinds.SECRET).get(reference.id)
     try:
         expires_at = expiry(pem_of(secret.spec.data if secret else b""))
-    except (InvalidArgument, ValueError):  # the API refuses such a secret, and proxies report it
+    except InvalidArgument, ValueError:  # the API refuses such a secret, and proxies report it
         return CertificateState(issuer, FAILING, domain)
     if expires_at - now > EXPIRES_SOON:
         return CertificateState(issuer, VALID, domain, expires_at)

@@ -4,8 +4,6 @@ Each domain starts with a certificate of the internal CA, so it works at once. `
 an ACME authority. A certificate that no route needs stays until it expires, because authorities limit new orders.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """Writes the JSON that the receiver gets. docs/guides/observing.md#get-notified describes it. Pure."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

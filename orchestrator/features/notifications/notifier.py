@@ -5,8 +5,6 @@ difference from the current findings becomes the next message. So a new leader r
 gets one message with the current state, and no backlog builds up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

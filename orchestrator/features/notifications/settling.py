@@ -1,7 +1,5 @@
 """Debounces problems: decides which changes the receiver is notified of. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 The URL of a webhook often is its password. So errors and logs name only scheme and host (`receiver`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from urllib.parse import urlsplit

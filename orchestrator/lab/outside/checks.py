@@ -1,7 +1,5 @@
 """Finds out why a lab cannot reach what its machine reaches. It sends no packets, so it needs no internet."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator, Sequence
 
 from swarm.basics.names import some_of

@@ -4,8 +4,6 @@ The kernel forwards between all interfaces or none. So if forwarding was off, a 
 for. It passes those of our links, and those that another program translates or marks, because Docker may start after us.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from swarm.host import process

@@ -1,7 +1,5 @@
 """Reads how this machine reaches the outside: its name servers, its HTTP proxy and its networks."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ A packet must pass every table, so the rules go into the firewalls' own chains, 
 They accept connections from the lab to the outside, and to the machine's own name server and proxy. They are not saved.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Only `relays` starts it: `python -m orchestrator.lab.outside.relay DIRECTORY FD,
 followed by its server. DIRECTORY only tells the lab to whom the process belongs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -4,8 +4,6 @@ A name server, such as systemd-resolved, gets a relay at the same address in eac
 resolv.conf. A proxy gets one relay on the switch, because the steps of a build cannot reach their own host.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import socket

@@ -4,8 +4,6 @@ It hands over only to a manager with which a majority agrees, so the leadership 
 majority against the leader, which then continues. So does a leader whose handover fails. The clocks of workers never count.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

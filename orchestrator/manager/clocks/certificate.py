@@ -4,8 +4,6 @@ Nobody can call a manager with such a certificate, not even its own agent. So it
 own store. The expiry stays. If this host's clock is behind, the new certificate therefore also works after the correction.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -7,8 +7,6 @@ Expiry dates stay. If this leader's clock is the wrong one, an earlier date woul
 A unit test requires each stored time to be in one of the tables below, or to have a reason why it stays.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from functools import cache, partial

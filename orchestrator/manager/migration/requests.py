@@ -3,8 +3,6 @@
 Level 8 stores a request's stage in its rehearsal, its release or the deployment of its source. Lower levels store no requests.
 """
 
-from __future__ import annotations
-
 from itertools import chain, takewhile
 
 from swarm.basics.ids import IdSource

@@ -7,8 +7,6 @@ Programs of level 10 still read `ClusterSpec.defaults_level`, and this version s
 ends, because they would begin to delete as soon as they saw it.
 """
 
-from __future__ import annotations
-
 from swarm.basics.clock import rfc3339
 from swarm.rules.feature_levels import CLEANUP_DELAY, CLEANUP_LABEL, OLDEST, cleanup_begins_at, delays_cleanup
 from swarm.v1.types_pb2 import ClusterSpec

@@ -4,8 +4,6 @@ Tasks, nodes and updates have causes from feature level 7, and the problems of h
 stored formats, so they never change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from copy import deepcopy
 

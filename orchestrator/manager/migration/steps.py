@@ -1,7 +1,5 @@
 """Commits the steps of the migration on the leader, and later ends the delay of the clean-up."""
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass, field
 from functools import partial

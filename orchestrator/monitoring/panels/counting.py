@@ -8,8 +8,6 @@ The estimates also stretch what they see to the whole window, so a burst reads u
 Only if a counter was reset, or a scrape at either end has failed, does the estimate remain.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 _TARGET, _TASK = "on (job, instance)", "on (instance, task_id, port)"

@@ -4,8 +4,6 @@ The cluster's metrics move with the leader, so `max by` joins their series. No q
 No panel calls a service healthy: that is for the findings, because a crash loop has its tasks most of the time.
 """
 
-from __future__ import annotations
-
 from orchestrator.monitoring.panels.counting import MINUTE, STEP, Counter
 from orchestrator.monitoring.panels.model import (
     CRITICAL,

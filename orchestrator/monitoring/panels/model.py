@@ -4,8 +4,6 @@ Queries use Grafana's variables. `$service` and `$node` are regular expressions,
 Members of teams get only the panels whose queries have `$service`. So such a query must filter each of its metrics by it.
 """
 
-from __future__ import annotations
-
 import enum
 import json
 import math

@@ -3,8 +3,6 @@
 Each step can be repeated, and leaves a host that still starts `swarmd`. So an interrupted installation can be run again.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -4,8 +4,6 @@ A *version directory* is a Python environment with `bin/python`, `bin/swarmd` an
 and any other place for pip. The unit starts the one that `CURRENT` leads to.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 ROOT = Path("/usr/lib/swarmctl")

@@ -7,8 +7,6 @@ A worker does not know its swarm's level. Managers of this version refuse an old
 while it has a session.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

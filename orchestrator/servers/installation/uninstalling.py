@@ -3,8 +3,6 @@
 The units and options go last. So an interrupted run can be repeated, and still finds the same directories.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 

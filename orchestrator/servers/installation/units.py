@@ -1,7 +1,5 @@
 """Reads systemd units and `/etc/default/swarmd`, and converts a unit that the operator wrote. Pure."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

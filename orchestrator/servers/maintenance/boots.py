@@ -1,7 +1,5 @@
 """Reboots one server, and reads whether it has booted. All raise the errors of `Server.run`."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from pathlib import Path

@@ -3,8 +3,6 @@
 It drains nothing: a host that shuts down has its tasks replaced by itself. So an interruption leaves nothing to undo.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial

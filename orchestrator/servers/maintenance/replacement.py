@@ -4,8 +4,6 @@ A live manager keeps its vote until the new one has its own. A dead one loses it
 a manager that is still joining. The old node is removed last, and never while only it has some data.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """Says whether the swarm is as complete as before. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarm.v1.overview_pb2 import Shortage

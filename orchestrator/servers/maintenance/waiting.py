@@ -1,7 +1,5 @@
 """Repeats a step until it is done, and says what it waits for."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """`./dev package`: builds packages and prints their paths."""
 
-from __future__ import annotations
-
 import argparse
 import platform
 import sys

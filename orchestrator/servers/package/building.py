@@ -4,8 +4,6 @@ A package's version ends with a digest of our code and the locks, the same for e
 name is never stale, and two builds that differ never share a directory on a host.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import hashlib

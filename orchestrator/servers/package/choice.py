@@ -1,7 +1,5 @@
 """Chooses the package for each host in a setup or an upgrade."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Finds the files of our code, which is the running one, and of its locked dependencies."""
 
-from __future__ import annotations
-
 import importlib.util
 import platform
 import sysconfig

@@ -1,20 +1,13 @@
 """Writes and reads the file format of Debian's packages, deb(5): an ar archive of a version and two tar archives."""
 
-from __future__ import annotations
-
 import email
 import hashlib
 import io
-import sys
 import tarfile
 from collections.abc import Mapping
+from compression import zstd
 from pathlib import PurePosixPath
 from typing import IO
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 Tree = Mapping[str, bytes | PurePosixPath]  # by path without the first slash: a file's content, or a link's target
 

@@ -1,7 +1,5 @@
 """The kind of host that a package is for, and the wheels that run there. Pure."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

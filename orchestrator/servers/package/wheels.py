@@ -4,8 +4,6 @@
 libraries play no part. pip checks the hashes, and uses the index that the user has configured.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """Says why a host cannot take part in a swarm. Pure."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import re

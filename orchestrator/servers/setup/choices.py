@@ -1,7 +1,5 @@
 """Chooses the address and the role of each host, and the address pool of a new swarm. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ A silent port proves nothing, because the host's own firewall may drop the packe
 sends to the ports, and the other watches its interfaces, where packets appear before its firewall judges them.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait

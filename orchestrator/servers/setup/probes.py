@@ -5,8 +5,6 @@ key, which also exposes another machine with the same private address. If sshd i
 a connection that is accepted or refused. `ports` then checks the ports themselves.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple

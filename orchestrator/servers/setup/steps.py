@@ -1,7 +1,5 @@
 """The steps that turn a server into a node. Each can be repeated. All raise the errors of `Server.run`."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Collection, Sequence

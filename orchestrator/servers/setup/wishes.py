@@ -1,7 +1,5 @@
 """Parses what the user asks for a host: `ann@d,role=worker,advertise-addr=eth1`."""
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 from typing import NamedTuple
 

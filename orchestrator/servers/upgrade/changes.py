@@ -4,8 +4,6 @@ That release leaves new defaults off in an upgraded swarm, and `ClusterSpec.defa
 This version has all of them, and `orchestrator.manager.migration` turns them on. The rules for data change in every swarm.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

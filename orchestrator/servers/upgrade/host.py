@@ -1,7 +1,5 @@
 """The steps of an upgrade on one server. All raise the errors of `Server.run`, and can be repeated."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import replace

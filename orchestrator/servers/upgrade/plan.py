@@ -6,8 +6,6 @@ Packages have versions of the form RELEASE+DIGEST, so two builds of one release 
 and pip installations report only RELEASE, which matches each of its builds. Only releases have an order.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

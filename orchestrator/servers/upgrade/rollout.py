@@ -1,7 +1,5 @@
 """Finds the server of each node, and carries out a plan: one batch at a time, until a host does not return."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress

@@ -1,7 +1,5 @@
 """What an upgrade changes in the swarm's spec. Labels record it, so that any later command can undo it."""
 
-from __future__ import annotations
-
 from swarm.rules.feature_levels import HEARTBEAT_LABEL, UPGRADE_LABEL
 from swarm.specs.syntax import quantities
 from swarm.v1.types_pb2 import ClusterSpec

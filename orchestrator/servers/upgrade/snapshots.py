@@ -3,8 +3,6 @@
 With autolock, OpenSSL encrypts it: the host still runs the old release, and the way back must work without the new one.
 """
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

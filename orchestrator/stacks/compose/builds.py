@@ -1,7 +1,5 @@
 """Turns the `build` keys of a model's services into the builds of a stack."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Splits commands that no shell runs into words, and finds what a shell would read differently."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 For most keys, `keys` names a flag of `service create`. This module converts the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any

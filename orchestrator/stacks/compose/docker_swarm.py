@@ -5,8 +5,6 @@ are left. So nothing is lost silently. Objects without a stack go into an extra 
 refer to.
 """
 
-from __future__ import annotations
-
 import base64
 import copy
 import ipaddress

@@ -5,8 +5,6 @@ for a whole variable, which then names a new secret, or be in the content of a s
 value, when the specs of the secrets are made.
 """
 
-from __future__ import annotations
-
 import os.path
 import re
 from collections.abc import Callable, Iterator, Mapping

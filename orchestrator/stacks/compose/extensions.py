@@ -7,8 +7,6 @@ A key with another name and only the fields of one gets a warning.
 A key that holds a YAML anchor is the user's own, unless it has guards, or stands where a service or volume lacks the right key.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from difflib import SequenceMatcher

@@ -1,8 +1,6 @@
 """Completes the merged model: applies profiles, env files, defaults and names, and checks that everything exists that
 services refer to."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 

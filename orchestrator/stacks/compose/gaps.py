@@ -4,8 +4,6 @@ A gap is an error, unless a service already runs with it. The service then gets 
 reports it. A gap that opens routes or ports exists already if all of them are open. Of other gaps, only that label tells.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace

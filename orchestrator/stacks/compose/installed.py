@@ -1,7 +1,5 @@
 """What a stack has in the swarm already. Manifests mean something else at their first deployment than at later ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

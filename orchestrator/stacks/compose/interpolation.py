@@ -1,7 +1,5 @@
 """Variables in Compose files: `$NAME`, `${NAME:-default}` and similar forms, and env files. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections import ChainMap
 from collections.abc import Callable, Mapping

@@ -7,8 +7,6 @@ the keys without any of these.
 Ignore a key only if that weakens no protection and risks no data. A refusal ends with what to write instead.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from swarm.specs.containers import cdi

@@ -6,8 +6,6 @@ the documents that it includes or extends are read. At last it is merged over th
 Kubernetes manifests refer to each other, so all of them become one document. It comes first, and has no variables.
 """
 
-from __future__ import annotations
-
 import os.path
 import re
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Turns the volumes, directories and tmpfs of a service into values for `service create --mount`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path

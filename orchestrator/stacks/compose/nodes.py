@@ -3,8 +3,6 @@
 Scalars stay text: what a value means depends on its key (`shapes`). So `no`, `22:22` and `1.10` arrive as they were written.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Finds the gaps through which Compose files would open a port, a path or a network that they mean to keep closed."""
 
-from __future__ import annotations
-
 from difflib import get_close_matches
 
 from swarm.network.mesh import ENCRYPTED_OPTION

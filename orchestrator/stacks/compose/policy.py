@@ -1,7 +1,5 @@
 """Reads `x-release`, the release policy of a stack."""
 
-from __future__ import annotations
-
 import difflib
 
 from swarm.v1.stacks_pb2 import RehearsalSpec, ReleasePolicy

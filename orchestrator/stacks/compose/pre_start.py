@@ -4,8 +4,6 @@ A step becomes a job. Each job waits for the one before it, and the service for 
 part of the service's tasks instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import deepcopy
 

@@ -6,8 +6,6 @@ contains the stack's name gets the variable back. To find those texts, the files
 the name, and the two models are compared.
 """
 
-from __future__ import annotations
-
 import os.path
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -9,8 +9,6 @@ They are on the user's machine, and tasks run on any node. So the mount becomes 
   A directory becomes a read-only tmpfs with the files in it.
 """
 
-from __future__ import annotations
-
 import gzip
 import os.path
 import re

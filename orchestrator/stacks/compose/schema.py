@@ -3,8 +3,6 @@
 It accepts whatever the loader accepts, and leaves the finer checks to it. Any scalar may be a text, because of `${VARIABLE}`.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

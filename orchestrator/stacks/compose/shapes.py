@@ -3,8 +3,6 @@
 `keys` is the table made of these.
 """
 
-from __future__ import annotations
-
 import difflib
 import os.path
 import re

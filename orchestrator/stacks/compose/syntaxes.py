@@ -1,7 +1,5 @@
 """The short forms of Compose files that have a grammar of their own, and the conversion of long forms to flag values."""
 
-from __future__ import annotations
-
 import base64
 import csv
 import io

@@ -1,7 +1,5 @@
 """Converts the key `environment`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from swarm.specs.containers.secret_variables import SCHEME, secret_named

@@ -1,7 +1,5 @@
 """Decrypts the values of a SOPS file with its data key, and checks its MAC. No error shows a decrypted value."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re
@@ -50,7 +48,7 @@ def decrypted_values(file: SopsFile, data_key: bytes) -> dict[str, Any]:
         for content in (b"".join(data for data, _ in covered), with_returns, unended):
             if hmac.compare_digest(mac, hashlib.sha512(start + content).hexdigest().upper().encode()):
                 return values
-    except (InvalidTag, ValueError, KeyError):
+    except InvalidTag, ValueError, KeyError:
         pass
     raise InvalidArgument(
         f"{file.name} was changed after it was encrypted, so its MAC does not match; restore it, and edit it with `sops edit`"

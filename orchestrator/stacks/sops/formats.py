@@ -1,7 +1,5 @@
 """Reads files that SOPS has encrypted, and writes their decrypted content. The content decides the format, not the name."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Sequence
@@ -82,7 +80,7 @@ def read(text: str, name: str) -> list[SopsFile]:
             return _files([document], name, "binary" if is_binary else "json")
         nodes = yaml.compose_all(text, Loader=getattr(yaml, "CBaseLoader", yaml.BaseLoader))
         return _files([_of_yaml(node, set()) for node in nodes], name, "yaml")
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError, yaml.YAMLError):
+    except ValueError, LookupError, TypeError, AttributeError, RecursionError, yaml.YAMLError:
         raise InvalidArgument(
             f"{name} looks like a file of SOPS, but is damaged; restore it, or encrypt it again"
         ) from None

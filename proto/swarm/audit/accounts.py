@@ -4,8 +4,6 @@ A client names its user in the user agent of its connection. Nothing proves the 
 sockets can become root anyway. The socket's credentials would not do, because whole teams log in as root over ssh.
 """
 
-from __future__ import annotations
-
 import getpass
 import os
 import re
@@ -40,7 +38,7 @@ def own_account(ssh_user: str | None = None) -> Account:
     """The user of this process: `ann@laptop`, or `ann@laptop as root` if ssh logs in under another name."""
     try:
         user = os.environ.get("SUDO_USER") or getpass.getuser()
-    except (KeyError, OSError):  # a uid without a name, as in containers
+    except KeyError, OSError:  # a uid without a name, as in containers
         user = str(os.getuid())
     if ssh_user is None:
         return Account(on_this_host(user))

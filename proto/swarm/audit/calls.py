@@ -5,8 +5,6 @@ changes together with them. The server records the other calls: those that were 
 outside the store, and those whose changes the store does not describe.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -4,8 +4,6 @@ A method counts as a change unless it is known to read, so a new method needs no
 targets reach the log.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from functools import cache

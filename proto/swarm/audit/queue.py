@@ -4,8 +4,6 @@ A call never waits for its record, because `exec` must also work without a leade
 a limit for each share of the log. So a flood of refusals costs one small entry of the Raft log every few seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import defaultdict

@@ -3,8 +3,6 @@
 `wall` is the time that users see (seconds since the epoch, UTC); `monotonic` measures waits.
 """
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime
 from typing import Protocol

@@ -7,8 +7,6 @@ is a bug. The user sees it as an `InternalError`, never as a traceback.
 Exit codes are stable. docs/reference/scripts.md lists them.
 """
 
-from __future__ import annotations
-
 import errno
 import re
 from typing import TYPE_CHECKING, ClassVar

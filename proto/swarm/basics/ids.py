@@ -3,8 +3,6 @@
 The random generator is passed in, so that a simulation draws the same ids from the same seed.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Callable

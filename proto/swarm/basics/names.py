@@ -1,7 +1,5 @@
 """Well-known names, ports, paths, capabilities and sysctls, and addresses that are computed instead of stored."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import time

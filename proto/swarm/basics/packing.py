@@ -1,8 +1,6 @@
 """Packs messages into `google.protobuf.Any`. This carries objects for which the outer message has no field of its
 own."""
 
-from __future__ import annotations
-
 from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.any_pb2 import Any
 from google.protobuf.message import DecodeError, Message

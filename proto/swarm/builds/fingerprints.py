@@ -4,8 +4,6 @@ Both sides hash the entries of each directory, without those of its subdirectori
 hint. The client responds with the other part, the proof. So a client gets into its build only entries that it could have sent.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from typing import NamedTuple

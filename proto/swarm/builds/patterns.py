@@ -10,8 +10,6 @@ Paths are relative to a root directory, which is itself "". Links resolve as if 
 of it is read. RE2 does the matching, in linear time.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import posixpath
@@ -202,7 +200,7 @@ def lstat(path: str) -> os.stat_result | None:
     """The status of a file or link, or None if it does not exist."""
     try:
         return os.lstat(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
 
 

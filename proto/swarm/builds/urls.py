@@ -1,7 +1,5 @@
 """Recognizes the remote sources of builds and of ADD, by Docker's rules. Pure."""
 
-from __future__ import annotations
-
 import re
 
 _SCP_STYLE = re.compile(r"[\w.-]+@[\w.-]+:")  # git@example.com:team/app.git

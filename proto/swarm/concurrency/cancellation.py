@@ -9,15 +9,11 @@ A loop that retries after errors would then run forever. So each of these loops 
 error. `cancel_and_wait` cancels a task again until it is done.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Coroutine
 from contextlib import suppress
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 _CLEANUP_GRACE_PERIOD = 5.0  # seconds until a task that still runs is cancelled again; enough for its cleanup
 
@@ -39,7 +35,7 @@ async def cancel_and_wait(*tasks: asyncio.Future[Any], grace_period: float = _CL
     return await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def run_shielded(work: Coroutine[Any, Any, T]) -> T:
+async def run_shielded[T](work: Coroutine[Any, Any, T]) -> T:
     """Runs work that must not stop half-way. If the caller is cancelled meanwhile, the cancellation waits for the
     work to end, and its error is dropped."""
     task = asyncio.create_task(work)

@@ -3,8 +3,6 @@
 Unlike `asyncio.Condition` it has no lock, so synchronous code can notify. Unlike `asyncio.Event` it is never reset.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

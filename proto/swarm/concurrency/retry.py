@@ -4,20 +4,15 @@
 commands. Daemons pass their random generator in.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
-from typing import TypeVar
 
 from swarm.basics.errors import SwarmError, Unavailable
 from swarm.concurrency.cancellation import raise_if_cancelled
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -40,7 +35,7 @@ class Backoff:
             wait, count = min(self.maximum, wait * 2), count + 1
 
 
-async def retry(
+async def retry[T](
     operation: Callable[[], Awaitable[T]],
     *,
     backoff: Backoff,
@@ -64,7 +59,7 @@ async def retry(
             await (sleep or asyncio.sleep)(wait)
 
 
-def retry_blocking(
+def retry_blocking[T](
     operation: Callable[[], T],
     *,
     backoff: Backoff,
@@ -83,7 +78,7 @@ def retry_blocking(
             time.sleep(wait)
 
 
-async def keep_trying(
+async def keep_trying[T](
     operation: Callable[[], Awaitable[T]],
     report: Callable[[Exception], None],
     *,

@@ -6,8 +6,6 @@ problem of the node until the loop has run for a while. A loop that returns is d
 So a loop must work when it is called again: it first looks for work that its failed run has left.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """A task group that fails with one plain error. Importing this module loads asyncio, which most commands avoid."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Lets the periodic checks of a process share their wake-ups. In an idle daemon, waking costs more than most checks."""
 
-from __future__ import annotations
-
 import asyncio
 
 from swarm.basics.clock import TOLERANCE, Clock

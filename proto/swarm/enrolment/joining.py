@@ -6,8 +6,6 @@ another cluster and never sees the token's secret. Then the host trusts only thi
 certificate signing request. The private key never leaves the host.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

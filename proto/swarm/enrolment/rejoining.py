@@ -6,8 +6,6 @@ request with its old key, which shows what node it is. `orchestrator.core.identi
 A certificate that is not valid yet is replaced in the same way, but without a token.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Sequence

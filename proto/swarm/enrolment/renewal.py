@@ -5,8 +5,6 @@ joined together. `Renewal` runs the loop: it makes a new key, asks any manager f
 in one step. `request` renews at once, because a new role or a new cluster CA reaches a node with its next certificate.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

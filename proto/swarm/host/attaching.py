@@ -7,8 +7,6 @@ conmon blocks, and so does the container.
 This module imports little, because each attached client has a process of its own (`agent.exec.holder`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

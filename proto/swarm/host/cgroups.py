@@ -4,8 +4,6 @@ In version 2, a cgroup that has processes cannot hand the memory controller down
 of a container's cgroup namespace is an ordinary cgroup, and it starts with all of the container's processes.
 """
 
-from __future__ import annotations
-
 import errno
 from contextlib import suppress
 from pathlib import Path

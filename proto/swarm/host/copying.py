@@ -3,7 +3,6 @@ reads it."""
 
 # pathlib forgets the dot at the end of `DIR/.`
 # ruff: noqa: PTH112, PTH114, PTH119
-from __future__ import annotations
 
 import os
 import tarfile

@@ -7,8 +7,6 @@
   is ignored. It is called `docker-credential-NAME get` with the registry on its stdin.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os
@@ -39,7 +37,7 @@ def read_config(path: Path) -> dict[str, Any]:
     """The content of a configuration file. Empty if there is none. Raises InvalidArgument."""
     try:
         content = json.loads(path.read_bytes())  # accepts a byte order mark
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return {}
     except (OSError, ValueError, RecursionError) as error:
         reason = error.strerror if isinstance(error, OSError) else error
@@ -125,6 +123,6 @@ async def _from_helper(program: str, registry: str, timeout: float) -> LoginSpec
     try:
         answer = json.loads(done.stdout)
         username, password = str(answer["Username"]), str(answer["Secret"])
-    except (ValueError, KeyError, TypeError, RecursionError):
+    except ValueError, KeyError, TypeError, RecursionError:
         raise FailedPrecondition(f"{subject}: `{program} get` did not answer with a login") from None
     return LoginSpec(name=registry, username=username, password=password) if username and password else None

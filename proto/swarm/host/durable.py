@@ -7,8 +7,6 @@ All functions raise OSError, and the plain ones block. The others import asyncio
 A busy disk may need a minute for one sync, so a daemon calls the plain ones on a thread.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

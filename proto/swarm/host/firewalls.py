@@ -4,8 +4,6 @@ Pure. It knows only the common conditions: interfaces, protocols, ports, address
 lists the rules of iptables in the same words. Any other condition is unknown, and the caller says how to count it.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -3,8 +3,6 @@
 Daemons also import heavy libraries and whole features inside the function that needs them.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 

@@ -1,7 +1,5 @@
 """Reads the variables that name an HTTP proxy."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 _NAMES = ("http_proxy", "https_proxy", "ftp_proxy", "no_proxy", "all_proxy")

@@ -1,7 +1,5 @@
 """Tells a daemon whether it runs on a host of a lab."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

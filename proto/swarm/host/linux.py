@@ -4,8 +4,6 @@
 lack them.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 

@@ -4,8 +4,6 @@ An entry is one line that begins with the time. Only the lines of a traceback fo
 users, containers and other hosts cannot look like an entry of its own.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import queue

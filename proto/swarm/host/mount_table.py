@@ -1,7 +1,5 @@
 """Reads the kernel's table of mounts. A path in it may have any bytes, so it is decoded like all file names."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

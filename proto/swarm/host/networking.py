@@ -1,7 +1,5 @@
 """Reads the host's own network settings, for the agent and for labs."""
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 from contextlib import suppress

@@ -4,8 +4,6 @@ If memory runs out, the kernel kills the process with the highest sum of its adj
 thousandths. Children inherit the adjustment. That suits the daemons that `swarmd` starts, but no other child.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

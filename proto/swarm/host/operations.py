@@ -5,8 +5,6 @@ writes the result or the error as JSON to standard output. Secrets pass only thr
 arguments or files.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Mapping

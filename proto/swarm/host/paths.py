@@ -4,8 +4,6 @@ From Python 3.14 on, the methods of `Path` say False for every error. Data could
 These functions raise OSError if the answer is unknown.
 """
 
-from __future__ import annotations
-
 import errno
 import stat
 from pathlib import Path

@@ -6,8 +6,6 @@ the caller is cancelled, the whole process group is killed.
 Never fork after gRPC is loaded: it stops its threads first, and can wait forever for a busy one. `subprocess` uses vfork.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

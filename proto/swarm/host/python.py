@@ -1,7 +1,5 @@
 """Builds the command line of every Python process that we start."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """Lets a process that outlives `swarmd` report that it has started."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 

@@ -4,8 +4,6 @@ The agent does it for the managers, and `swarmctl` for its own host if `swarmd` 
 list, and `scrubbed` removes what their text may quote.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

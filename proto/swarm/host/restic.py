@@ -7,8 +7,6 @@ Without a cache, restic fetches each directory of each backup by itself. So comm
 `cache`: a new directory, which the caller removes afterwards. They then fetch whole packs, and no old cache hides damage.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
@@ -265,7 +263,7 @@ def _as_text(line: str) -> str:
     try:
         report = json.loads(line)
         return str(report["message"] if "message" in report else report["error"]["message"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return line
 
 

@@ -4,8 +4,6 @@ restic ends with the same exit code and the same last line whether data is wrong
 complaints below count as damage. They cover the wording of restic 0.14 to 0.18.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -13,8 +13,6 @@ Three calls have special rules:
 Containers with CAP_SYS_ADMIN can use `clone` and `clone3` without restriction.
 """
 
-from __future__ import annotations
-
 import errno
 import functools
 import json

@@ -1,7 +1,5 @@
 """Checks a Unix socket without waiting."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

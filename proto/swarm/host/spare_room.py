@@ -1,7 +1,5 @@
 """Keeps the large files of backups from filling a disk, which may also hold the Raft log and volumes."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

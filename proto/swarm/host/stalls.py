@@ -8,8 +8,6 @@ process that was stopped with SIGSTOP may also be reported.
 On SIGUSR1 a daemon writes what each of its tasks waits for.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

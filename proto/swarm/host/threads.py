@@ -1,17 +1,12 @@
 """Runs system calls that may never return, such as those on a disk or a file server that hangs."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-async def in_own_thread(call: Callable[[], T], timeout: float) -> T:
+async def in_own_thread[T](call: Callable[[], T], timeout: float) -> T:
     """Returns what `call` returns, or raises what it raises. Raises TimeoutError after `timeout` seconds.
 
     A timeout or a cancellation abandons the thread. It occupies none of asyncio's, and Python exits without waiting for it."""

@@ -1,7 +1,5 @@
 """TLS settings for servers outside the swarm: registries, webhooks, log servers."""
 
-from __future__ import annotations
-
 import ssl
 
 

@@ -8,8 +8,6 @@ Only files, directories and links are unpacked. A device would give access to th
 forever when they open a named pipe.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
@@ -191,7 +189,7 @@ class Unpacker:
         mode = (0o755 if member.mode is None else member.mode) & self._permissions
         try:
             os.fchown(descriptor, *self._owner_of(member))
-        except (OSError, OverflowError):
+        except OSError, OverflowError:
             mode &= ~_SET_ID  # it would run with the rights of another user
         with contextlib.suppress(OSError):
             os.fchmod(descriptor, mode)

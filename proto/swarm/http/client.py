@@ -9,8 +9,6 @@ urllib3 blocks and has no Unix sockets. httpx adds only what we would turn off. 
 settings, which may accept any certificate. It also repeats a failed handshake at each address, and reports the last error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket
@@ -170,7 +168,7 @@ async def stream(
         yield Response(response.status, received, b""), await stack.enter_async_context(aclosing(_chunks(response)))
 
 
-async def _chunks(response: httpcore.Response) -> AsyncGenerator[bytes, None]:
+async def _chunks(response: httpcore.Response) -> AsyncGenerator[bytes]:
     with _http_errors():
         async for chunk in response.aiter_stream():
             yield chunk
@@ -186,7 +184,7 @@ def _http_errors() -> Iterator[None]:
         raise HttpError("timed out") from None
     except httpcore.RemoteProtocolError:
         raise NotHttp("it sent no valid HTTP response") from None
-    except (httpcore.LocalProtocolError, httpcore.UnsupportedProtocol, ValueError):
+    except httpcore.LocalProtocolError, httpcore.UnsupportedProtocol, ValueError:
         raise HttpError("the URL or a header is invalid") from None
 
 

@@ -4,8 +4,6 @@ h11 reads and writes the protocol, and tracks its state. This module moves the b
 arrive, in both directions, and a side that reads slowly slows down the other.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import logging
@@ -187,7 +185,7 @@ class Connection:
         if self._wire.our_state is h11.SEND_BODY:
             self._writer.write(self._wire.send(h11.EndOfMessage()) or b"")
 
-    async def _stream(self, parts: AsyncGenerator[bytes, None]) -> None:
+    async def _stream(self, parts: AsyncGenerator[bytes]) -> None:
         async with aclosing(parts):
             connection = self._writer.get_extra_info("socket")
             if connection is not None and connection.family == socket.AF_UNIX:  # TCP enlarges its buffer by itself

@@ -4,8 +4,6 @@ On loopback it uses plain HTTP. Elsewhere it uses TLS with the node's certificat
 token.
 """
 
-from __future__ import annotations
-
 import hmac
 import ipaddress
 import socket

@@ -1,7 +1,5 @@
 """Requests and responses of our HTTP servers."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -106,7 +104,7 @@ class Document:
     With `takeover` the response has no body. The connection then carries raw bytes in both directions until `takeover`
     returns, or until the client is gone."""
 
-    body: bytes | AsyncGenerator[bytes, None]
+    body: bytes | AsyncGenerator[bytes]
     content_type: str = "text/plain; version=0.0.4; charset=utf-8"  # Prometheus' text format; empty: no such header
     status: str = "200 OK"
     headers: Mapping[str, str] = field(default_factory=dict)

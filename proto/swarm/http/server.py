@@ -1,7 +1,5 @@
 """A small HTTP/1 server on asyncio: for metrics, the dashboard and Docker's API."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging
@@ -106,7 +104,7 @@ class HttpServer:
             finally:
                 self.connections -= 1
                 self._used_at = time.monotonic()
-        except (TimeoutError, OSError):
+        except TimeoutError, OSError:
             pass  # the client is too slow, or gone
         except asyncio.CancelledError:
             pass  # the process exits; asyncio would print a traceback

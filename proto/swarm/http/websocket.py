@@ -1,7 +1,5 @@
 """Carries a stream of bytes in a WebSocket, as browsers need it to attach to a container."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 

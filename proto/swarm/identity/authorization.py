@@ -10,8 +10,6 @@ Members of teams may call the methods in `_MEMBERS_VIEW` and `_MEMBERS_DEPLOY`. 
 for which objects.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Any, NamedTuple
 

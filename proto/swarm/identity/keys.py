@@ -3,8 +3,6 @@
 `cryptography` is imported late, because most commands do not need it and should start quickly.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache

@@ -5,8 +5,6 @@ id, and UID the session of a user who logged in. Nothing else in a request is tr
 root and the group `swarm` can open it, and act as `Role.LOCAL`.
 """
 
-from __future__ import annotations
-
 import enum
 import shutil
 import tempfile

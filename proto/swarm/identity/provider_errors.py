@@ -1,7 +1,5 @@
 """Quotes the errors of identity providers, for managers, the console and `swarmctl`. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 MAX_EXPLANATION = 600  # characters

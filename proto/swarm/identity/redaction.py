@@ -10,8 +10,6 @@ programs belong in secrets. Fields that no caller sees, such as the data of secr
 Docker's API applies the rules itself, because an older `swarmd` or manager behind the sockets would not know them.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable
@@ -91,7 +89,7 @@ def _hide_in_document(spec: Any) -> None:
     """The JSON that a Docker client sent repeats the options of the container's volumes."""
     try:
         spec.document = json.dumps(json.loads(spec.document, object_hook=_hide_in_object))
-    except (ValueError, RecursionError):  # usually there is none
+    except ValueError, RecursionError:  # usually there is none
         spec.document = ""
 
 

@@ -1,7 +1,5 @@
 """Lets a client that knows only a former CA of the swarm verify the current one. Each CA has signed its successor. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cryptography import x509

@@ -1,8 +1,6 @@
 """Fetches the certificates of a TLS server without trusting them. A joining host looks among them for the CA whose
 digest is in its token."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Callable

@@ -5,8 +5,6 @@ cluster's CA certificate (DER). With it the joining host recognises the cluster 
 decides whether the host joins as a worker or a manager.
 """
 
-from __future__ import annotations
-
 import hashlib
 import random
 from dataclasses import dataclass

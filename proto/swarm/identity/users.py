@@ -1,7 +1,5 @@
 """Converts between the `Rights` of messages and those of a `Peer`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

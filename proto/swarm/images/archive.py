@@ -1,7 +1,5 @@
 """The parts of a tar archive, for streaming layers without holding them in memory."""
 
-from __future__ import annotations
-
 import tarfile
 
 END = bytes(2 * tarfile.BLOCKSIZE)

@@ -1,19 +1,12 @@
 """Recognizes compressed layers and archives by their first bytes."""
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import lzma
-import sys
 import zlib
 from collections.abc import Callable, Mapping
+from compression import zstd
 from typing import IO, Any
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 DAMAGED = (EOFError, gzip.BadGzipFile, zlib.error, lzma.LZMAError, zstd.ZstdError)  # what reading may raise
 Formats = Mapping[bytes, Callable[[IO[bytes]], Any]]  # by their first bytes

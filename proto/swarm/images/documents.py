@@ -1,7 +1,5 @@
 """The JSON documents of OCI images, and their digests."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from hashlib import sha256
 from typing import Any

@@ -1,7 +1,5 @@
 """Applies `ImageRights`: managers do for the services of a team, and nodes for the base images of its builds. Pure."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 

@@ -3,8 +3,6 @@
 The Prometheus library takes 8 MB, so it is only loaded for the first scrape.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The gRPC service `Metrics` of agents and managers."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 from collections.abc import Awaitable, Callable

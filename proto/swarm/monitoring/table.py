@@ -1,7 +1,5 @@
 """Declares every metric. The tables in docs/reference/metrics.md are generated from here."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from swarm.monitoring.exposition import Metric

@@ -1,7 +1,5 @@
 """Arithmetic on the usage history of a service (`v1/monitoring.proto`). Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarm.rules import traffic

@@ -1,7 +1,5 @@
 """Whether a task's listening TCP sockets accept its clients. Pure. Agents and managers decide this alike."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from swarm.basics.names import some_of

@@ -8,8 +8,6 @@ one. The price is a second UDP port.
 The mesh has IPv4 addresses: IPv6 would cost 20 bytes of each packet, and some hosts turn it off.
 """
 
-from __future__ import annotations
-
 import enum
 import ipaddress
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Ranges of IP addresses: which are public, which the swarm takes its subnets from, and which belong to one site. Pure."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv4Network, IPv6Address

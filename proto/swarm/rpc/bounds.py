@@ -5,8 +5,6 @@ to every field, so a new one needs no code. The checks of each kind of object ha
 which only the size of the message limits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cache

@@ -6,8 +6,6 @@ work yields between two slices, and the call waits for one or two.
 An event loop with priorities would do this too, but would have to know gRPC's inner tasks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator

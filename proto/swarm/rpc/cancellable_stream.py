@@ -6,21 +6,16 @@ start to end while other tasks take its values. Like a plain generator, it conti
 value is requested.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from swarm.basics.errors import Unavailable
 from swarm.concurrency.cancellation import cancel_and_wait
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True)
-class _Value(Generic[T]):
+class _Value[T]:
     value: T
 
 
@@ -29,7 +24,7 @@ class _End:
     error: Exception | None
 
 
-class CancellableStream(Generic[T]):
+class CancellableStream[T]:
     """An asynchronous iterator over `values`. Cancelling a wait for the next value loses no value. `close` (or
     `async with`) cancels the generator and waits for its cleanup."""
 

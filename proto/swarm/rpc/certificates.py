@@ -1,7 +1,5 @@
 """Gives a gRPC server its renewed certificates while it runs."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

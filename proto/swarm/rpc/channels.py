@@ -6,8 +6,6 @@ any manager. The address alone proves nothing. `open_local` connects to a socket
 A `patient` channel is for transfers: it outlasts gaps of the network, and so notices a dead host late (`keepalive`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from pathlib import Path

@@ -12,8 +12,6 @@ A frame is one byte for its kind, four bytes for the length of its content, and 
 and imports little because every open shell has its own process.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque, namedtuple
 

@@ -3,16 +3,9 @@
 Import it late: zstd takes about 1 MiB.
 """
 
-from __future__ import annotations
-
-import sys
+from compression import zstd
 
 from swarm.basics.errors import InvalidArgument
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 PIECE_BYTES = 1 << 20  # before compression
 

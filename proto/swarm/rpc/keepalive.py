@@ -7,8 +7,6 @@ A transfer would lose its work in each short gap of the network. So its caller o
 its user agent. Both ends of that connection wait for GAP_TIMEOUT.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

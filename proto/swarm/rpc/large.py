@@ -1,16 +1,11 @@
 """Keeps the work on large messages off the event loop, which also carries heartbeats and all other calls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextvars import copy_context
-from typing import TypeVar
 
 from google.protobuf.message import Message
-
-T = TypeVar("T")
 
 LARGE_BYTES = 8 << 10  # a check of a smaller message takes some milliseconds
 
@@ -27,11 +22,11 @@ def is_large(message: Message | None) -> bool:
     return message is not None and message.ByteSize() >= LARGE_BYTES
 
 
-async def off_loop(work: Callable[[], T], threads: Executor = _CHECKERS) -> T:
+async def off_loop[T](work: Callable[[], T], threads: Executor = _CHECKERS) -> T:
     """Runs `work` on one of the `threads`. It keeps this task's context variables, so it acts for the same caller."""
     return await asyncio.get_running_loop().run_in_executor(threads, copy_context().run, work)
 
 
-async def off_loop_if_large(message: Message | None, work: Callable[[], T], threads: Executor = _CHECKERS) -> T:
+async def off_loop_if_large[T](message: Message | None, work: Callable[[], T], threads: Executor = _CHECKERS) -> T:
     """Runs `work`, whose time grows with the message, on a thread if the message is large."""
     return await off_loop(work, threads) if is_large(message) else work()

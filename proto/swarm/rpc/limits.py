@@ -4,8 +4,6 @@
 each key: a node, or a host's address. The time is passed in.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Generator, Hashable
@@ -52,7 +50,7 @@ class Slots:
     _held: Counter[Hashable] = field(default_factory=Counter)
 
     @contextmanager
-    def hold(self, key: Hashable) -> Generator[None, None, None]:
+    def hold(self, key: Hashable) -> Generator[None]:
         """Occupies a slot inside the `with` block. Raises Busy if none is free."""
         if self._held[key] >= self.each:
             raise Busy(f"{self._held[key]} calls of {key} are being served already; end some, or repeat in a moment")

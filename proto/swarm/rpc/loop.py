@@ -5,15 +5,11 @@ full after about 280 events. Then the thread sleeps until most of them are read,
 200 turns. In a busy leader that takes seconds. So this loop reads the surplus bytes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 _GRPC_READER = "PollerCompletionQueue._handle_events"  # it handles all events, however many bytes wait
 
@@ -33,7 +29,7 @@ def _read_all(wakes: socket.socket, callback: Callable[..., Any], *args: Any) ->
         callback(*args)
 
 
-def run(main: Coroutine[Any, Any, T]) -> T:
+def run[T](main: Coroutine[Any, Any, T]) -> T:
     """Like `asyncio.run`."""
     with asyncio.Runner(loop_factory=_Loop) as runner:
         return runner.run(main)

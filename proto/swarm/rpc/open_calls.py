@@ -1,7 +1,5 @@
 """Waits for the clean-up of the calls that a stopping server has cancelled, which gRPC does not."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

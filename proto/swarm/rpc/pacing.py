@@ -1,7 +1,5 @@
 """Slows down a loop that sends what has collected, so that its messages merge under load but do not wait otherwise."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 

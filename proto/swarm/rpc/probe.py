@@ -5,8 +5,6 @@ process whose port accepts is only slow. If its host has died or was cut off, no
 the kernel refuses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import select

@@ -3,17 +3,11 @@
 They change nothing. So whatever goes wrong in a session, the manager can repeat the call at the agent's port.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
-from typing import Generic, TypeVar
 
 from google.protobuf.message import Message
 
 from swarm.v1 import containers_pb2, control_pb2, inside_pb2, monitoring_pb2, node_pb2, system_pb2
-
-RequestT = TypeVar("RequestT", bound=Message)
-ResponseT = TypeVar("ResponseT", bound=Message)
 
 MAX_RESULT_BYTES = 128 << 10  # heartbeats wait behind a result
 MAX_VOLUME_REPORT_BYTES = 32 << 10  # a manager keeps one for each session
@@ -21,7 +15,7 @@ RUNNING_AFTER = 0.5  # seconds after which an agent says that a read still runs
 
 
 @dataclass(frozen=True)
-class Read(Generic[RequestT, ResponseT]):
+class Read[RequestT: Message, ResponseT: Message]:
     """A gRPC method, and the types of its messages. `is_reported`: the node's `VolumeReport` will do."""
 
     method: str

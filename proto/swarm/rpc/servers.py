@@ -16,8 +16,6 @@ unfinished does not block the others. nftables limits the connections of each ad
 Enrolment has a port of its own, because a gRPC server in Python requires client certificates always or never.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect
@@ -439,7 +437,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
 
     async def _while_allowed(
         self, method: str, peers: tuple[Peer, ...], responses: AsyncIterator[Any]
-    ) -> AsyncGenerator[Any, None]:
+    ) -> AsyncGenerator[Any]:
         """Yields `responses` until they end. Raises if a caller's certificate expires or is revoked, or if the caller
         loses its role."""
         async with CancellableStream(responses) as pumped:

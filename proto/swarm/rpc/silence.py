@@ -10,8 +10,6 @@ It needs nothing that these faults break, and nothing new on the other host. It 
 Nobody is authenticated. So the result may explain a problem, but must never decide anything.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

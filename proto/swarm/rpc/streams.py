@@ -1,23 +1,18 @@
 """Helpers for streaming calls: the first message, relaying a stream, and results in parts."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import grpc
 
 from swarm.basics.errors import InvalidArgument, Unavailable, from_rpc
 from swarm.concurrency.cancellation import cancel_and_wait, raise_if_cancelled
 
-T = TypeVar("T")
-ResponseT = TypeVar("ResponseT")
 
-
-async def in_parts(
+async def in_parts[T](
     collect: Callable[[Callable[[T], None]], Awaitable[object]], interval: float | None
-) -> AsyncGenerator[tuple[list[T], bool], None]:
+) -> AsyncGenerator[tuple[list[T], bool]]:
     """Runs `collect`, which passes each result to its argument. Yields the new results, and whether they are the last: when
     `collect` ends, and before that every `interval` seconds, even if there are none."""
     results: list[T] = []
@@ -35,7 +30,7 @@ async def in_parts(
         await cancel_and_wait(collecting)
 
 
-def start_call(method: Callable[..., T], requests: Any, **options: Any) -> T:
+def start_call[T](method: Callable[..., T], requests: Any, **options: Any) -> T:
     """Calls a method of a stub with a request or an iterator of requests. An iterator is cancelled when the call ends.
 
     If the other side ends a call, gRPC leaves its task waiting for the next request forever."""
@@ -53,7 +48,7 @@ def start_call(method: Callable[..., T], requests: Any, **options: Any) -> T:
     return call
 
 
-async def first_of(requests: AsyncIterator[T], part: str) -> T:
+async def first_of[T](requests: AsyncIterator[T], part: str) -> T:
     """The first message of a stream, which must hold `part`. Raises InvalidArgument."""
     first: Any = await anext(requests, None)
     if first is None:
@@ -63,14 +58,14 @@ async def first_of(requests: AsyncIterator[T], part: str) -> T:
     return cast(T, first)
 
 
-async def relayed(
+async def relayed[T, ResponseT](
     method: Callable[..., grpc.aio.StreamStreamCall[T, ResponseT]],
     first: T,
     requests: AsyncIterator[T],
     peer: str,
     *,
     handshake: bool = False,
-) -> AsyncGenerator[ResponseT, None]:
+) -> AsyncGenerator[ResponseT]:
     """Calls `method` of `peer` with `first` and then `requests`, and yields its responses. A slow reader on either
     side slows down the other side. Raises the peer's error, or Unavailable if the connection breaks.
 
@@ -87,7 +82,7 @@ async def relayed(
             async for request in requests:
                 await call.write(request)
             await call.done_writing()
-        except (grpc.aio.AioRpcError, asyncio.InvalidStateError):  # reading the responses raises the reason
+        except grpc.aio.AioRpcError, asyncio.InvalidStateError:  # reading the responses raises the reason
             raise_if_cancelled()
         except BaseException:
             call.cancel()  # the peer must neither wait for the rest nor take a part for the whole
@@ -109,7 +104,7 @@ async def relayed(
         await cancel_and_wait(sending)
 
 
-async def converse(
+async def converse[T, ResponseT](
     method: Callable[..., Any], first: T, answer: Callable[[ResponseT], Awaitable[T | None]]
 ) -> ResponseT | None:
     """Calls `method` of a stub with `first`, and then sends what `answer` returns for each response.

@@ -8,8 +8,6 @@ sides compute digests from the serialized objects. If their versions serialize d
 A stored version number would not do: it could be wrong after an older release wrote the agent's file.
 """
 
-from __future__ import annotations
-
 import hashlib
 import zlib
 from collections.abc import Iterable

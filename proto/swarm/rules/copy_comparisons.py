@@ -2,8 +2,6 @@
 
 Nodes write all of it. So paths appear only as quotations, and a report can name only volumes that were set aside."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarm.basics.clock import seconds_of

@@ -1,7 +1,5 @@
 """Docker's desired states of tasks, and its filter for them. Pure."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import InvalidArgument
 from swarm.specs.syntax.wording import enum_word
 from swarm.v1 import types_pb2 as types

@@ -4,8 +4,6 @@ Each release has one level. The swarm's level rises when all managers support th
 what only that level knows. A field states its level with the option `known_since` (`v1/options.proto`).
 """
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from functools import cache

@@ -1,7 +1,5 @@
 """Evaluates the filters of list calls. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache

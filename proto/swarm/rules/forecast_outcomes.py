@@ -1,7 +1,5 @@
 """The values of `Effect.outcome`, which never change, and how one effect follows from another."""
 
-from __future__ import annotations
-
 from swarm.v1.overview_pb2 import Effect
 
 NEEDS_PERSON = "needs-person"

@@ -4,8 +4,6 @@ Lines travel in batches: a message for each line costs a hundred times more than
 use the same code to merge several logs by time.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -104,7 +102,9 @@ class LineReader:
             LineSource(each.task_id, each.task_name, each.node_id, each.node_name, each.stream, whole=not each.partial)
             for each in columns.sources
         ]
-        return list(map(Line, columns.at, [self._sources[origin] for origin in columns.origins], columns.lines))
+        return list(
+            map(Line, columns.at, [self._sources[origin] for origin in columns.origins], columns.lines, strict=False)
+        )
 
 
 def _in_runs(lines: list[Line]) -> control.LogRecord:
@@ -154,7 +154,7 @@ def lines_of(record: control.LogRecord) -> list[Line]:
     return found
 
 
-async def in_order(logs: Sequence[AsyncIterator[list[Line]]]) -> AsyncGenerator[list[Line], None]:  # noqa: C901
+async def in_order(logs: Sequence[AsyncIterator[list[Line]]]) -> AsyncGenerator[list[Line]]:  # noqa: C901
     """Merges logs by time. The lines of one log keep their order."""
     waiting: dict[int, list[Line]] = {}  # by the number of the log
     starts: list[tuple[int, int]] = []  # heaps of the first and the last time of these lines, each with the number

@@ -1,17 +1,12 @@
 """Puts long log lines together again. They travel in pieces, so that no message grows without a limit."""
 
-from __future__ import annotations
-
 import codecs
 from collections.abc import Hashable, Iterable, Iterator, Sequence
-from typing import Generic, TypeVar
 
 from swarm.rules.log_lines import Line
 
 PIECE_BYTES = 256 * 1024  # a line is cut when it has this many
 MAX_PIECES = 64  # a line with more continues as a new one
-
-T = TypeVar("T")
 
 
 def is_cut(text: bytes, whole: bool) -> bool:
@@ -19,7 +14,7 @@ def is_cut(text: bytes, whole: bool) -> bool:
     return not whole and len(text) >= PIECE_BYTES
 
 
-class Pieces(Generic[T]):
+class Pieces[T]:
     """Collects the pieces of each stream's current line."""
 
     def __init__(self) -> None:

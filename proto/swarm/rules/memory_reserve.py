@@ -1,7 +1,5 @@
 """How much memory a host keeps from its containers. Pure."""
 
-from __future__ import annotations
-
 _BASE_RESERVE = 384 << 20  # the system, swarmd, a manager, the resolver and the proxy
 
 

@@ -4,8 +4,6 @@ The leader converts the stored tasks, and each agent its own records. The senten
 never change.
 """
 
-from __future__ import annotations
-
 import re
 
 from swarm.v1 import types_pb2 as types

@@ -8,16 +8,10 @@ in rounds, so a long one cannot displace another one altogether. Image reports t
 descriptions, once the managers have processed the first ones. For other lists, the description gets a problem.
 """
 
-from __future__ import annotations
-
-from typing import TypeVar
-
 from swarm.basics.names import INCOMPLETE
 from swarm.text.advice import swarmctl
 from swarm.text.escaping import is_word, visible
 from swarm.v1.types_pb2 import HostProblem, NodeDescription, TaskStatus
-
-Report = TypeVar("Report", NodeDescription, TaskStatus)
 
 MAX_DESCRIPTION_BYTES = 64 << 10
 MAX_LABEL_BYTES = 60 << 10  # of a node's engine labels, which are never cut
@@ -118,7 +112,7 @@ def _cut(text: str) -> str:
     return text if len(text) <= MAX_STATUS_TEXT else text[: MAX_STATUS_TEXT - len(_CUT)] + _CUT
 
 
-def _copy(report: Report) -> Report:
+def _copy[Report: (NodeDescription, TaskStatus)](report: Report) -> Report:
     copy = type(report)()
     copy.CopyFrom(report)
     return copy

@@ -4,8 +4,6 @@ A swarm is isolated if it was restored at an address that none of its managers h
 host's node. Numbers only rise, so it tells the nodes of the original from those that came with the restore or after it.
 """
 
-from __future__ import annotations
-
 import re
 
 from swarm.rules.feature_levels import RESTORED_LABEL

@@ -1,7 +1,5 @@
 """To which port of a task a route leads. Pure. The proxies and the findings must agree on this."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarm.specs.https.closed import CLOSED_PORT, is_closed

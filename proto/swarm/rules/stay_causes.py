@@ -1,7 +1,5 @@
 """Says in words why a volume stays on its node."""
 
-from __future__ import annotations
-
 from swarm.v1 import control_pb2 as control
 
 _REASONS = {

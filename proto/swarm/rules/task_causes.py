@@ -1,7 +1,5 @@
 """The causes in the statuses of tasks and nodes, and in the problems of hosts. Decisions read them, and never a sentence."""
 
-from __future__ import annotations
-
 from swarm.v1 import types_pb2 as types
 
 # Only managers write these, and only into the one state. An agent cannot report that state.

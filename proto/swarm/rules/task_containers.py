@@ -3,8 +3,6 @@
 The agent does this for the tasks of its node, and `swarmctl docker-api` for those of the whole swarm.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from itertools import chain

@@ -1,7 +1,5 @@
 """Arithmetic on the responses that proxies count (`v1/traffic.proto`). Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarm.v1.traffic_pb2 import Responses, ServiceTraffic

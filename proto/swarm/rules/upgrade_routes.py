@@ -4,8 +4,6 @@ A rolling upgrade starts at the feature level `OLDEST`. From every level, the op
 hosts, install this version, and start them. A worker that missed the upgrade only needs the package.
 """
 
-from __future__ import annotations
-
 from swarm.basics.errors import FailedPrecondition
 from swarm.rules.feature_levels import OLDEST
 from swarm.v1.types_pb2 import NodeDescription

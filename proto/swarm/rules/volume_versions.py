@@ -12,8 +12,6 @@ Releases before feature level 5 stored only the generation of the volume's prima
 contents.
 """
 
-from __future__ import annotations
-
 import base64
 import enum
 import hashlib

@@ -1,7 +1,5 @@
 """The form that a service declares for clones of its stack (`x-clone`). Pure."""
 
-from __future__ import annotations
-
 from swarm.specs.containers.secret_variables import bind_secrets
 from swarm.specs.containers.settings import check_variable
 from swarm.specs.containers.task_parts import containers_of

@@ -1,7 +1,5 @@
 """Derives a job that runs one command with the settings of a service, for `service run` and Compose's `pre_start`."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

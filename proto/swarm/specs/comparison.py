@@ -4,8 +4,6 @@ A *setting* is what a user can change on its own: the image, the replicas, one v
 for example `variable LOG_LEVEL`. Fields that only make sense together have one name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 from copy import deepcopy
 from typing import Any

@@ -1,7 +1,5 @@
 """The record of the protections that a service's files ask for, and that it runs without."""
 
-from __future__ import annotations
-
 from swarm.basics.names import GAPS_LABEL
 from swarm.v1.types_pb2 import ServiceSpec
 

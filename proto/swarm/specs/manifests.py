@@ -1,7 +1,5 @@
 """What marks the services that Kubernetes manifests become."""
 
-from __future__ import annotations
-
 from swarm.basics.names import HOOK_LABEL
 from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.scheduling.modes import is_job

@@ -4,8 +4,6 @@ The command line, Compose files and the API use this module. To add a setting, a
 `containers`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds the templates that programs of feature level 10 cannot evaluate. Those know only single placeholders."""
 
-from __future__ import annotations
-
 import re
 
 from swarm.v1 import types_pb2 as types

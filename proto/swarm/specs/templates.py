@@ -7,8 +7,6 @@ The agent fills them in for each task. The managers check them with `SAMPLE` whe
 misspelled placeholder as an error.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping

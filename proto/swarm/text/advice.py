@@ -9,8 +9,6 @@ Nodes write no commands of ours. Advice names a node with `node_word`, and has a
 The next deployment of a stack undoes a manual change. So advice that changes a setting goes through the object's `Origin`.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterable, Sequence

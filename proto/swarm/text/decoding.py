@@ -3,8 +3,6 @@
 Two kinds of bytes are not read here. Paths use `os.fsdecode`. Output that is only displayed uses `errors="replace"`.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Literal
 

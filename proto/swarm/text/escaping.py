@@ -8,8 +8,6 @@ controls show text in another order. Everything that `swarmctl` prints goes thro
 Letters of all scripts stay, and so do the invisible joiners that emoji and some scripts need.
 """
 
-from __future__ import annotations
-
 import re
 
 MAX_QUOTED = 80  # characters

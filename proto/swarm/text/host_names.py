@@ -4,8 +4,6 @@ Python's sockets and TLS convert these names by the rules of 2003, which turn `Ã
 from a user goes through `in_ascii` before it reaches them.
 """
 
-from __future__ import annotations
-
 
 def in_ascii(name: str) -> str:
     """The name as DNS has it. Raises UnicodeError."""

@@ -1,8 +1,6 @@
 """Compiles the regular expressions of users with RE2, which has Go's syntax and needs linear time. Python's `re` can need
 exponential time."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

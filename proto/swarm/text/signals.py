@@ -3,8 +3,6 @@
 The numbers are those of Linux, where containers run. The module `signal` has other ones on a client with macOS.
 """
 
-from __future__ import annotations
-
 import re
 
 from swarm.basics.errors import InvalidArgument

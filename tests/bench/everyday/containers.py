@@ -1,7 +1,5 @@
 """The rows of standalone containers, their files and logs, and of a host's volumes and bridges."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from functools import partial

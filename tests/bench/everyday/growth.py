@@ -3,8 +3,6 @@
 Each service has one container, and all share one overlay. A third publish a port. Each container has just called its neighbour.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The rows of images. Each round has an image whose layers no host has seen, and the worker loads what the manager saved."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Makes the inputs that both sides get: images in the registry, archives, directories and Compose files."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import random

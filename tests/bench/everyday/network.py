@@ -1,7 +1,5 @@
 """The rows of names and traffic. This process is the client and the server, with sockets that it opens in the containers."""
 
-from __future__ import annotations
-
 import socket
 import statistics
 import threading

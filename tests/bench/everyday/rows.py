@@ -5,8 +5,6 @@ objects. In commands, `$n` is the number of the round, `$side` the side's name, 
 `$in` that of the inputs, and `$node` the id of the host.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import statistics

@@ -3,8 +3,6 @@
 Each host has a registry on its loopback address, where both products accept one without TLS. All registries share their files.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

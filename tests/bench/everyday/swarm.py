@@ -1,7 +1,5 @@
 """The rows of services, stacks and nodes, and of short and long lists."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Runs the groups of rows. Prints each row when it is measured, and at the end Markdown tables with the worst row first."""
 
-from __future__ import annotations
-
 import signal
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """Visitors of a port, and a server outside the swarm that shows what doing nothing costs."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import socket

@@ -1,7 +1,5 @@
 """The scenarios of bad links. Each leaves the swarm healthy, and raises Missed if it does not get there."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

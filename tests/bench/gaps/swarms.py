@@ -1,7 +1,5 @@
 """Our swarm and Docker's, with what the scenarios of bad links need besides a `Subject`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ Docker runs twice: with its defaults, and with a heartbeat of 1 s and no restart
 those rows are ours alone. Each run builds new swarms, because a swarm may remember hosts that keep failing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -3,8 +3,6 @@
 Each host has the volume `data` and no problems, and each task has written LINES lines.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -3,8 +3,6 @@
 It runs in namespaces of its own. The addresses of the other nodes are on a link that leads nowhere.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

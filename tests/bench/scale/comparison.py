@@ -4,8 +4,6 @@ The managers and `swarmctl` differ. The simulated hosts are the same for both. N
 smaller than in `table`.
 """
 
-from __future__ import annotations
-
 import math
 import tempfile
 import time

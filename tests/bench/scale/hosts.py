@@ -4,8 +4,6 @@ The hosts use the agent's own session client, so they connect, retry, beat and b
 containers: a host "starts" its tasks one after the other, in START seconds each.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

@@ -4,8 +4,6 @@ Each host runs the network part of `swarm join`: it fetches the CA, connects aga
 its certificate and writes the node to the Raft log. Keys are generated before the clock starts. The hosts open no sessions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

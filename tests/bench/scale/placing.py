@@ -1,7 +1,5 @@
 """The leader's decisions alone, without a log and without agents."""
 
-from __future__ import annotations
-
 import random
 import statistics
 import time

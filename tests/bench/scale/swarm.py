@@ -1,7 +1,5 @@
 """Real manager processes with their logs on disk, and simulated hosts. Everything listens on loopback addresses."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """`./dev bench --scale [--hosts N --tasks M]`: what work costs the managers, in swarms of several sizes."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import statistics

@@ -1,7 +1,5 @@
 """Runs scripts in both swarms, and fails for the breaks that nobody has intended."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

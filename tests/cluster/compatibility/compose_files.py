@@ -1,7 +1,5 @@
 """Collects the Compose files and Kubernetes manifests of a release: from its examples, its manual and its tests."""
 
-from __future__ import annotations
-
 import ast
 import json
 import re

@@ -1,7 +1,5 @@
 """Each file has swarms of its own, so that two can run side by side."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -4,8 +4,6 @@ To add an exception, first tell users what to do in the top section of CHANGELOG
 of that line, and a pattern for the lines that the failed test has printed. A release empties the list.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

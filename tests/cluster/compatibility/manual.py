@@ -4,8 +4,6 @@ A script first creates what its page takes for granted, such as the service `web
 a server or a file. Those fail with the release too, and so they do not count.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """What a command or request returned, and whether a program that relied on an earlier outcome would break."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Two swarms that the previous release has created. One still runs it, and the other was upgraded to this version."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
@@ -13,7 +11,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from swarm.rules.feature_levels import SUPPORTED
 
@@ -23,8 +21,6 @@ from tests.support.older_labs import feature_level, lab_of, restart
 from tests.support.programs import DOCKER
 from tests.support.releases import Program
 from tests.support.waiting import eventually
-
-T = TypeVar("T")
 
 SCRIPTS = Path(__file__).parent / "scripts"
 GRACE = 120  # seconds that this version may need longer than the release, because the machine is busy
@@ -91,7 +87,7 @@ class Pair:
     released: Swarm
     upgraded: Swarm
 
-    def on_both(self, function: Callable[[Swarm], T]) -> tuple[T, T]:
+    def on_both[T](self, function: Callable[[Swarm], T]) -> tuple[T, T]:
         with ThreadPoolExecutor() as threads:
             before, now = threads.map(function, (self.released, self.upgraded))
         return before, now

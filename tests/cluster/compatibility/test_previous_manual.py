@@ -1,7 +1,5 @@
 """The commands of the release's manual still succeed after the upgrade."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

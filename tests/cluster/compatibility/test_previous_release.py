@@ -1,7 +1,5 @@
 """What succeeded with the release succeeds after the upgrade, with the same exit code and at least the same JSON fields."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The Dockerfiles. `inputs` has their base images and their context. Steps write what they see into files."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

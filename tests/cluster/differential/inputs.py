@@ -1,7 +1,5 @@
 """The base images and the build context that all cases share."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """Describes an image from the archive that `save` wrote, without times and without the division into layers."""
 
-from __future__ import annotations
-
 import json
 import posixpath
 import tarfile

@@ -1,7 +1,5 @@
 """`swarmctl image build` and `docker build` get the same flags, and must produce the same files and configuration."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

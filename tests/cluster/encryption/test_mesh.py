@@ -3,8 +3,6 @@
 The tests tell one story in one lab, which begins as a plain swarm.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import select

@@ -1,7 +1,5 @@
 """Hosts behind NAT, and hosts with a private network for their tunnels. The swarm's firewall is on in all labs."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A swarm that is created and joined by hand is encrypted, and a host that cannot take part is told why."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Sockets inside a lab's hosts and tasks: captures of a link, forged packets, and traffic that notices each loss."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

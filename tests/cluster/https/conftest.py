@@ -1,7 +1,5 @@
 """The fixture `https`: the shared lab, with ways to deploy the test application and to reach it through a proxy."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

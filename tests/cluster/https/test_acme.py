@@ -1,7 +1,5 @@
 """Certificates from the real Pebble, through the real proxies."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 from collections.abc import Iterator

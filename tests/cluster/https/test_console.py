@@ -1,7 +1,5 @@
 """The console and the route option `login`, with real managers and proxies."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """A route with `hold` bridges a slow restart and a restore, and maintenance closes it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

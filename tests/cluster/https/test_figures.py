@@ -1,7 +1,5 @@
 """A client counts its own requests, and compares that with the page of a service and with its dashboard, in a browser."""
 
-from __future__ import annotations
-
 import re
 import signal
 import time

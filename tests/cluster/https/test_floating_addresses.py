@@ -1,7 +1,5 @@
 """Floating addresses on three proxy nodes, whose firewalls drop all that the swarm does not open."""
 
-from __future__ import annotations
-
 import shlex
 import signal
 import time

@@ -1,7 +1,5 @@
 """Guards at a real proxy."""
 
-from __future__ import annotations
-
 import json
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Runs the commands in the README of compose-examples/guestbook."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

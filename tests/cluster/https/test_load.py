@@ -1,7 +1,5 @@
 """The swarm changes and fails under clients that never retry: keep-alive, HTTP/2, POSTs and WebSockets."""
 
-from __future__ import annotations
-
 import time
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """Which nodes run a proxy, and what they keep of its keys."""
 
-from __future__ import annotations
-
 import tarfile
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Releases behind the real proxy: a bad one rolls back by itself, and canaries get their share until they end."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 

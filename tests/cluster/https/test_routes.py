@@ -1,7 +1,5 @@
 """Routes as users write them, with real images, secrets and Docker's client."""
 
-from __future__ import annotations
-
 import base64
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The leader measures real load, and the replicas follow it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.support.https.lab import HttpsLab

@@ -1,7 +1,5 @@
 """What users see of a site: in a browser, from its tasks, and on a host whose port is taken."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """A member's service begins to crash. The member is told, and finds the cause on the dashboard."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

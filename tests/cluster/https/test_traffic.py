@@ -1,7 +1,5 @@
 """Requests to the proxies show in the access log, the dashboard and `status`."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Runs `echo` in containers, and calls it from the lab's hosts."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A swarm whose hosts have only IPv6 addresses."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

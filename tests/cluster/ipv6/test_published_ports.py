@@ -1,7 +1,5 @@
 """Published ports on hosts that have an IPv6 address beside the IPv4 one."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Reads a scene with each reading request of Docker's API, and each reading command of its client."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

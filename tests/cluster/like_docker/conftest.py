@@ -1,7 +1,5 @@
 """The scene on a lab. All tests of the shard share one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -3,8 +3,6 @@
 The patterns match lines of `shapes.differences`. Each must match at least one.
 """
 
-from __future__ import annotations
-
 import re
 
 from tests.cluster.differential.engine import known as of_engines

@@ -4,8 +4,6 @@ It uses only Docker's client, so it works on our swarm and on Docker's. The fini
 stops any more, so two readings get the same answer. Tests must not change it.
 """
 
-from __future__ import annotations
-
 import shlex
 import time
 from collections import Counter

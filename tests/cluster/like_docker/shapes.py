@@ -3,8 +3,6 @@
 We may have more fields than Docker if they are empty, because Go reads an empty field like a missing one.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterator

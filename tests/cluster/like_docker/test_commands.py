@@ -1,7 +1,5 @@
 """`swarmctl` prints the fields and values that `docker` prints for the same swarm, except as the manual says."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path

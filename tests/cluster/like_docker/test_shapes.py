@@ -1,7 +1,5 @@
 """Our answers have the shapes of a real Docker Swarm's, apart from the differences that the manual lists."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

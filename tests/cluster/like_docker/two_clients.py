@@ -3,8 +3,6 @@
 The fields are those that Docker's client prints as JSON. One template shows them all, both plain and as JSON.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import re

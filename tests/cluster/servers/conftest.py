@@ -1,7 +1,5 @@
 """Tests on Debian servers with systemd, sshd and a firewall (tests/support/servers)."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """compose-examples/etcd and compose-examples/queue go through a rolling reboot while clients write."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path

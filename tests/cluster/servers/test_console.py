@@ -1,7 +1,5 @@
 """The console below our systemd unit, behind ufw."""
 
-from __future__ import annotations
-
 import re
 
 from tests.support.servers import Host, servers

@@ -1,7 +1,5 @@
 """Containers on cgroup v2, with the OCI runtime of each Debian release."""
 
-from __future__ import annotations
-
 import errno
 
 from tests.support.servers import Host, Site

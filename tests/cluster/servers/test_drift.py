@@ -1,7 +1,5 @@
 """A real firewall is reloaded or closes ports: the agent heals, and `doctor` and `status` name what is closed."""
 
-from __future__ import annotations
-
 from tests.support.servers import Site
 from tests.support.waiting import eventually
 

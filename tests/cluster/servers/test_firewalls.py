@@ -1,7 +1,5 @@
 """One swarm whose servers each have another firewall: the real ufw, firewalld, nftables.service and Docker."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """A newcomer follows the README on a machine with systemd-resolved, Docker and ufw, as a user with sudo."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A floating address with the real package, systemd and firewalls: power cuts, a reboot, an upgrade and an uninstall."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

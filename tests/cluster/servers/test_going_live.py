@@ -3,8 +3,6 @@
 The servers have the package already, which saves minutes. `test_journey.py` lets the same command install it.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

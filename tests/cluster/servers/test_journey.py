@@ -1,7 +1,5 @@
 """The README's way from bare servers to a served page, then a reboot of each server, and an uninstall."""
 
-from __future__ import annotations
-
 from tests.support.openssh import LOG_OUT
 from tests.support.servers import Host, Site, images, load, servers
 from tests.support.waiting import eventually

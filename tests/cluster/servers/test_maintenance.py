@@ -1,7 +1,5 @@
 """`node reboot` and `node replace` from a laptop."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.support.servers import Site, servers

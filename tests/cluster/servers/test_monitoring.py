@@ -1,7 +1,5 @@
 """Monitoring from a laptop, on servers whose ufw admits only ssh."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The package's life on a server: installation, other versions, and removal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

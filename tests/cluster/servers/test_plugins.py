@@ -1,7 +1,5 @@
 """Volume plugins under systemd, whose mounts are shared, and with Debian 13's buildah and crun."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Servers that cannot take part are refused with the true reason, before any change."""
 
-from __future__ import annotations
-
 from tests.cluster.servers.test_setup import is_untouched, refusal
 from tests.support.servers import servers
 

@@ -1,7 +1,5 @@
 """`swarm init --ssh` and `node add` with what users really have: sudo, a jump host, new host keys, and Ctrl-C."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Reboots and a stopped swarmd, as containers, clients and the journal see them."""
 
-from __future__ import annotations
-
 import json
 
 from tests.support.servers import Host, Site, load

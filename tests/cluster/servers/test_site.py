@@ -1,7 +1,5 @@
 """The test servers themselves: they must not harm the machine that runs the tests."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

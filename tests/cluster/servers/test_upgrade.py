@@ -2,8 +2,6 @@
 
 An older release is refused, and takes the guide's other route."""
 
-from __future__ import annotations
-
 import json
 import re
 import textwrap

@@ -1,7 +1,5 @@
 """A user reaches servers behind ufw with nothing but an invitation."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.cluster.servers.test_firewalls import reached, soon

@@ -1,7 +1,5 @@
 """The agent reads the metrics of a container, and reaches nothing else."""
 
-from __future__ import annotations
-
 import gzip
 import random
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The requests of route checks, against an HAProxy that plays the task in both protocols."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Which packets show that a container may have confirmed a write. Two network namespaces reach only each other."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from collections.abc import Iterator

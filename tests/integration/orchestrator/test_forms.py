@@ -1,7 +1,5 @@
 """Stale confirmations, reloads and double clicks in Chromium. The servers run in this process, behind a slow network."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import socket

@@ -1,7 +1,5 @@
 """Our evaluator of Go templates prints what Docker's client prints. The client inspects a container of a stand-in server."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """A Git server names other hosts for its LFS files, as GitHub and GitLab do. All servers are on loopback."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import ssl

@@ -1,7 +1,5 @@
 """Polls a real Gitea on loopback, from the real sandbox."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os

@@ -1,7 +1,5 @@
 """What a process in a sandbox has, asked from within. Its counterparts are on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Setup tells a provider's firewall from the hosts' own. Two namespaces on a switch stand for servers; they have no router."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

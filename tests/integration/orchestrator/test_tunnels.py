@@ -1,7 +1,5 @@
 """Commands share a login of a real OpenSSH. Each command is a process that only finds its manager."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Docker's API takes JSON from `curl -d`, but not from a web page, which can send the same `Content-Type`."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The version of a build, and what an sdist holds."""
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import subprocess

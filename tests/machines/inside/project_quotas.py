@@ -1,7 +1,5 @@
 """The size limit of a team's volumes on XFS and ext4 with project quotas, in a lab of one node."""
 
-from __future__ import annotations
-
 import subprocess
 import tempfile
 from pathlib import Path

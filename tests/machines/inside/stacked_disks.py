@@ -3,8 +3,6 @@
 The devices lie on loop devices, and are left to the end of the machine.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

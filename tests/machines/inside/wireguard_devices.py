@@ -1,7 +1,5 @@
 """Compares what `KernelWireGuard` sets and reads with what `wg show` says."""
 
-from __future__ import annotations
-
 import base64
 import errno
 import os

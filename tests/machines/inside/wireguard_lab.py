@@ -1,7 +1,5 @@
 """An encrypted lab on the kernel's WireGuard: m1 and w1 are reachable, and w2 and w3 are behind NAT."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ If one command is all that it takes, `case` registers the situation. Otherwise a
 its steps inside `advised`. Stand-ins play hosts and the outside world, but only the advice may end the finding.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Lets the real command line work on a simulated world, through the real API."""
 
-from __future__ import annotations
-
 import shlex
 import threading
 from collections.abc import AsyncIterator, Coroutine

@@ -1,7 +1,5 @@
 """The advice for data in anonymous volumes."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import types_pb2 as types
 

@@ -1,7 +1,5 @@
 """The advice about scheduled backups. The leader's real loop makes them; the storage is a stand-in."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import nullcontext
 from functools import partial

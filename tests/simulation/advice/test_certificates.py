@@ -1,7 +1,5 @@
 """The advice about certificates and DNS records. The real keepers and their client work against a stand-in for the internet."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The advice, the forecast and the backups for services that replicate their own data."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

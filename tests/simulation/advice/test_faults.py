@@ -1,7 +1,5 @@
 """The advice about a service that a bug of ours has set aside."""
 
-from __future__ import annotations
-
 import pytest
 
 from orchestrator.core.controllers import core

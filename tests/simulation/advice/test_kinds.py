@@ -4,8 +4,6 @@ Some advice offers several ways. No case runs those that stream a volume or a sn
 real agents or managers. `tests/unit/swarm/text/test_advice.py` lets the command line parse the commands of all kinds.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from pathlib import Path
 from typing import get_args

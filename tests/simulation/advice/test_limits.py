@@ -1,7 +1,5 @@
 """The advice about limits that are nearly reached."""
 
-from __future__ import annotations
-
 import secrets
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Members are replaced on hosts that keep their files, and that return with them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """The advice about networks that are full, or that hide a network of a host."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The advice about nodes and managers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

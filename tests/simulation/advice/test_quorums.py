@@ -1,7 +1,5 @@
 """The advice about changes that wait for a majority, and about members that share a host."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import types_pb2 as types
 

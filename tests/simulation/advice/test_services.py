@@ -1,7 +1,5 @@
 """The advice about services and their updates."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

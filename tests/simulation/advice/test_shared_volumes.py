@@ -1,7 +1,5 @@
 """The advice about volumes that several tasks would use."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.names import DATABASE_LABEL

@@ -1,7 +1,5 @@
 """The advice for stacks that follow a repository or their images. The leader's real loops poll and deploy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

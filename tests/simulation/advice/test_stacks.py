@@ -1,7 +1,5 @@
 """The advice about rehearsals and unfinished deployments."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The advice about the swarm's settings, proxies and networks."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The advice about volumes and their copies."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

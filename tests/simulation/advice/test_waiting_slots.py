@@ -1,7 +1,5 @@
 """Slots that wait for the node with their data, the advice that they get, and the commands that do not wait with them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -4,8 +4,6 @@ Whatever happened, once the faults end: what was assigned runs, what was taken a
 it, and no task was ever reported backwards, not even by two agent processes in a row. A seed replays a run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The API on a real replicated log of three managers in this process: any of them answers, and a lost leader is not noticed."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator

@@ -5,8 +5,6 @@ the volume at once, and a primary node begins with exactly what the managers say
 needs `STOPPING` seconds after it wakes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

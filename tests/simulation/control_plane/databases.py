@@ -8,8 +8,6 @@
 * The image `slow` crashes after 20 s.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which objects (secrets, configs, volumes) the managers have sent to each host, as the dispatcher's real mirrors say."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """Gives a world hosts that half work or lack CPU time. The agents' tunnel probes and the leader's verdicts are real."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from functools import partial
 

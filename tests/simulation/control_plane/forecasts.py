@@ -1,7 +1,5 @@
 """Asks for the forecast of a simulated swarm, as `swarmctl status --without` does."""
 
-from __future__ import annotations
-
 from swarm.v1.overview_pb2 import Effect, ForecastRequest
 
 from orchestrator.api.forecasts import scenarios

@@ -1,7 +1,5 @@
 """What a simulated swarm shows of its health, and histories of crash loops."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from functools import cache

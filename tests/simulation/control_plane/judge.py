@@ -3,8 +3,6 @@
 `python -m tests.simulation.control_plane.judge FIRST COUNT` plays seeds, and counts the trials and failures of each promise.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Iterable

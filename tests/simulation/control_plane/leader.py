@@ -1,7 +1,5 @@
 """Runs the leader's `Carrier` of releases in a simulated world, on an event loop that follows the world's clock."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -4,8 +4,6 @@ Two containers of a singleton's slot never run at once. One exception: a host th
 after it wakes. A container that is told to stop takes its whole grace period, if its spec names one.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass, field
 

@@ -4,8 +4,6 @@ The rule, checked after every change: any two connected nodes hold each other's 
 A node counts as connected from the moment that all have its keys, until the managers mark it as down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from itertools import permutations

@@ -1,7 +1,5 @@
 """The figures that agents and proxies would give the leader's `Autoscaler`."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import defaultdict, deque

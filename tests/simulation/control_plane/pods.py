@@ -1,7 +1,5 @@
 """A world whose agents run pods as `agent.tasks.pods` does, and the invariants of pods."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarm.specs.networking.networks import attachment_to, partner_of

@@ -8,8 +8,6 @@ The leader runs its own loops for releases, sources, clones and autoscaling. The
 * The web server `no-page` answers with 404.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from copy import deepcopy
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ After each round of the core it checks the rule by its own count: a planned stop
 other planned stop is under way, and leaves a healthy majority.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarm.basics.clock import timestamp

@@ -1,7 +1,5 @@
 """A world whose routed services get requests, with a model of the proxies and of the leader's judge."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import astuple, replace

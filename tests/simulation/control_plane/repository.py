@@ -1,7 +1,5 @@
 """A Git repository for the leader's real `SourceFollower`. It takes the place of the processes that poll and deploy."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """What must hold after each entry of the log, and what must hold once the cluster has come to rest."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """A world whose leader carries out releases with the product's own loop. Most tests have the one stack `shop`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarm.basics.names import STACK_LABEL

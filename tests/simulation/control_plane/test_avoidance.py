@@ -1,7 +1,5 @@
 """Services that avoid each other."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Canaries: their tasks beside the old ones, faults meanwhile, and the ways in which they end."""
 
-from __future__ import annotations
-
 import os
 
 import pytest
@@ -214,7 +212,7 @@ def test_a_random_day_of_releases_keeps_the_rules_and_converges(seed: int) -> No
         world.run(rng.choice((0.0, 0.3, 2.0, 8.0)))
         try:
             rng.choice(actions)()
-        except (FailedPrecondition, InvalidArgument):
+        except FailedPrecondition, InvalidArgument:
             continue  # for example, there is no canary to promote
     world.heal("n2")
     world.crash_rate, world.crashing_images, world.requests = 0.0, {}, 0

@@ -1,7 +1,5 @@
 """A slot keeps its room between two tasks, although an older task waits for the same room."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

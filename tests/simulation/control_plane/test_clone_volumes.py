@@ -1,7 +1,5 @@
 """A clone gets the volumes that it needs, whatever their names, and also while a host is down."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from pathlib import Path

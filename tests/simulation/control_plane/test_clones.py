@@ -1,7 +1,5 @@
 """A rehearsal releases or changes nothing, and no clone is left behind, whichever leader or node is lost."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

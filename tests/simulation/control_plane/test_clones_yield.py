@@ -1,7 +1,5 @@
 """Whatever production needs, a clone gives up."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.names import DISK_FILLING, DISK_FULL

@@ -1,7 +1,5 @@
 """Updates and releases whose new tasks crash after their monitor period."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Key rotation under faults, and which nodes get the tasks of encrypted networks. `mesh_agents` checks the keys."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.clock import duration
 from swarm.network.mesh import KEY_ROTATION, MeshPhase, phase_of

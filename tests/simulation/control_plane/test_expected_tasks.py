@@ -1,7 +1,5 @@
 """What a service should be running does not shrink with its outage."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.names import UNFINISHED_DEPLOY
 from swarm.v1 import types_pb2 as types

@@ -1,7 +1,5 @@
 """An exception for one object stops no other. Only these worlds catch it, as a manager does; all others fail on it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

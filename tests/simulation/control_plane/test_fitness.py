@@ -1,7 +1,5 @@
 """The verdict on hosts that half work, and its guards."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import types_pb2 as types
 

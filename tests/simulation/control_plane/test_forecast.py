@@ -1,7 +1,5 @@
 """The forecast against the outcome. What serves follows from the hosts' containers, which start slowly and need images."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from unittest.mock import Mock

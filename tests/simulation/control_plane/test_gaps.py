@@ -1,7 +1,5 @@
 """A host that was silent for a while costs no more than its silence, and a dead one is still replaced at once."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED
 from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, RESTART_CONDITION_NONE, TASK_STATE_STARTING, Task, UpdateStatus

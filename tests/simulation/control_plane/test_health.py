@@ -1,7 +1,5 @@
 """A problem keeps its identity while it lasts, and every view of a service's health agrees with `status`."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from itertools import groupby

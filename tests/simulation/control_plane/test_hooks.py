@@ -1,7 +1,5 @@
 """Releases run the hooks of Helm in their phases, and leave running stacks alone if their files have not changed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """In a swarm that was restored at a new address, only the tasks on the original's workers reach the outside."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Jobs complete as often as they should, and a planned time leads to one run, whatever happens to the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Updates of routed services whose new tasks run, but answer with 5xx."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

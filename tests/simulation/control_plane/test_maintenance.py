@@ -1,7 +1,5 @@
 """The stop rule in shutdowns and in all kinds of drains, and what `node reboot` and `node replace` wait for."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Tasks that have reserved the memory which their host then keeps for itself."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import types_pb2 as types
 

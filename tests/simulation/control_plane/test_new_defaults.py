@@ -1,7 +1,5 @@
 """A swarm that had none of the defaults gets them all, and that harms nothing that it runs or stores."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.names import DISK_FULL

@@ -1,7 +1,5 @@
 """The job of `service run` finds the data of its service, and is removed without its client."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

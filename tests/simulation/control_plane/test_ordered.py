@@ -1,7 +1,5 @@
 """The replicas of an ordered service start, stop and are updated one by one."""
 
-from __future__ import annotations
-
 from itertools import groupby
 
 import pytest

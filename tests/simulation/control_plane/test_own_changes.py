@@ -1,7 +1,5 @@
 """Releases and rollbacks while other users change the same stack. The user is ann, and bob interferes."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.packing import packed
 from swarm.v1 import stacks_pb2 as stacks

@@ -1,7 +1,5 @@
 """A swarm of amd64 and arm64 nodes: tasks run only where their image can."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from swarm.v1.types_pb2 import ServiceSpec

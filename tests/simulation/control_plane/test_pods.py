@@ -1,7 +1,5 @@
 """A service and its sidecars are placed, replaced and judged as one unit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from typing import Any

@@ -1,7 +1,5 @@
 """The promises hold together, with all features on."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 import pytest

@@ -1,7 +1,5 @@
 """The members of a quorum stay apart, and planned work keeps their majority. `QuorumWorld` checks each stop."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

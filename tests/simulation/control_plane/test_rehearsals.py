@@ -1,7 +1,5 @@
 """A rehearsal passes only with evidence, and stops no good release."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

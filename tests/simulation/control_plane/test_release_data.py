@@ -1,7 +1,5 @@
 """A release never harms data, and a rollback never makes things worse. `DataWorld` checks the data at each step."""
 
-from __future__ import annotations
-
 import re
 from itertools import count
 

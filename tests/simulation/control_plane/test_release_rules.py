@@ -1,7 +1,5 @@
 """The five rules at the top of the reference on releases, where they meet each other."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.clock import duration
 from swarm.basics.errors import FailedPrecondition, NotFound

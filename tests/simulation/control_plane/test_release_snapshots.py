@@ -1,7 +1,5 @@
 """A one-way release changes nothing before its stack's volumes have snapshots, whichever leader or node is lost."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A host gets another name while a constraint asks for its old one."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1.types_pb2 import GlobalMode, Node, ServiceMode, ServiceSpec
 

@@ -1,7 +1,5 @@
 """A requested rollback brings back no version that was rolled back, unless `--to` names it or the rollback has failed."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import FailedPrecondition
 from swarm.v1 import types_pb2 as types

@@ -1,7 +1,5 @@
 """Updates whose new version crashes or lacks room, and how many tasks a service keeps meanwhile."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Deployments, pushes and rollbacks share one history: the newest wins, and none says yes for the user."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from fnmatch import fnmatch
 from unittest.mock import Mock

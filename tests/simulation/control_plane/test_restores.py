@@ -1,7 +1,5 @@
 """Which release a restore returns to. `tests/simulation/swarm/forge.py` plays whole restores, with real agents."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import InvalidArgument

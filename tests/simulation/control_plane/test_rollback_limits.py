@@ -1,7 +1,5 @@
 """What a rollback restores and what it leaves alone, if failures, pipelines and data meet. `DataWorld` checks the data."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import types_pb2 as types
 

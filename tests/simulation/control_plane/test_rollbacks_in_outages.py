@@ -1,7 +1,5 @@
 """A rollback goes out and ends while a host is down. It needs only that some replica keeps serving, or that none does."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types

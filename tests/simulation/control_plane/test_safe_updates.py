@@ -1,7 +1,5 @@
 """The default settings of updates, and what the controllers expect of new tasks."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from typing import Any
 

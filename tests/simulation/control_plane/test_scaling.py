@@ -1,7 +1,5 @@
 """The rule of autoscaling under seeded loads, with the real controllers, pods and releases."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """One story each: what a person does or what breaks, and how the cluster answers."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable

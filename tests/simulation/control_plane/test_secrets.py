@@ -1,7 +1,5 @@
 """Hosts have the secrets that their tasks need, and nothing of a secret stays. Planted defects show that the rules see it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import pytest

@@ -1,7 +1,5 @@
 """Random days in the life of a cluster. A failing seed replays: SWARM_SEED=n runs that one alone, SWARM_SEEDS=n more."""
 
-from __future__ import annotations
-
 import os
 import random
 

@@ -1,7 +1,5 @@
 """Only tasks that are ready count: for `status`, and for whatever stops tasks on purpose."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import PromoteVolumeRequest

@@ -1,7 +1,5 @@
 """A sole writer never shares its storage with its successor. The world checks that at each start of a container."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

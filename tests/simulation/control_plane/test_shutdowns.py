@@ -1,7 +1,5 @@
 """What the managers do with the tasks of a node whose host is shutting down."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

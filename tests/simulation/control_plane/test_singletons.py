@@ -1,7 +1,5 @@
 """A slot of a singleton never runs twice. The world checks that each second, and at each start of a container."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

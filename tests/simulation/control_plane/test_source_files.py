@@ -1,7 +1,5 @@
 """Queued deployments from Git keep their files within the budget of the leader's disk."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections import Counter

@@ -1,7 +1,5 @@
 """After any release, the whole stack runs one release that served."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

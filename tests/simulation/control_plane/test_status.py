@@ -3,8 +3,6 @@
 What a client reaches follows from the hosts' containers, not from the store.
 """
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import types_pb2 as types
 

@@ -1,7 +1,5 @@
 """A swarm whose stored objects lack what later releases write, at the moment when it gets safe updates."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import types_pb2 as types
 

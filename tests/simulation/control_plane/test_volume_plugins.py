@@ -1,7 +1,5 @@
 """Only some nodes have a volume plugin. That limits the services that use it, and no others."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, ServiceSpec
 

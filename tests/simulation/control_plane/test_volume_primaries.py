@@ -1,7 +1,5 @@
 """Volumes with copies: lost primary nodes, leases, moves and drains, under partitions, new leaders and wrong clocks."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

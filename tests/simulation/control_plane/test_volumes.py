@@ -2,8 +2,6 @@
 
 Tasks with volumes return to their data."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """A service whose update waits for another service."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN
 

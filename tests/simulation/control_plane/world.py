@@ -4,8 +4,6 @@ Everything that happens is an event in one queue, drawn from one seeded generato
 After each entry of the log the invariants of `rules.py` are checked.
 """
 
-from __future__ import annotations
-
 import copy
 import heapq
 import pickle

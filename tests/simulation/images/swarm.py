@@ -1,7 +1,5 @@
 """Many hosts need one image. The leader's tracker and each node's decisions are real; time and transfers are simulated."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """How often 200 hosts download an image from outside, and whether all get it, also when things go wrong."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

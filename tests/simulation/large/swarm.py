@@ -3,8 +3,6 @@
 Dispatchers, relays, liveness and the control loop are real. The managers share one store, and a model stands for each agent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import random

@@ -1,11 +1,8 @@
 """A release, `status` and the forecast cost in proportion to a stack, and not to its square. The cost is counted in calls."""
 
-from __future__ import annotations
-
 import cProfile
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 import pytest
 from swarm.basics.clock import timestamp
@@ -29,7 +26,6 @@ from orchestrator.stacks.states import has_served
 from tests.simulation.control_plane.forecasts import managers
 from tests.simulation.control_plane.stacks import OWN, StackWorld
 
-T = TypeVar("T")
 Shape = Callable[[types.ServiceSpec, int], object]  # completes the service with this number
 COPIED = "shop_copied"  # begins the names of volumes with copies
 
@@ -118,7 +114,7 @@ class CountedLeader:
         self.core, self.calls = ControlCore(self.ids), Counter[str]()
         self.core.touch_all(self.snapshot)
 
-    def counted(self, part: str, work: Callable[..., T], *arguments: object, **options: object) -> T:
+    def counted[T](self, part: str, work: Callable[..., T], *arguments: object, **options: object) -> T:
         profile = cProfile.Profile()
         result = profile.runcall(work, self.snapshot, *arguments, **options)
         self.calls[part] += sum(each.callcount for each in profile.getstats())

@@ -1,7 +1,5 @@
 """A thousand nodes: the leader loses no healthy one, and finds the dead ones. SWARM_SEED=n draws another history."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

@@ -4,8 +4,6 @@ Each job of a thread takes a random time, so calls overtake each other. While `f
 Like Linux, this kernel refuses a change of something that does not exist. A namespace is an empty file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """A node whose real data plane runs on the fake kernel. It calls the plane, and repeats failed calls, as the agent does."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

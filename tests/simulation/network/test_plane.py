@@ -2,8 +2,6 @@
 
 SWARM_NETWORK_SEEDS sets the number of seeds."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import os

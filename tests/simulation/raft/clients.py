@@ -1,7 +1,5 @@
 """Clients that write and read, mostly through the leader; some call badly. What they saw is the history to explain."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from swarm.basics.errors import OutcomeUnknown

@@ -4,8 +4,6 @@ Each is a context manager under which the corrected members make the mistake of 
 simulation that does not notice would prove nothing when it is green.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any

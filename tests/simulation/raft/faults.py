@@ -2,8 +2,6 @@
 go, leadership that is handed over, hostile bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -3,8 +3,6 @@
 Reads one JSON request a line ({id, kind, key, value, timeout}) and answers each with one line. Registers as in `world.Machine`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """Defects of earlier rules for members that leave the log and return, put back one at a time (see `defects`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from unittest import mock

@@ -1,7 +1,5 @@
 """The defects I, N, O and P put back (see `defects`): each is several mistakes, so a letter stands here more than once."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 python -m tests.simulation.raft.operations [--first SEED] [--seeds COUNT] [--shorten]
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections import Counter

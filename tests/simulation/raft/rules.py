@@ -2,8 +2,6 @@
 of leaders about their followers, no vote for who has nothing; and at the end, that nothing acknowledged is lost.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any
 

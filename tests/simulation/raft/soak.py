@@ -4,8 +4,6 @@ Prints its progress and, at the end, which faults were met. Ends with exit code 
 that replays it (`--first SEED --seeds 1`).
 """
 
-from __future__ import annotations
-
 import logging
 import multiprocessing
 import signal

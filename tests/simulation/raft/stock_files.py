@@ -4,8 +4,6 @@ What the library writes into a mapped file is in the page cache: a killed proces
 the disk is full a mapped page has nowhere to go, and the process dies.
 """
 
-from __future__ import annotations
-
 import errno
 from types import SimpleNamespace, TracebackType
 from typing import Any

@@ -4,8 +4,6 @@
 what it asks for files, the time and random numbers. `StockCore` is the view of it that the simulation looks at.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

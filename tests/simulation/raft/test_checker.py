@@ -1,7 +1,5 @@
 """The checkers see: each defect that is put back is found, and so is a history that cannot be."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.raft import world

@@ -1,7 +1,5 @@
 """While nothing is written, heartbeats are rare. A lost leader is still replaced, and soon if a caller waits for it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Scripted versions of failures that the simulation found. Each failed before its fix."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections.abc import Callable, Iterable

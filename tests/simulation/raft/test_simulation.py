@@ -4,8 +4,6 @@
 `./dev soak` runs on.
 """
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Slow members and slow disks: the leader stays, and a dead one is still replaced within a stated time."""
 
-from __future__ import annotations
-
 import pytest
 
 from orchestrator.core.raft import adaptive_timeouts

@@ -2,8 +2,6 @@
 does nothing wrong.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections import Counter

@@ -6,8 +6,6 @@ killed process: the kernel keeps everything. `fail_after` makes the n-th operati
 dies between any two operations. `spend` receives the duration of each operation, if the disk is slow.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Plays seeds of the swarm's simulation. It tells the whole story of a single one, and otherwise those of the failures."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

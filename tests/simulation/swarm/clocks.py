@@ -4,8 +4,6 @@ The forge has backups every few minutes, and a job that runs each minute. Its we
 and its restart delay counts from that wrong time. Afterwards the swarm must do as well as if no clock had been touched.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """Runs the real `swarmctl` on a simulated machine."""
 
-from __future__ import annotations
-
 import io
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Faults that the product once had, put back one at a time. A simulation that missed them would prove nothing."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from unittest import mock

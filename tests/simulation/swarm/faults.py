@@ -1,7 +1,5 @@
 """What goes wrong beneath the product. Each fault is a coroutine that returns when it has healed."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from contextlib import suppress

@@ -4,8 +4,6 @@ The web server stores each upload as a file, and then as a row of the database o
 and earlier ones then refuse to start. Whenever the web server runs, each row must have its file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

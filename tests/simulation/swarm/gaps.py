@@ -3,8 +3,6 @@
 Without an orchestrator, the site would serve again as soon as the network works. After a short gap, ours must do as well.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.simulation.swarm.forge import RETURNS, simulate

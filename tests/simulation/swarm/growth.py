@@ -1,7 +1,5 @@
 """Measures every collection that a daemon keeps, without knowing any of them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, deque
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Watches each commit, and keeps what happened to the shop's releases and to its web service. It judges nothing."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 

@@ -3,8 +3,6 @@
 Both run all the loops that they register, except those in `LEFT_OUT`. So a new loop of the product runs here too.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 from functools import partial

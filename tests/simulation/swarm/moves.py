@@ -3,8 +3,6 @@
 A ledger has each upload that the web server has stored. The next upload compares both volumes with it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

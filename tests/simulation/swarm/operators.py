@@ -1,7 +1,5 @@
 """The shop's people and its CI job. They do everything with `swarmctl` and Git, and often at a bad moment."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import itertools

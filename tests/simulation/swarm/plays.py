@@ -1,7 +1,5 @@
 """What a run can play. Each play takes a number, and returns the scenario that it has run."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -1,7 +1,5 @@
 """A Git repository, and the leader's workers that poll it and deploy its files with the real `swarmctl`."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

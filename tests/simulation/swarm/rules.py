@@ -3,8 +3,6 @@
 The first five are those of docs/guides/stacks.md#the-five-rules.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import pairwise
 

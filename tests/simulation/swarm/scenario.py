@@ -1,7 +1,5 @@
 """One run: the shop goes live, has some eventful rounds, and is then repaired."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import tempfile

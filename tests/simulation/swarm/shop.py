@@ -5,8 +5,6 @@
 * The database has its passwords in its volume. A user adds a new one before its release, and revokes the old one later.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import dataclass, field

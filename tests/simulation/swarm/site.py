@@ -1,7 +1,5 @@
 """The shop as its visitors and its disks know it, whatever the managers say."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.simulation.swarm.shop import DOMAIN, STACK, WEB, Disk

@@ -1,7 +1,5 @@
 """Runs the simulation of the whole swarm. It gets a process of its own, because it replaces the clock and the sockets."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

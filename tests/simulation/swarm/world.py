@@ -3,8 +3,6 @@
 The world keeps the story of a run, and ends the run at the first exception of the product.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

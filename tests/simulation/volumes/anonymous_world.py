@@ -1,7 +1,5 @@
 """The real control plane with hosts whose tasks have one anonymous volume at /data."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Draws histories of commands and failures, and follows the advice of `status` as an operator would."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from types import SimpleNamespace

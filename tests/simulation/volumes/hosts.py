@@ -1,7 +1,5 @@
 """A host's disk and what its agent does with it. Files are sets of writes; the decisions are the agent's own functions."""
 
-from __future__ import annotations
-
 import copy
 import random
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A `VolumeWorld` with any services and volumes. Its rule: a task starts with all that its slot has written to its volumes."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from swarm.basics.errors import FailedPrecondition

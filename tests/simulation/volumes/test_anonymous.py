@@ -1,7 +1,5 @@
 """What a task writes to an anonymous volume passes to the next task of its slot."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.specs.storage.anonymous import set_aside_name
 from swarm.v1 import types_pb2 as types

@@ -1,7 +1,5 @@
 """Drains, constraints and `volume move` take volumes along, whether or not anything uses them."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from contextlib import suppress

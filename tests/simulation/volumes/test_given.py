@@ -1,7 +1,5 @@
 """Only a node that was given a volume can stop or redirect its tasks, and honest nodes still lead tasks to their data."""
 
-from __future__ import annotations
-
 import copy
 
 import pytest

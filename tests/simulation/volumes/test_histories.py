@@ -1,7 +1,5 @@
 """Long histories of failures, and the short ones that once lost data. Planted defects show that the model sees them."""
 
-from __future__ import annotations
-
 import importlib
 
 import pytest

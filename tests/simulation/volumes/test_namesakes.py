@@ -1,7 +1,5 @@
 """Commands in the middle of the move of a volume whose name other nodes have too."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What exists only on a node: the forecast names it, and the node does not go without it."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

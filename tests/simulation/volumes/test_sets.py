@@ -1,7 +1,5 @@
 """A stack with rows in one volume and files in another: both go back to one moment, or the swarm says that they do not."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -7,8 +7,6 @@ The model knows nothing of versions. It checks these rules:
 * Two containers never use one directory at once.
 """
 
-from __future__ import annotations
-
 import copy
 from collections import defaultdict
 from contextlib import suppress

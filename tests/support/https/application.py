@@ -19,8 +19,6 @@ SIGTERM stops it as it stops most servers: requests in flight finish, idle conne
 WebSockets get the code 1001. It imports nothing of this project, because a task has only Python and its packages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Stands in for Cloudflare or a provider's load balancer in front of a proxy. It passes on only GET requests."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -1,7 +1,5 @@
 """HAProxy in the place of a task, because it speaks HTTP/1.1 and h2c."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from collections.abc import Iterator

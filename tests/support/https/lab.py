@@ -3,8 +3,6 @@
 The image is the small `web`. Python comes from this machine, by bind mounts.
 """
 
-from __future__ import annotations
-
 import sys
 from functools import cached_property
 from pathlib import Path

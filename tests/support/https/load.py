@@ -4,8 +4,6 @@ Each client is a thread with one connection. It opens another only if the server
 loss. It does not look whether an idle connection was closed: a real client can lose that race, too.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import itertools

@@ -1,7 +1,5 @@
 """The name server of the zone `example.com`, and a resolver that never forgets an answer. Both are on 127.0.0.1."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import threading

@@ -1,7 +1,5 @@
 """Pebble, the ACME authority for tests, with the only DNS server that it asks."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """Contents for the secrets that routes name."""
 
-from __future__ import annotations
-
 import datetime
 from functools import cache
 

@@ -1,7 +1,5 @@
 """A client that reaches a domain at a given address, as `curl --resolve` does, and checks its certificate."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -1,7 +1,5 @@
 """A client that keeps cookies and follows redirects between the domains of a proxy, for logins without a browser."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from urllib.parse import urljoin, urlsplit

@@ -1,7 +1,5 @@
 """compose-examples/postgres-ha behind the floating address of test servers. It has no archive."""
 
-from __future__ import annotations
-
 import json
 import shlex
 

@@ -1,7 +1,5 @@
 """A site behind one floating address, on three managers that each have another firewall."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterator

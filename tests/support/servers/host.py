@@ -1,7 +1,5 @@
 """One machine of a site: its disk, its power switch, and commands on it."""
 
-from __future__ import annotations
-
 import io
 import os
 import shlex

@@ -4,8 +4,6 @@ An image is a list of overlay layers, the topmost first. A layer's name holds a 
 different recipes share the cache safely.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import functools

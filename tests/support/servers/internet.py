@@ -1,7 +1,5 @@
 """A stand-in for the internet, beyond a router: a name server, Docker Hub, a web site and an HTTP proxy."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

@@ -4,8 +4,6 @@ One process holds the site's namespaces and exits when its standard input closes
 processes, mounts and links of the site vanish with it, and so does the site's disk, which is a deleted file.
 """
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import uuid

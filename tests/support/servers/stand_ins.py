@@ -3,8 +3,6 @@
 They have neither Ubuntu's own builds nor its kernel, so they say nothing about its AppArmor.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

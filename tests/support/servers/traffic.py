@@ -1,7 +1,5 @@
 """Load from the laptop, which counts the requests that get no answer."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

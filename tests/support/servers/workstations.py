@@ -1,7 +1,5 @@
 """Images of the machines on which newcomers run `./dev`. They can install all that it needs without the internet."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from pathlib import Path

@@ -3,8 +3,6 @@
 What they hold survives the agent objects of a test, as the real ones' state survives the agent process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random
@@ -256,7 +254,7 @@ class FakeImages:
 
     async def build(
         self, options: BuildOptions, client: BuildClient, network: Path | None = None
-    ) -> AsyncGenerator[BuildOutput, None]:
+    ) -> AsyncGenerator[BuildOutput]:
         async with client.context("", ["."]) as context:
             self.calls.append(f"build {sorted(path.name for path in context.iterdir())} {list(options.tags)}")
         yield BuildOutput(step=StepProgress(number=1, title="[1/1] RUN make", state=StepProgress.STATE_DONE))
@@ -337,7 +335,7 @@ class FakeImages:
     async def repair_networks(self) -> list[str]:
         return []
 
-    async def save(self, references: Sequence[str]) -> AsyncGenerator[bytes, None]:
+    async def save(self, references: Sequence[str]) -> AsyncGenerator[bytes]:
         for _ in range(3):
             yield b"x" * 1_000_000
 

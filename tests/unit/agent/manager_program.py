@@ -1,7 +1,5 @@
 """A program that stands for the manager's: it takes the lock, reports that it is ready, and waits."""
 
-from __future__ import annotations
-
 from agent.host import processes
 
 LOCKED_MANAGER = """

@@ -1,7 +1,5 @@
 """A node that is a member of a swarm, on a host of memory. The test speaks for its managers."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

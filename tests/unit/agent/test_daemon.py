@@ -1,7 +1,5 @@
 """The daemon around a node that is no member of a swarm."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """The Prometheus metrics of an agent."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

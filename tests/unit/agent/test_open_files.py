@@ -1,7 +1,5 @@
 """How many files swarmd, and what it starts, may have open."""
 
-from __future__ import annotations
-
 import resource
 import subprocess
 import sys

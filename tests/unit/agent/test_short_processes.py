@@ -1,7 +1,5 @@
 """Users wait while these processes start, and imports are most of that time."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A server that answers every method of the .proto files with success, behind the real interceptor."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Each method that changes state or issues a credential leaves an audit record. New methods are found automatically."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Each list and text of each request is bounded before its handler runs. New methods and fields are found automatically."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -2,8 +2,6 @@
 
 Methods and routes are found automatically. A new one fails here until an administrator gets a real answer from it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

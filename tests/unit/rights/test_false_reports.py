@@ -1,7 +1,5 @@
 """A worker's false reports write no advice, and do not count for what the managers never gave it."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

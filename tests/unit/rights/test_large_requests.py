@@ -1,7 +1,5 @@
 """A member's large requests cost the leader's event loop little work, and the work on a stack grows only with its size."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Asks every gRPC method about the things of the team `shop`, as a member of another team and as one who only views."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from pathlib import Path

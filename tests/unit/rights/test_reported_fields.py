@@ -6,8 +6,6 @@ text only through `swarm.text.advice`. A new entry in `SHARED` also needs a row 
 docs/reference/security.md#a-compromised-worker.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from google.protobuf.descriptor import Descriptor

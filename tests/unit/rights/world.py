@@ -3,8 +3,6 @@
 The manager's API and Docker's API are the real ones. The node is a stand-in that is generated from the .proto files: it answers
 every method, and its answer has a marker wherever one fits. All objects have the name NAME."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import json

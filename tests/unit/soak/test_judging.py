@@ -1,7 +1,5 @@
 """Each check of the soak passes what the manual allows, and fails the rest."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

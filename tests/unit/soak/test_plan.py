@@ -1,7 +1,5 @@
 """The rounds of the soak."""
 
-from __future__ import annotations
-
 from itertools import islice, product
 
 import pytest

@@ -1,7 +1,5 @@
 """Each of the judge's rules can hold, can fail, and knows when it was not tried."""
 
-from __future__ import annotations
-
 import math
 import re
 

@@ -1,7 +1,5 @@
 """Sets of backups: how they are read from restic's tags, which one a restore takes, and which ones stay."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Scheduled backups: their settings, when they are due, and what `status` says."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A changed volume or mount applies, is refused, or gets a warning. Nothing is ignored."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Which volumes a drain moves, why the others stay, and what `node drain` makes of that."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock

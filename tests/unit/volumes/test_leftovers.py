@@ -1,7 +1,5 @@
 """What moves have left behind makes one note, whose advice removes exactly that."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 

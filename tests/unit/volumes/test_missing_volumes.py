@@ -1,7 +1,5 @@
 """A node that has lost the files of a volume creates no empty one until the operator says so."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

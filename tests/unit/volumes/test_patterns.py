@@ -1,7 +1,5 @@
 """A pattern gives its copies and backups to the volumes that match it."""
 
-from __future__ import annotations
-
 import json
 from itertools import count
 

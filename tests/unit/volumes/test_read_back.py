@@ -1,7 +1,5 @@
 """When the parts of a repository are read back."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """What `deploy` and `status` say about disks that are too small for a backup or a copy."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import types_pb2 as types
 

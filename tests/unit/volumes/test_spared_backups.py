@@ -1,7 +1,5 @@
 """Which backups the retention spares while a repository is read back."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 from swarm.specs.storage.backups import read_back_of

@@ -1,7 +1,5 @@
 """Which settings of volumes and of their mounts are refused, and with which sentence."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

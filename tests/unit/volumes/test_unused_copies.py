@@ -1,7 +1,5 @@
 """Unused copies of volumes are listed and pruned, unless they may be all that is left."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Volumes from the command line through a manager to the agents of two nodes, all in this process."""
 
-from __future__ import annotations
-
 import errno
 import gzip
 import io

@@ -1,7 +1,5 @@
 """One function says which mounts hold data."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.names import FRESH_LABEL
 from swarm.specs.storage.writers import holds_data, image_volume, keeps_data, shared_mounts, written_data

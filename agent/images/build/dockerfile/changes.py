@@ -1,7 +1,5 @@
 """`commit --change` and `import --change`: instructions that change an image's configuration and none of its files."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Docker's build checks, under Docker's names. They run if the Dockerfile asks for them with the directive `check`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, islice

@@ -1,7 +1,5 @@
 """Plans a COPY or ADD."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from urllib.parse import unquote

@@ -1,7 +1,5 @@
 """The mounts of `RUN --mount`."""
 
-from __future__ import annotations
-
 import csv
 import posixpath
 import re

@@ -1,7 +1,5 @@
 """Plans a build: applies the instructions of each needed stage, and returns the graph and the image's configuration."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

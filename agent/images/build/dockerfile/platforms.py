@@ -1,7 +1,5 @@
 """Platforms as Docker writes them, and the build arguments that describe them."""
 
-from __future__ import annotations
-
 import re
 
 from swarm.basics.errors import InvalidArgument

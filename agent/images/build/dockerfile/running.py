@@ -1,7 +1,5 @@
 """Plans a RUN."""
 
-from __future__ import annotations
-
 import shlex
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """The instructions that change the image's configuration. Each returns its line of the history, as BuildKit writes it."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping

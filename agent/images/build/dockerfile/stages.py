@@ -3,8 +3,6 @@
 A stage may only use earlier stages, as in Docker. So there are no cycles, and one pass from the target upwards finds all.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

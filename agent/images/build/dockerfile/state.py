@@ -1,7 +1,5 @@
 """What the instructions of a stage have produced so far."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Callable, Mapping

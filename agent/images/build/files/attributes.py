@@ -1,7 +1,5 @@
 """Reads the values of --chown and --chmod."""
 
-from __future__ import annotations
-
 import re
 import stat
 from collections.abc import Callable

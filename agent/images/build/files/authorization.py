@@ -1,7 +1,5 @@
 """Finds the Authorization header for a remote source: in its URL, or in the build secrets that Docker defines for it."""
 
-from __future__ import annotations
-
 import base64
 from urllib.parse import unquote_to_bytes, urlsplit
 

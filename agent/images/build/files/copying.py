@@ -1,7 +1,5 @@
 """Carries out COPY, ADD and WORKDIR on a mounted root filesystem, with the results of BuildKit."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 import stat

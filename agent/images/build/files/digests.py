@@ -3,8 +3,6 @@
 A digest covers names, types, contents, modes, owners, link targets, hard links and capabilities. It leaves out times.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import stat

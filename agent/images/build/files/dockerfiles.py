@@ -1,7 +1,5 @@
 """Finds the Dockerfile in a context that came as an archive or from a URL."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -4,8 +4,6 @@
 submodules can neither read the host's files nor run commands. Credentials reach it only through its environment.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """Applies the ignore file to a context that arrived whole: as an archive, or from Git."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

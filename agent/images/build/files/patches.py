@@ -9,8 +9,6 @@ If the listings have no times, an unchanged file keeps the time that it has in t
 not return to that time, or `make` and HTTP caches would miss the change. So it stays in all later patches.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import stat
@@ -100,5 +98,5 @@ def read_listing(path: Path) -> Listing | None:
     """Reads a listing, or returns None if it is missing or damaged. Blocks."""
     try:
         return {name: PatchFile(*fields) for name, fields in json.loads(path.read_bytes()).items()}
-    except (OSError, ValueError, TypeError, AttributeError):
+    except OSError, ValueError, TypeError, AttributeError:
         return None

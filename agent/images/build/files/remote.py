@@ -1,7 +1,5 @@
 """Downloads the files of `ADD URL`, and build contexts that a URL names."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os
@@ -159,5 +157,5 @@ def _too_large(shown: str, limits: Limits) -> ResourceExhausted:
 def _modified(response: Response) -> float:
     try:
         return parsedate_to_datetime(response.get("last-modified")).timestamp()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0

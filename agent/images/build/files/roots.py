@@ -1,7 +1,5 @@
 """Resolves paths inside the root directory of an image or a context."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path

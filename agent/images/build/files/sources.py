@@ -1,7 +1,5 @@
 """Lists what a COPY or ADD reads."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 import stat

@@ -1,15 +1,11 @@
 """Runs long file operations beside the event loop, and stops them if the caller is cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import TypeVar
 
-T = TypeVar("T")
 Checkpoint = Callable[[], None]  # raises if the work must stop
 
 
@@ -17,7 +13,7 @@ class _Stopped(Exception):
     pass
 
 
-async def in_thread(work: Callable[[Checkpoint], T]) -> T:
+async def in_thread[T](work: Callable[[Checkpoint], T]) -> T:
     """Runs `work` in a thread of its own.
 
     `work` must call its checkpoint often. A cancellation waits for that, so the caller can then remove the files."""

@@ -4,8 +4,6 @@ An archive is untrusted, so it is unpacked by a process with the limits of `conf
 process stays root, because archives of root filesystems have owners, devices and capabilities.
 """
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import io
@@ -15,8 +13,10 @@ import posixpath
 import shutil
 import stat
 import sys
+import tarfile
 import zlib
 from collections.abc import Callable
+from compression import zstd
 from functools import partial
 from pathlib import Path
 from typing import IO, Any
@@ -32,14 +32,6 @@ from agent.images.build.files.roots import file_errors
 from agent.images.build.files.sources import Match
 from agent.images.build.files.writing import CAPABILITIES, Attributes, Writer
 from agent.images.contexts import StrictMember
-
-if sys.version_info >= (3, 14):
-    import tarfile
-
-    from compression import zstd
-else:
-    from backports import zstd
-    from backports.zstd import tarfile
 
 _DECOMPRESSORS: dict[bytes, Callable[[IO[bytes]], Any]] = {
     b"\x1f\x8b\x08": gzip.open,

@@ -5,8 +5,6 @@ is replaced. Paths are strings, because `Path` would double the time for many sm
 """
 # ruff: noqa: PTH101, PTH102, PTH108, PTH211
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

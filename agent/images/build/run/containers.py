@@ -4,8 +4,6 @@ The OCI runtime runs in the foreground, without conmon: a step must not outlive 
 to the client. The runtime's files are in memory, because they contain the secrets that the step gets as variables.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

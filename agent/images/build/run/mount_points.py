@@ -1,7 +1,5 @@
 """Keeps the mount points that the OCI runtime creates for a step out of the step's layer."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

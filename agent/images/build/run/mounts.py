@@ -1,7 +1,5 @@
 """Turns the `--mount` options of a `RUN` step into mounts of its container."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Mapping

@@ -8,8 +8,6 @@ The build uses our DNS resolver, which forwards queries to the host's name serve
 directly if they listen only on the host's loopback interface.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

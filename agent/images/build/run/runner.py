@@ -1,7 +1,5 @@
 """Gives a `RUN` step its network, mounts and environment, and runs it."""
 
-from __future__ import annotations
-
 import os
 import secrets
 from collections.abc import AsyncIterator, Mapping

@@ -1,7 +1,5 @@
 """The options of a build that apply to all its `RUN` steps."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Both directions have short queues. So a slow disk slows the client down, and a slow client slows the build down.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator
@@ -89,7 +87,7 @@ class Conversation:
         self._output_taken = asyncio.Event()
         self._may_be_sending = asyncio.Event()
 
-    async def run(self, work: Callable[[], Coroutine[Any, Any, None]]) -> AsyncGenerator[BuildOutput, None]:
+    async def run(self, work: Callable[[], Coroutine[Any, Any, None]]) -> AsyncGenerator[BuildOutput]:
         """Runs `work`, yields everything that it sends, and then raises its error. Closing the generator cancels it."""
         reading, working = asyncio.create_task(self._read()), asyncio.create_task(work())
         working.add_done_callback(lambda _: self._outputs.put_nowait(None))

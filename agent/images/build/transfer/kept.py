@@ -7,8 +7,6 @@ Copies whose keys are equal up to the last colon are *siblings*: they hold parts
 Dockerfiles. A copy takes what it can from its siblings before it asks the client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import itertools

@@ -3,8 +3,6 @@
 In a valid list, the parent of each entry is a directory of the same list. So no path leads through a link or out of the copy.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import stat

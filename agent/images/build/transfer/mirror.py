@@ -13,7 +13,6 @@ with its earlier time, if the client's file has the same digest.
 
 # Paths are bytes here, and pathlib is too slow for so many.
 # ruff: noqa: PTH101, PTH102, PTH108, PTH211
-from __future__ import annotations
 
 import os
 import shutil
@@ -228,5 +227,5 @@ def size_and_last_use(directory: Path) -> tuple[int, float]:
     try:
         with (directory / LIST).open("rb") as file:
             return int(file.readline(100).partition(b" ")[2]), os.fstat(file.fileno()).st_mtime
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0, 0.0

@@ -1,7 +1,5 @@
 """The `BuildClient` of a `Solve` call."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -75,7 +73,7 @@ class RemoteClient:
                     await self._compare(mirror, channel)
                 if mirror.wanted:
                     await _receive(mirror, channel, on_transfer)
-            except (asyncio.CancelledError, DeadlineExceeded, Unavailable):
+            except asyncio.CancelledError, DeadlineExceeded, Unavailable:
                 with suppress(OSError):  # then the copy is removed
                     await run_shielded(asyncio.to_thread(mirror.finish_early))
                 raise

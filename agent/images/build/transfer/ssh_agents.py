@@ -1,7 +1,5 @@
 """Forwards the connections of a Unix socket to the client's SSH agent, each on its own channel."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

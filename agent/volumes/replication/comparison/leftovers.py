@@ -4,8 +4,6 @@ Versions say that the successor has all their writes, but not that its bytes are
 only after each file whose mtime the successor has kept was found there unchanged.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import AsyncGenerator, Awaitable, Callable
@@ -37,7 +35,7 @@ class Leftover:
     def has_work(self) -> bool:
         return self._position is not None
 
-    async def steps(self) -> AsyncGenerator[None, None]:
+    async def steps(self) -> AsyncGenerator[None]:
         """Yields after each batch. Raises SwarmError and OSError."""
         walk = Walk(self.old, self._position or Piece())
         while batch := await in_own_thread(walk.take, READ_TIMEOUT):

@@ -1,7 +1,5 @@
 """Divides the files of a tree into pieces, and reads their checksums. The functions block, and raise OSError."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os

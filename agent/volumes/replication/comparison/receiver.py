@@ -4,8 +4,6 @@ The primary node wins, but the damage may be on its disk. So before a repair, th
 become a volume `NAME.before-TIME`, which only users remove. It has hard links, so making it takes neither time nor space.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -4,8 +4,6 @@ A comparison rests between its batches, so the containers have the disk nine ten
 first, and does not rest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
@@ -48,7 +46,7 @@ class ComparisonJob(Protocol):
 
     def has_work(self) -> bool: ...
 
-    def steps(self) -> AsyncGenerator[None, None]: ...
+    def steps(self) -> AsyncGenerator[None]: ...
 
 
 @dataclass(frozen=True)

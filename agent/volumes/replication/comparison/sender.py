@@ -14,8 +14,6 @@ A move cannot wait until a busy file has been read in freezes. At the first piec
 of that file to rsync, which compares it whole in the next round.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import logging
@@ -131,7 +129,7 @@ class Comparison:
 
     # -------------------------------------------------------------------------------------------------------- the scan
 
-    async def steps(self) -> AsyncGenerator[None, None]:
+    async def steps(self) -> AsyncGenerator[None]:
         """Yields after each batch. Take the next step only if it `has_work`."""
         async with self._connected() as stub:
             walk = None

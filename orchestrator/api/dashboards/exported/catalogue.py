@@ -3,8 +3,6 @@
 Prometheus has metadata only of running tasks. Without it, the conventions for names decide the type.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Chooses the queries, the unit and the split of one metric, from its type, its name and some of its series. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Sequence

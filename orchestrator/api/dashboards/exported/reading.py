@@ -4,8 +4,6 @@ Only the list of names grows with the service. The series of a page are counted 
 slow is left out, with its reason.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 

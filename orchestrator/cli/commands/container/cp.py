@@ -1,7 +1,5 @@
 """`swarmctl cp`: copies files from or to a task or a container, like `docker cp`."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """`swarmctl exec | attach | debug`: runs commands in running tasks and containers, and shows their output."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

@@ -1,8 +1,6 @@
 """`swarmctl start | stop | restart | kill | pause | unpause | rm | rename | wait | update | commit | export | container prune`:
 changes and exports standalone containers."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """`swarmctl ps | inspect | port | diff`: shows standalone containers. JSON and templates have Docker's names."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """`swarmctl port-forward`: forwards local ports to ports inside a running task, even if these are not published."""
 
-from __future__ import annotations
-
 import selectors
 import socket
 import threading

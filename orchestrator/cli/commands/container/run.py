@@ -1,7 +1,5 @@
 """`swarmctl run` and `swarmctl create`: standalone containers."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated

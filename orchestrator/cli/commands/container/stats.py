@@ -1,7 +1,5 @@
 """`swarmctl top` and `swarmctl stats`: show the processes and the resource usage of tasks and standalone containers."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import closing
@@ -153,7 +151,7 @@ class UsageReader:
             response.MergeFrom(self._session.inside().call(lambda stub: stub.Look, request, timeout=ALL_NODES_TIMEOUT))
         return response
 
-    def parts(self) -> Generator[inside.LookResponse, None, None]:
+    def parts(self) -> Generator[inside.LookResponse]:
         """A sample in one or more parts, as the nodes answer."""
         of_host = self._containers(processes=False)
         if not self._has_tasks:

@@ -1,7 +1,5 @@
 """`swarmctl image build`."""
 
-from __future__ import annotations
-
 import os
 import sys
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 The commands call the node daemon of this host. Names without a registry are also published to the swarm.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

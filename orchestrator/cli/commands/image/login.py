@@ -3,8 +3,6 @@
 All nodes use them to pull, push and build. No command shows a password.
 """
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass
 from typing import Annotated

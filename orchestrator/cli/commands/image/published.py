@@ -1,7 +1,5 @@
 """The parts of `swarmctl image ls` and `image rm` that concern the swarm's own images."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """`swarmctl image push`: decides whether an image goes to the swarm or to a registry."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager

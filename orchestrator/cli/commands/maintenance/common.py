@@ -1,7 +1,5 @@
 """The flags, the question and the calls that both commands share."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Annotated

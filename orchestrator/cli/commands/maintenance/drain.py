@@ -1,7 +1,5 @@
 """`swarmctl node drain`. The managers decide what moves; this command follows that, and names what stays."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`swarmctl node reboot`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from functools import partial

@@ -1,7 +1,5 @@
 """`swarmctl node replace`."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from functools import partial

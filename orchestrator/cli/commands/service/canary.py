@@ -1,7 +1,5 @@
 """`swarmctl service promote | compare`. `service update --canary` starts a canary, and `service rollback` ends it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Annotated
 

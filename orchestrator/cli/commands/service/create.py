@@ -1,7 +1,5 @@
 """`swarmctl service create`: turns the flags into a spec, sends it to a manager, and waits until the tasks run."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import Annotated
 

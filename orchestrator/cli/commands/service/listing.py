@@ -1,7 +1,5 @@
 """`swarmctl service ls | ps | inspect | rm`."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

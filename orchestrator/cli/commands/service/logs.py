@@ -1,8 +1,6 @@
 """`swarmctl service logs` and `swarmctl logs`: prints the output of all tasks of services, which the managers merge, or
 of a standalone container. `swarmctl route logs` does the same for the proxies' access logs."""
 
-from __future__ import annotations
-
 import sys
 import time
 from dataclasses import asdict, dataclass, replace

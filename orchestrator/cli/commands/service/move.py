@@ -1,7 +1,5 @@
 """`swarmctl service move`, and how all commands that move volumes wait for them."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`swarmctl service rebalance`."""
 
-from __future__ import annotations
-
 import threading
 import time
 from dataclasses import dataclass

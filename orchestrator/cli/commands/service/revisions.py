@@ -1,7 +1,5 @@
 """`swarmctl service history | diff`."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

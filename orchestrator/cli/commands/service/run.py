@@ -1,7 +1,5 @@
 """`swarmctl service run`."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from typing import Annotated

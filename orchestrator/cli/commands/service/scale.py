@@ -1,7 +1,5 @@
 """`swarmctl service scale | rollback | stop | start | restart`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Annotated

@@ -1,7 +1,5 @@
 """`swarmctl service update`."""
 
-from __future__ import annotations
-
 import os
 import re
 from dataclasses import dataclass

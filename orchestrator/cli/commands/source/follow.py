@@ -1,7 +1,5 @@
 """`swarmctl stack follow`."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

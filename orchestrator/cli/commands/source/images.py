@@ -1,7 +1,5 @@
 """`swarmctl stack follow-images`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Annotated
 

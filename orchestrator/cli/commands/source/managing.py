@@ -1,7 +1,5 @@
 """`swarmctl source ls | show | logs | sync | pause | resume | webhook | inspect | rm`."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import secrets

@@ -1,7 +1,5 @@
 """Reads the settings of a source as users write them, for `stack follow` and `source update`."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from dataclasses import dataclass

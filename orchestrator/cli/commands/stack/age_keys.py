@@ -1,7 +1,5 @@
 """Finds the data keys of files that SOPS has encrypted: with the user's own age keys, or else by asking the managers."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """`swarmctl stack approve`."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

@@ -1,7 +1,5 @@
 """`swarmctl stack backups | restore`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

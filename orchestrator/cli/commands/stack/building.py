@@ -1,7 +1,5 @@
 """Turns a service's `build` key into the inputs of a build."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The flags of `stack deploy` for clones, previews and rehearsals, and the report of a rehearsal."""
 
-from __future__ import annotations
-
 import re
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`swarmctl stack deploy`: its flags, and the order of its steps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial

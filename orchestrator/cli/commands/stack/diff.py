@@ -1,7 +1,5 @@
 """`swarmctl stack diff`: prints the plan that `deploy` would execute."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Annotated, Any

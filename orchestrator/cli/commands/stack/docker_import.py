@@ -1,7 +1,5 @@
 """`swarmctl import`: writes Compose files for what a Docker Swarm runs."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

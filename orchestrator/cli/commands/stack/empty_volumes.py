@@ -1,7 +1,5 @@
 """Gets the user's consent before a path with data gets an empty volume."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Reads and writes Compose files on the user's machine."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Shows what the leader does with a release. The release does not depend on this client."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

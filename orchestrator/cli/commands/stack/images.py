@@ -1,7 +1,5 @@
 """The images of a stack: `stack deploy` builds them, and asks the registries for the others."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """`swarmctl stack config | logs | ls | ps | services`."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass
 from typing import Annotated

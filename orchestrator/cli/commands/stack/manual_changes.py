@@ -4,8 +4,6 @@ A setting was changed manually if it differs from what the last deployment of it
 such changes, and image updates and rollbacks carry them along, so none of these counts as a deployment.
 """
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reads what decides about the mounts of project paths: the user's files and Dockerfiles, and the swarm's volumes."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from collections.abc import Collection, Iterator

@@ -1,7 +1,5 @@
 """`swarmctl stack history | rollback`, and the drift that `diff` shows."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass

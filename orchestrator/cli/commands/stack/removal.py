@@ -1,7 +1,5 @@
 """`swarmctl stack rm`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from typing import Annotated

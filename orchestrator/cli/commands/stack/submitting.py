@@ -1,7 +1,5 @@
 """Sends a release to the managers, or tells them that there will be none."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
@@ -109,6 +107,6 @@ def git_commit(directory: str) -> str:
     command = ["git", "-c", "core.fsmonitor=", "describe", "--always", "--dirty", "--abbrev=40", "--exclude=*"]
     try:
         done = subprocess.run(command, cwd=directory, capture_output=True, timeout=GIT_TIMEOUT, check=True)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return ""
     return done.stdout.decode().strip()

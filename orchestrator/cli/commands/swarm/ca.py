@@ -1,7 +1,5 @@
 """`swarmctl swarm ca`: prints the certificate of the swarm's CA, or replaces the CA."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 from typing import Annotated

@@ -3,8 +3,6 @@
 The private key is created here and never leaves this host. The managers get only a signing request.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Annotated

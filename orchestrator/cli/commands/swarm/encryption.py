@@ -1,7 +1,5 @@
 """`swarmctl swarm rotate-keys`, and what `swarm update` shows when it turns encryption on or off."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Annotated

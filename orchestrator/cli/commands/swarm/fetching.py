@@ -1,7 +1,5 @@
 """Fetches the swarm's state from its scheduled backups, on a host that is in no swarm."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from collections.abc import Iterator

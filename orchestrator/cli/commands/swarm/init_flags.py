@@ -1,7 +1,5 @@
 """The flags of `swarmctl swarm init`. `swarm join` and `node add` share some of them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Annotated

@@ -1,7 +1,5 @@
 """`swarmctl swarm init | join | join-token | leave | update | recover`."""
 
-from __future__ import annotations
-
 import shlex
 from dataclasses import dataclass, replace
 from typing import Annotated

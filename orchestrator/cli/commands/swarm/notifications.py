@@ -1,7 +1,5 @@
 """`swarmctl swarm notify`: where the swarm reports its problems."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

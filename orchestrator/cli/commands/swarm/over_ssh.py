@@ -1,7 +1,5 @@
 """`swarmctl swarm init --ssh` and `swarmctl node add`: check servers, install the package, and join them."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set

@@ -1,7 +1,5 @@
 """`swarm recommended`: the settings that a new swarm on servers has, and that an existing swarm may lack."""
 
-from __future__ import annotations
-
 import sys
 import textwrap
 from dataclasses import dataclass

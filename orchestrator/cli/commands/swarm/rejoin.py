@@ -1,7 +1,5 @@
 """`swarmctl swarm rejoin`: brings back hosts whose certificates expired while they were off, or whose managers have moved."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress

@@ -1,7 +1,5 @@
 """`swarmctl swarm snapshot save | inspect | restore` and `swarm resume`: the whole state of a swarm in a file."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """`swarmctl swarm unlock | unlock-key`: unlocks managers that are locked after a restart (autolock)."""
 
-from __future__ import annotations
-
 import time
 from typing import Annotated
 

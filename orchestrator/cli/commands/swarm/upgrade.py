@@ -1,7 +1,5 @@
 """`swarmctl swarm upgrade`: upgrades every host over ssh, takes them back, or lets the feature level rise."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import closing

@@ -1,7 +1,5 @@
 """`swarmctl audit`: prints who did what."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 from datetime import datetime

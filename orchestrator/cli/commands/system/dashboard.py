@@ -1,7 +1,5 @@
 """`swarmctl dashboard`: serves a web page about the swarm, to this machine only."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import secrets

@@ -1,7 +1,5 @@
 """`swarmctl system dial-stdio`: what `docker -H ssh://HOST` runs on HOST, under the name `docker`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

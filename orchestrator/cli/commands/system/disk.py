@@ -1,7 +1,5 @@
 """`swarmctl system df | prune`: the disk space of all nodes."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """`swarmctl docker-api`: lets Docker's own clients manage the swarm."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

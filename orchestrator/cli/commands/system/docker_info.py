@@ -1,7 +1,5 @@
 """Docker's fields for `info --format` and `version --format`, as the Docker API of the same host has them."""
 
-from __future__ import annotations
-
 import os
 import time
 from contextlib import suppress

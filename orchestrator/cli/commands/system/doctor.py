@@ -1,7 +1,5 @@
 """`swarmctl doctor`: looks for defects of the hosts and of the network between them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import textwrap

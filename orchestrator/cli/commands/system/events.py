@@ -1,7 +1,5 @@
 """`swarmctl events`: prints what happened in the swarm, and streams new events with `--follow`."""
 
-from __future__ import annotations
-
 import sys
 import time
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """`swarmctl info` and `swarmctl version`."""
 
-from __future__ import annotations
-
 import platform
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated, Any

@@ -1,7 +1,5 @@
 """`swarmctl system install | uninstall`: `swarmd` as a service of this host."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

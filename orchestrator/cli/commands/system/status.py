@@ -1,7 +1,5 @@
 """`swarmctl status` and `swarmctl service explain`."""
 
-from __future__ import annotations
-
 import shutil
 import textwrap
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """`swarmctl watch`: the swarm live in a terminal."""
 
-from __future__ import annotations
-
 import gc
 import os
 import subprocess

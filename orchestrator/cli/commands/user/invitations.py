@@ -1,7 +1,5 @@
 """`swarmctl user invite | token | address | sessions | revoke`: administrators let users in, and end their sessions."""
 
-from __future__ import annotations
-
 import shlex
 from dataclasses import dataclass, replace
 from typing import Annotated

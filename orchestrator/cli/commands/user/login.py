@@ -1,7 +1,5 @@
 """`swarmctl user login | logout | whoami`. A login is a context whose certificate renews itself."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 from dataclasses import dataclass, replace

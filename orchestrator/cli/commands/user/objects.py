@@ -1,7 +1,5 @@
 """What the commands for users and for identity providers have in common."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """`swarmctl provider`: the OpenID Connect providers at which users log in."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property

@@ -1,7 +1,5 @@
 """`swarmctl user create | ls | inspect | update | rm`."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 from typing import Annotated

@@ -1,7 +1,5 @@
 """`swarmctl volume backup | backups | restore`."""
 
-from __future__ import annotations
-
 import itertools
 import queue
 import re

@@ -1,7 +1,5 @@
 """`swarmctl volume update | promote`, and the flags for copies of volumes."""
 
-from __future__ import annotations
-
 import sys
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`swarmctl volume move`."""
 
-from __future__ import annotations
-
 import time
 from typing import Annotated
 

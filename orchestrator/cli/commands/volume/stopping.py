@@ -1,7 +1,5 @@
 """Stops the services of a volume during a restore, with a lease: if this process dies, the managers start them again."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -65,7 +63,7 @@ class VolumeUsers:
             self._stop(name, 0)
         try:
             yield
-        except (FailedPrecondition, InUse, InvalidArgument, NotFound):  # the managers refused it
+        except FailedPrecondition, InUse, InvalidArgument, NotFound:  # the managers refused it
             self._has_contents = not was_promoted
             raise
 

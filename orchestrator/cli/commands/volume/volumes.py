@@ -1,7 +1,5 @@
 """`swarmctl volume create | ls | inspect | rm | prune`."""
 
-from __future__ import annotations
-
 import secrets
 from contextlib import suppress
 from copy import deepcopy

@@ -4,8 +4,6 @@ Begin with `mode`. To add a mode, write a subclass of `Mode`, list it here, and 
 types.proto.
 """
 
-from __future__ import annotations
-
 from swarm.specs.scheduling.modes import mode_name
 from swarm.v1.types_pb2 import Service
 

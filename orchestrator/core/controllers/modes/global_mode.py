@@ -7,8 +7,6 @@ An update that excludes a task's node keeps that task until the new spec has fou
 in a constraint keeps its task too, but gets no new one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Hashable, Iterable, Sequence
 from weakref import WeakKeyDictionary
 

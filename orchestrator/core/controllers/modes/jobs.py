@@ -6,8 +6,6 @@ longer restarted. A change of the job's spec starts a new run instead of a rolli
 current run continues. Its running tasks stay, and tasks that start later have the new spec. So a change can repair a run.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The interface of service modes. Controllers, API and metrics use it instead of `spec.mode` where they can."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import ClassVar, NamedTuple

@@ -8,8 +8,6 @@ stops the highest slots, because the lowest have its oldest data.
 An ordered service adds a slot only when all lower ones are ready, and stops the highest only when the one before has stopped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import count, filterfalse, islice
 

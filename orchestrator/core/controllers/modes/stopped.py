@@ -6,8 +6,6 @@ accident. It is not "0 replicas" either: the number of replicas is kept, and glo
 A restore stops services with a lease, which its client renews. If the client is gone, the leader starts them again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarm.basics.clock import seconds_of

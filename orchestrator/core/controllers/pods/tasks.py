@@ -7,8 +7,6 @@ A sidecar that comes to a running pod, or that ran before the pod was one, is li
 healthy. So it causes neither a restart nor an outage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.v1.types_pb2 import (

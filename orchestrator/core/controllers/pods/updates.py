@@ -5,8 +5,6 @@ A changed sidecar also has an update status, for its users and its release. All 
 together, or pause together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.clock import seconds_of

@@ -9,8 +9,6 @@ The volumes of tasks all begin at once, because a task keeps running on a draine
 itself limits how many it sends at a time. Idle volumes take turns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 

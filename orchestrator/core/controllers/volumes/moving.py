@@ -8,8 +8,6 @@ silence of either node. Slow services stop before the others (`stopping`). While
 (`keeps_lease`), unless the old primary is lost or unfit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 

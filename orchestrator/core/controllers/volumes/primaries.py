@@ -12,8 +12,6 @@ The leader times the lease with its monotonic clock, from the moment when it fir
 in the store. A new leader starts counting again. Clocks of different hosts are never compared.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial

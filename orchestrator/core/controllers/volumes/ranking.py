@@ -1,7 +1,5 @@
 """Chooses the node to which a group of volumes moves. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from swarm.v1.types_pb2 import Node, Volume

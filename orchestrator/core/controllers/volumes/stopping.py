@@ -4,8 +4,6 @@ A worker may need minutes to finish its job. So services with long grace periods
 others keep serving and the volume is still copied. Databases stop with the rest, because the others need them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from swarm.specs.containers.stopping import DEFAULT_GRACE_PERIOD, grace_period

@@ -12,8 +12,6 @@ themselves or each other to become healthy. So these endpoints also come before 
 All functions are pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import NamedTuple

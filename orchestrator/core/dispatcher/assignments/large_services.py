@@ -1,7 +1,5 @@
 """Decides which services are so large that nodes get only samples of their endpoints. Managers need not agree on it."""
 
-from __future__ import annotations
-
 import logging
 import os
 from typing import NamedTuple

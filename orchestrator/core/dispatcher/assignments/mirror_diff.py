@@ -1,7 +1,5 @@
 """What one batch of store events changes in the mirrors of all nodes. Each session picks its parts. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import cached_property
 

@@ -1,7 +1,5 @@
 """Counts why each node needs each stored object. A node holds an object as long as it has one reason. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 
 from orchestrator.core.store import Key

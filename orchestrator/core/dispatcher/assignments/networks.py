@@ -4,8 +4,6 @@ The endpoints of one service on one network are a *group*. Every node on a netwo
 groups. `samples` decides what each node gets of a large group. Pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 

@@ -4,8 +4,6 @@ Revisions and networks have their own fields and kinds in the protocol. All othe
 `AssignedObject.other`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarm.v1 import dispatcher_pb2 as dispatcher

@@ -4,8 +4,6 @@ All proxy nodes hold the same, so each object is serialized once. Secrets go thr
 may use them as well. A drained node stays a proxy node, because DNS still names it. Pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from typing import Any

@@ -11,8 +11,6 @@ During a session, an agent loses an endpoint only together with a new store inde
 then proves that it no longer uses the endpoint, which the watermark relies on. Pure.
 """
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping

@@ -1,7 +1,5 @@
 """Objects that many nodes hold (`assignment_digests`). All sessions share their digest and their compressed form. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from swarm.rules.assignment_digests import digest

@@ -8,8 +8,6 @@ connections that it could still serve. If that task ignores its stop signal, the
 period.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Iterable
 from functools import lru_cache

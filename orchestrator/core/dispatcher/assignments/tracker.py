@@ -22,8 +22,6 @@ If deriving something from an object raises, the nodes keep what they had of it 
 This module does no I/O. Each manager process has one instance, which the dispatcher updates.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial

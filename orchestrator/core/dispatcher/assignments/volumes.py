@@ -4,8 +4,6 @@ These are its primary node, the node that it moves to, the nodes with copies, an
 The last ones learn that their contents are outdated, or that the volume allows a single writer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from swarm.specs.storage.volumes import is_single_writer

@@ -8,8 +8,6 @@ but the last have `more` set.
 The generated protobuf classes can parse this output, and the tests compare the two.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable, Iterator
 from functools import lru_cache

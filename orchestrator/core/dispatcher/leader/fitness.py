@@ -10,8 +10,6 @@ neighbours. The busier the hosts are, the longer that takes.
 Pure. Verdicts are in the store, and a new leader only begins the counts again.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ Each term that this manager leads has its own instance. A new leader inherits no
 managers announce their sessions to it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Only the leader grants them. It first makes sure that it still leads and knows a
 requests that arrived before it began.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

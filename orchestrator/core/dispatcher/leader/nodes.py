@@ -3,8 +3,6 @@
 The newest intent for each node wins. It becomes an update only if the store holds something else. Pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cache, partial

@@ -10,8 +10,6 @@ The last case may be a restored backup if it happens once. If the two hosts keep
 the later session is refused with that reason. Pure.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from swarm.v1 import dispatcher_pb2 as dispatcher

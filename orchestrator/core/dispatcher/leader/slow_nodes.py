@@ -1,7 +1,5 @@
 """Finds out which silent nodes are only slow, by probing their agents."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 

@@ -11,8 +11,6 @@ program its networks. These times are counted in ticks, so they stand still whil
 Pure: the leader passes in changes, acknowledgements, signs of life and ticks.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field

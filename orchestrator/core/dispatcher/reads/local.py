@@ -4,8 +4,6 @@ An agent responds within `RUNNING_AFTER`, if only to say that the read still run
 if the read may take minutes. Each response of any agent restarts that timeout, because this manager may be the slow one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable, Iterable

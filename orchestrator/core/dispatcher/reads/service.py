@@ -4,8 +4,6 @@ Only the leader knows which manager has a node's session. So each other manager 
 skips those of other nodes. A manager that does not answer just adds no results.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -13,7 +11,7 @@ import os
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 from swarm.concurrency.cancellation import cancel_and_wait
@@ -33,8 +31,6 @@ FEW_NODES = 50  # their connections open at once, and depend on no other manager
 MAX_BATCH_BYTES = 1 << 20
 BATCH_INTERVAL = 0.2  # seconds between two messages to the calling manager, at most
 MANAGER_TIMEOUT = 5.0  # seconds that another manager may be silent; waiting is faster than new connections
-
-PartT = TypeVar("PartT", NodeReads.Item, ReadResult)
 
 
 def configured_few() -> int:
@@ -114,7 +110,7 @@ async def _ask_manager(channel: grpc.aio.Channel, reads: NodeReads, found: Calla
         call.cancel()
 
 
-def _batches(parts: Iterable[PartT]) -> Iterator[list[PartT]]:
+def _batches[PartT: (NodeReads.Item, ReadResult)](parts: Iterable[PartT]) -> Iterator[list[PartT]]:
     """Splits the parts so that each list fits into a message."""
     batch: list[PartT] = []
     size = 0

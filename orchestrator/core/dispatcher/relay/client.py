@@ -13,8 +13,6 @@ breaks, the follower announces everything again on the next one. `server` is the
 A busy manager reads only a few messages of a stream each second. So queued messages are bundled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """The leader's end of the streams on which followers relay their sessions (see `client`)."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

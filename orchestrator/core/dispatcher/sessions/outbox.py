@@ -15,8 +15,6 @@ The `SendQueue` decides when an outbox may send. Only reads, and the start and t
 merged with them, and users or a manager that shuts down cannot wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 

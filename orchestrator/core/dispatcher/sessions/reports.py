@@ -5,8 +5,6 @@ sent to other nodes. Without limits, one broken or hostile agent could fill the 
 statuses with one that is too large for a log entry.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

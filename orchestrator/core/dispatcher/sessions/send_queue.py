@@ -19,14 +19,9 @@ time, and lets short API calls finish between two batches (`CallPriority`).
 `RATE` is no hard limit, because the last of 3,000 agents would then learn of a stopping task after 15 s.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Hashable
-from typing import Generic, TypeVar
-
-K = TypeVar("K", bound=Hashable)
 
 RATE = 200  # sessions per second
 BURST = 100  # sessions
@@ -38,7 +33,7 @@ THROTTLE_TIMEOUT = 0.4  # seconds after its last part at which a large deploymen
 BATCH = 50  # sessions; writing to them takes about 20 ms
 
 
-class SendQueue(Generic[K]):
+class SendQueue[K: Hashable]:
     """Decides when each session may send.
 
     `put` the sessions that have messages, and `take` them from `ready_at` on. `now` is a monotonic clock."""

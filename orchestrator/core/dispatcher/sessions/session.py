@@ -1,7 +1,5 @@
 """The state of one agent's session, shared by all parts of the dispatcher."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from dataclasses import dataclass, field

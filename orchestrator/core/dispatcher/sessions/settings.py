@@ -5,8 +5,6 @@ firewall settings and the heartbeat period. It is built once for each batch of s
 own node, as it is stored. Pure.
 """
 
-from __future__ import annotations
-
 from swarm.basics.clock import duration, seconds_of
 from swarm.rules.task_causes import is_out_of_service
 from swarm.specs.networking.firewall import firewall_settings

@@ -6,8 +6,6 @@ sequence number to acknowledge after the commit. A reporter is a session or, on 
 queue survives a change of leadership: statuses that were taken but not committed return to it. Pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import islice

@@ -1,7 +1,5 @@
 """An uplink takes the reports of a manager's sessions. The dispatcher replaces it if the leader changes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol

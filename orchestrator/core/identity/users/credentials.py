@@ -4,8 +4,6 @@ A token is the id of its credential, followed by a secret. Each new credential r
 except the ones that tell a user's last login and what expired last.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Iterator, Sequence

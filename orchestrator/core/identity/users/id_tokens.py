@@ -1,7 +1,5 @@
 """Verifies the tokens that an OIDC issuer has signed. Errors never quote a token. Pure."""
 
-from __future__ import annotations
-
 import json
 import re
 import warnings

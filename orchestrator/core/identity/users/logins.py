@@ -3,8 +3,6 @@
 `token` is always a fresh token, for the session that the login may begin.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -6,8 +6,6 @@ and the provider's tokens never leave the leader. Logins are rare, so each fetch
 Import it late: its libraries take several MiB.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib
@@ -167,7 +165,7 @@ async def start_login(spec: IdentityProviderSpec, redirect_uri: str) -> StartLog
             poll_seconds=max(1, int(device.get("interval", POLL_SECONDS))),
             valid_seconds=int(device.get("expires_in", LOGIN_SECONDS)),
         )
-    except (KeyError, TypeError, ValueError, OverflowError):
+    except KeyError, TypeError, ValueError, OverflowError:
         raise issuer.failure("sent no code for the device") from None
 
 

@@ -1,7 +1,5 @@
 """Looks up the rights of a user. A certificate names only a session, so a change of rights applies to the next call. Pure."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import Unauthenticated, Unavailable
 from swarm.identity.peers import JOINING_GRACE, LOG_IN_AGAIN, Peer, Role
 from swarm.identity.users import holding, rights_of

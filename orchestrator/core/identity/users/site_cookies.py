@@ -3,8 +3,6 @@
 They are stored in the session, so they end with it. `orchestrator.console.access.site_login` describes the steps.
 """
 
-from __future__ import annotations
-
 import re
 
 from swarm.basics.clock import seconds_of, timestamp

@@ -1,7 +1,5 @@
 """Checks the specs of users and identity providers. Each check raises a SwarmError. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Checks the labels with which a changed service declares something about its program."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.errors import InvalidArgument

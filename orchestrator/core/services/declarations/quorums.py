@@ -1,7 +1,5 @@
 """Checks the services that declare a quorum: their volumes must not fail over, and they should have a health check."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from swarm.basics.errors import FailedPrecondition

@@ -1,7 +1,5 @@
 """Checks the settings of a singleton that promise something else than its label. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.errors import FailedPrecondition

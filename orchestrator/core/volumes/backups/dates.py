@@ -1,7 +1,5 @@
 """Dates backups, and says how old they are, also after a clock was wrong. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarm.basics.clock import is_ahead, seconds_of

@@ -5,8 +5,6 @@ repository is divided into `PARTS`, and these are read in turn, evenly spread ov
 each other twice as fast, until the plan is met again. A damaged part is read again and again, so a repair is noticed.
 """
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 from swarm.basics.clock import seconds_of, timestamp

@@ -8,8 +8,6 @@ The state must not be older than the data, or a restored database would meet an 
 backed up after each release that serves, and after the backup of a volume if a setting has changed.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 from functools import lru_cache

@@ -6,8 +6,6 @@ Those that cannot be backed up are left out, and the set is partial. A failed vo
 freeze the others every few minutes. When all can be backed up again, a complete set follows at once.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple

@@ -6,8 +6,6 @@ verified. The next in line is the *candidate*: the newest backup from before the
 A backup becomes the candidate only when it is recorded, because no other backup can be removing it then.
 """
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 from google.protobuf.timestamp_pb2 import Timestamp

@@ -3,8 +3,6 @@
 A route must answer, and no worse than in production or before the update. It has its service's start timeout for that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 

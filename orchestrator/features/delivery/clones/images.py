@@ -4,8 +4,6 @@ They are those that its deployments have built. The stack remembers their names,
 build takes the name. An image that has another name, or that anything else in the swarm uses, stays.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 

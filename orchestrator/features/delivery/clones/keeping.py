@@ -3,8 +3,6 @@
 Each job takes one step from the stored state, and may be repeated. So a new leader needs nothing from the old one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence

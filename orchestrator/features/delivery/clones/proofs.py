@@ -4,8 +4,6 @@ Either all its volumes have backups, or its command `x-clone.restore` fills them
 service, and only they may connect outside. So a restored database cannot reach production's archive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition

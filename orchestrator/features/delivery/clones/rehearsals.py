@@ -4,8 +4,6 @@ A rehearsal makes a clone of its stack, and takes it through the `stages`. A sta
 give the right `answers`. The transaction that ends a rehearsal also moves its request. `removal` then takes its clone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from itertools import chain
 

@@ -1,7 +1,5 @@
 """Decides when a clone or an expired stack goes, and the steps that remove it. Pure."""
 
-from __future__ import annotations
-
 import re
 
 from swarm.basics.clock import seconds_of

@@ -1,7 +1,5 @@
 """The lines in which a rehearsal says what it has tried, and what not. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.clock import seconds_of

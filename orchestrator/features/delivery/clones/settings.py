@@ -1,7 +1,5 @@
 """Checks and stores the options of a deployment for clones, expiry and rehearsals. Pure."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterator, Sequence
 from copy import deepcopy

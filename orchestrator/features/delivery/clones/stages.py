@@ -9,12 +9,9 @@ ROLLBACK         the clone rolls back
 ROLLBACK_CHECK   the checks run again
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from dataclasses import replace
-from typing import TypeAlias
 from zlib import crc32
 
 from swarm.basics.errors import FailedPrecondition, NotFound
@@ -41,7 +38,7 @@ from orchestrator.stacks.isolation import isolated, own_name
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_ever_served, has_served
 
-Stage: TypeAlias = Rehearsal.Stage.ValueType
+type Stage = Rehearsal.Stage.ValueType
 
 STARTS = (Rehearsal.STAGE_PREVIOUS, Rehearsal.STAGE_NEW, Rehearsal.STAGE_ROLLBACK)
 CHECKS = (Rehearsal.STAGE_PREVIOUS_CHECK, Rehearsal.STAGE_CHECK, Rehearsal.STAGE_ROLLBACK_CHECK)

@@ -1,7 +1,5 @@
 """Plans which volumes of its original a new clone gets, and on which nodes. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence

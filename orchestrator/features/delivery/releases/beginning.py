@@ -1,7 +1,5 @@
 """Begins a release: a deployment or a rollback."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from copy import deepcopy

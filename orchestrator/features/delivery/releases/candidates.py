@@ -1,7 +1,5 @@
 """Adds and ends the records of rehearsals. Such a record holds the contents of a request until that is released. Pure."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import Conflict, SwarmError
 from swarm.basics.ids import IdSource
 from swarm.v1 import stacks_pb2 as stacks

@@ -1,7 +1,5 @@
 """Carries out releases on the leader, each in a task of its own. So the errors of one release delay no other."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random
@@ -9,7 +7,6 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from swarm.audit.calls import acting_for
 from swarm.basics.clock import Clock
@@ -27,7 +24,6 @@ from orchestrator.features.delivery.releases.progression import RECHECK, Advance
 from orchestrator.stacks.states import is_finished
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 
 PAUSE = 0.02  # seconds between two rounds, at least
 PAUSE_FACTOR = 4  # times the duration of a round, so that a large update leaves the leader time for other work
@@ -100,7 +96,9 @@ class Carrier:
                 return step
             return Advance([])
 
-    async def retry(self, work: Callable[[], Awaitable[T]], on: Errors = ROUTINE, backoff: Backoff = NODE_RETRIES) -> T:
+    async def retry[T](
+        self, work: Callable[[], Awaitable[T]], on: Errors = ROUTINE, backoff: Backoff = NODE_RETRIES
+    ) -> T:
         """Calls `work`, and retries it with backoff after the errors in `on`. Raises the last error if all attempts fail."""
         report = partial(log.debug, "a step has failed, and is repeated: %s")
         # Each attempt gets a task: before Python 3.13, a task group that fails can leave its task marked as cancelled.

@@ -1,7 +1,5 @@
 """Reads what a stack consists of: now, and in its releases."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from copy import deepcopy
 from typing import Any

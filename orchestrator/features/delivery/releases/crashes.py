@@ -3,8 +3,6 @@
 Nothing rolls back for this: the deployment has ended, and the cause may lie outside of the release.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.clock import seconds_of

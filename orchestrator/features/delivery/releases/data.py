@@ -1,7 +1,5 @@
 """What a release does for data: it lets migrations finish, waits for old writers, and gives no database an old version."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from copy import deepcopy
 

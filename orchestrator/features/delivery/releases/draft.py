@@ -1,7 +1,5 @@
 """The leader's `PlanTarget`: applies the steps of a release to a copy of the state, and collects them as one transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """The releases of one stack: adds and ends them, adopts what other commands made, and forgets old ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from copy import deepcopy
 from itertools import pairwise

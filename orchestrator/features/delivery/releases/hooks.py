@@ -3,8 +3,6 @@
 Releases install a stack until one of them has served. Each later one that adds or replaces tasks is an upgrade.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from copy import deepcopy
 

@@ -3,8 +3,6 @@
 The release itself stays as it was submitted. So what it has kept shows as drift, like any other manual change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from copy import deepcopy
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 A database without its files starts empty and looks healthy. So only the specs can show this.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from posixpath import normpath

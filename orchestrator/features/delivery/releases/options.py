@@ -1,7 +1,5 @@
 """What a caller asks of a release, apart from its contents."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

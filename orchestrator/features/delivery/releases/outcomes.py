@@ -1,7 +1,5 @@
 """Sums up the outcomes of the services that a release changed. A service that was broken before cannot fail it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Stores the release policy of a stack. A policy comes with its release, because its checks may need the new code."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from swarm.basics.clock import timestamp

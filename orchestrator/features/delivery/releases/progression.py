@@ -1,7 +1,5 @@
 """Takes a release one step further: writes its objects, judges it, rolls it back or prunes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 

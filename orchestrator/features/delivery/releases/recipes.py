@@ -3,8 +3,6 @@
 A lost cache or a newer base image changes the digest of a build, but not its `BuildResult.recipe`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from swarm.images.rights import repository_of

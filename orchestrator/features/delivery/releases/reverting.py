@@ -1,7 +1,5 @@
 """Turns the update of a service into its part of a stack's rollback."""
 
-from __future__ import annotations
-
 from swarm.basics.ids import IdSource
 from swarm.specs.comparison import changed_settings
 from swarm.specs.scheduling.autoscaling import keep_count

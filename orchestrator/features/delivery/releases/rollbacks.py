@@ -1,7 +1,5 @@
 """Adds the releases that go back: on request, after a failed release, and after a rollback that broke a service."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 

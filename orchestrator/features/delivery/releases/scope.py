@@ -1,7 +1,5 @@
 """Which services a release touches. It undoes, supersedes and prunes no others, so releases of one stack can overlap."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 
 from swarm.v1 import stacks_pb2 as stacks

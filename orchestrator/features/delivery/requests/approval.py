@@ -1,7 +1,5 @@
 """Decides whether a request that has its contents is released, or waits for a user's approval. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """Notices if users change a stack while a request is on its way. Its release would undo that. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from copy import deepcopy
 from zlib import crc32

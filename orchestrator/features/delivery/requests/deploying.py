@@ -1,7 +1,5 @@
 """Begins the requests that deploy. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from copy import deepcopy
 from dataclasses import replace

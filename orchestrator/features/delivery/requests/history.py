@@ -1,7 +1,5 @@
 """Says what each request waits for."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.names import some_of

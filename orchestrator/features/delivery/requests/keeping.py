@@ -1,7 +1,5 @@
 """The leader's loop that stores the stage of each open request, so that it outlives its rehearsal and its release."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

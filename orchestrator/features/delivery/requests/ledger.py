@@ -1,7 +1,5 @@
 """The requests of one stack, up to date with its releases. Every change of a request goes through a `Ledger`. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from itertools import chain
 

@@ -1,7 +1,5 @@
 """Derives the deployments of a source from their requests. Clients read those. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 
 from swarm.text.advice import swarmctl

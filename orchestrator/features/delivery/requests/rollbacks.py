@@ -1,7 +1,5 @@
 """A user's rollback: whether it goes out, and to which release. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from copy import deepcopy
 from dataclasses import replace

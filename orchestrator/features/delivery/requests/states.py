@@ -10,11 +10,9 @@ retry time until it has had that many attempts, and the delay doubles each time.
 the request fails. `follow` finds the cause in the request's rehearsal or release.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from copy import deepcopy
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of, timestamp
 from swarm.basics.errors import InternalError, Unavailable
@@ -26,8 +24,8 @@ from orchestrator.core.store import Snapshot
 from orchestrator.features.delivery.releases.history import MAX_ERROR
 from orchestrator.stacks.states import OPEN_STAGES, has_outcome, has_served
 
-Cause: TypeAlias = Request.Cause.ValueType
-Stage: TypeAlias = Request.Stage.ValueType
+type Cause = Request.Cause.ValueType
+type Stage = Request.Stage.ValueType
 
 FIRST_RETRY = 10.0  # seconds; the pause doubles with each attempt
 DETECTION = 60.0  # seconds for which a failing node may break tasks before it counts as down

@@ -4,8 +4,6 @@ A workspace that a process uses stays. Those of queued deployments get the room 
 Whatever does not fit is fetched again.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager

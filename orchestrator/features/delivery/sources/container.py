@@ -5,8 +5,6 @@ There is no /proc, so a file can show neither the memory nor the descriptors of 
 so a fixed first step unmounts it, and then gives up all privileges.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import IPv4Address
 from pathlib import Path

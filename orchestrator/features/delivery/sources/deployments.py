@@ -5,8 +5,6 @@ The newest deployment of a source always stands for the newest contents of its p
 nor a force push brings back what was rolled back.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 

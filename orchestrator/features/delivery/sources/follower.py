@@ -5,8 +5,6 @@ while the newest commit builds or is rehearsed. The store has each step before i
 next leader repeats a deployment exactly if that has made no release.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """Polls a repository, if the team may connect to its server."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -5,8 +5,6 @@ chosen. So no redirect, second DNS answer or URL in a file leads anywhere else. 
 hosts. It then chooses the addresses for each connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Starts the confined processes that poll a repository and deploy its files."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Iterator

@@ -5,8 +5,6 @@ only a mount namespace of its own has it mounted. So nothing of a repository out
 A host without loop devices or `mkfs.ext4` gets a tmpfs instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """The advice for nodes that a changed address has cut off. Other modules add it to their findings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from ipaddress import IPv4Network
 

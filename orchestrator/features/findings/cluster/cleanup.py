@@ -1,7 +1,5 @@
 """The clean-up that waits after an upgrade: when it begins, and what it will remove."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

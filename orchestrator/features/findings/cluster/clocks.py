@@ -1,7 +1,5 @@
 """What remains after a clock was ahead: runs of jobs and dates of backups that lie in the future."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.clock import is_ahead, seconds_of

@@ -1,7 +1,5 @@
 """Bugs of our own: objects that the managers have set aside or could not check, and managers whose state differs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """Nodes that are unfit: the cause, what the swarm has done about it, and the remedy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.clock import seconds_of

@@ -1,7 +1,5 @@
 """Names that mean several nodes, and constraints with a name that its host has given up."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 

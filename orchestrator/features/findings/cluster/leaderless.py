@@ -3,8 +3,6 @@
 The store cannot change then, so it still shows tasks of dead hosts as running. The answers of the agents correct it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.names import some_of

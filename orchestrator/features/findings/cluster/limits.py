@@ -1,7 +1,5 @@
 """Limits that are nearly reached. They are the limits of what accumulates; a request that is too large is refused at once."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from itertools import chain

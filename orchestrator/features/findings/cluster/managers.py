@@ -1,7 +1,5 @@
 """Managers that are lost, are not voters yet, or are too few."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.clock import seconds_of

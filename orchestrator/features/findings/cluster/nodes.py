@@ -1,7 +1,5 @@
 """Nodes that are lost or unstable, and what their agents report about their hosts."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 

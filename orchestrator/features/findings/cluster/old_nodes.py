@@ -1,7 +1,5 @@
 """Nodes that are down, and whose version is so old that the managers refuse their sessions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.clock import seconds_of

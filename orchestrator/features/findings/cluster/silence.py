@@ -1,7 +1,5 @@
 """Chooses the nodes whose silence a manager examines (`swarm.rpc.silence`), and words the result."""
 
-from __future__ import annotations
-
 from swarm.basics.names import AGENT_PORT
 from swarm.network.addresses import join_address
 from swarm.rpc.silence import SilenceCause

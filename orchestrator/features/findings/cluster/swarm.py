@@ -1,7 +1,5 @@
 """Certificates that expire, addresses that run out, versions that differ, and notifications that do not arrive."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 `wireguard-go` is a note, not a problem. Everything works with it, and some hosts cannot change their kernel.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from swarm.basics.clock import seconds_of

@@ -1,7 +1,5 @@
 """Ports that nodes cannot reach at other nodes, for `status` and `doctor`. One cause gives one finding."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Overlay networks that hide a network of a host, because the host or its route came later, and how to replace a network."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Network

@@ -1,7 +1,5 @@
 """Floating addresses that no node holds, or that several hold. Problems of keepalived are problems of its node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from swarm.basics.names import some_of

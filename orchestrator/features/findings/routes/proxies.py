@@ -1,7 +1,5 @@
 """Routes that no node serves. Problems of single proxies are problems of their nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.names import some_of

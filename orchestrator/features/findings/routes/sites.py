@@ -1,7 +1,5 @@
 """Certificates of routes that cannot be ordered, or that expire."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.text.advice import swarmctl

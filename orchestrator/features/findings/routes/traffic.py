@@ -7,8 +7,6 @@ Only the responses of revisions that still serve count. So the finding clears as
 and the proxy's own 503 for a service without tasks is left to the findings about tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from swarm.basics.clock import seconds_of

@@ -1,7 +1,5 @@
 """Scheduled rehearsals that failed, and stacks that cannot be removed."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """Protections that the files of a stack ask for, and that its services run without."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.names import CLONE_LABEL, STACK_LABEL, some_of

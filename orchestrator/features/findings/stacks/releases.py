@@ -1,7 +1,5 @@
 """Releases that wait for a job or keep crashing, and the ways back that work."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Followed stacks that do not run the newest commit of their branch, or the newest images of their tags."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.clock import seconds_of

@@ -1,7 +1,5 @@
 """Restores and deploys that the managers cannot finish without the operator."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.names import UNFINISHED_DEPLOY

@@ -1,7 +1,5 @@
 """Anonymous volumes with data: why their service stops first, and the files that a slot has left behind."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.names import FRESH_LABEL, is_superseded_volume, some_of

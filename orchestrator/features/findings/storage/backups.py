@@ -1,7 +1,5 @@
 """Scheduled backups that failed, are missing, form no set, or stayed behind on another node. Also the restores of stacks."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

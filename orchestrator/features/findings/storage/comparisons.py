@@ -3,8 +3,6 @@
 A repair overwrites the copy's version of a file, although the damage may be on the primary node. So the copy's node keeps
 that version, and the difference stays a problem until the operator has removed it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The way back for a database whose new version has failed on its files."""
 
-from __future__ import annotations
-
 from swarm.basics.names import STACK_LABEL, superseded_volume
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import is_job

@@ -1,7 +1,5 @@
 """Names the nodes whose reports of a volume do not count, because the managers did not give them the volume."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.names import some_of

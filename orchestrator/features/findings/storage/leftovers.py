@@ -1,7 +1,5 @@
 """The older contents that moves have left on nodes. One note names them all, so that a drain does not bury real problems."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 

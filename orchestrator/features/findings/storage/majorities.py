@@ -1,7 +1,5 @@
 """Says whether the members of a declared quorum still have their majority. Without it, their cluster is down."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from swarm.basics.names import some_of

@@ -1,7 +1,5 @@
 """Volume plugins that do not work: the managed ones, and those of hosts if a service uses them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.names import some_of

@@ -1,7 +1,5 @@
 """Data that tasks have written among their image's files, because a writable mount of the project was left out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.names import some_of

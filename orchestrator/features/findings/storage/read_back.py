@@ -1,7 +1,5 @@
 """Backup repositories that are damaged, or that cannot be read back."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.clock import seconds_of

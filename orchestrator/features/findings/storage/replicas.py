@@ -1,7 +1,5 @@
 """Replicas that expect the same files, but run on several nodes with a volume on each."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.names import some_of

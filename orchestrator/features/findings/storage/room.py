@@ -1,7 +1,5 @@
 """Notes the disks that lack the room for the backup of a volume, or for its first copy. Unknown sizes cause no note."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from swarm.specs.storage.volumes import copy_holders

@@ -2,8 +2,6 @@
 
 Notes name the replaced contents that nodes keep."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 

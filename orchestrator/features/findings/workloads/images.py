@@ -1,7 +1,5 @@
 """Images of the swarm's own that services or their builds need, and that fewer than two nodes have."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.clock import seconds_of

@@ -1,7 +1,5 @@
 """Services whose tasks run, but do not listen where a route or a published port leads. Agents report the candidates."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Services whose processes the kernel has killed for memory, even if their tasks keep running."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from swarm.basics.clock import seconds_of

@@ -1,7 +1,5 @@
 """Tells a service that is down or not ready from one that starts for the first time, or that has no task on purpose."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from swarm.basics.clock import seconds_of

@@ -1,7 +1,5 @@
 """Quorums that the loss of one host would stop."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 

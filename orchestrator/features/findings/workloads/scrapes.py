@@ -1,7 +1,5 @@
 """Services whose label `prometheus.port` is invalid, or that the swarm's Prometheus cannot read."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from swarm.basics.clock import seconds_of

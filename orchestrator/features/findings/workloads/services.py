@@ -1,7 +1,5 @@
 """Services that are stopped or down, lack tasks, keep failing, or are stalled."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from swarm.basics.clock import seconds_of

@@ -1,7 +1,5 @@
 """Services and volumes that have met a limit of their team, and teams that have no limits."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Services and plugins whose images violate a trust rule."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """Runs one job."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -1,7 +1,5 @@
 """Orders a certificate from an ACME authority (RFC 8555), and asks when to renew one (RFC 9773)."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import tempfile

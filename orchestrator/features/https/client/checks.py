@@ -3,8 +3,6 @@
 It follows the rules of Let's Encrypt: private addresses do not count, and redirects may lead to any name on port 80 or 443.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import http.client

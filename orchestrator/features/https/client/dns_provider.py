@@ -1,7 +1,5 @@
 """Publishes the TXT record that proves the control of a domain (DNS-01), and the addresses of proxies, through lexicon."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import re
@@ -101,7 +99,7 @@ def _options(job: AcmeJob, client: Client, settings: dict[str, str]) -> dict[str
                 options[flag.dest] = truth(text, flag.dest)
             elif callable(flag.type):
                 options[flag.dest] = flag.type(text)
-        except (InvalidArgument, ValueError):
+        except InvalidArgument, ValueError:
             wanted = "true or false" if isinstance(flag.default, bool) else "a number"
             problem = f"{flag.dest} in the secret {job.spec.dns_secret} must be {wanted}"
             raise Problem(KIND, problem, _correct(job)) from None

@@ -3,12 +3,9 @@
 A wildcard needs DNS-01. Other names use HTTP-01, and DNS-01 if that fails and the swarm has a DNS provider.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import TypeVar
 
 from swarm.specs.networking.domains import WILDCARD
 from swarm.v1.acme_pb2 import AcmeJob, AcmeResult, Issued
@@ -18,7 +15,6 @@ from orchestrator.features.https.client.problems import Problem
 from orchestrator.features.https.orders import DEAD_ADDRESS
 
 THREADS = 32
-T = TypeVar("T")
 
 
 def results_of(job: AcmeJob) -> dict[str, AcmeResult]:
@@ -82,7 +78,7 @@ def _issued(job: AcmeJob, domain: str) -> Issued:
         return _by_dns_after(job, problem, partial(authority.order, job, domain, by_dns=True))
 
 
-def _by_dns_after(job: AcmeJob, first: Problem, attempt: Callable[[], T]) -> T:
+def _by_dns_after[T](job: AcmeJob, first: Problem, attempt: Callable[[], T]) -> T:
     """Makes the attempt by DNS after HTTP-01 has failed.
 
     `first` is the problem of HTTP-01. It remains the main one if the provider refuses, which may not have this zone."""

@@ -4,8 +4,6 @@ A resolver remembers records and their absence (RFC 2308), often for an hour. So
 zone's own name servers. Functions raise DNSException if no server answers.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The error that ends a check or an order."""
 
-from __future__ import annotations
-
 from swarm.v1.acme_pb2 import AcmeResult
 from swarm.v1.site_certificates_pb2 import SiteProblem
 

@@ -3,8 +3,6 @@
 A service that exists without autoscaling keeps its replicas until a user turns it on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from orchestrator.stacks.compose.kubernetes.document import Keys

@@ -1,7 +1,5 @@
 """Reads what Cilium's network policies say about clients from outside the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from orchestrator.stacks.compose.kubernetes.fields import Field

@@ -1,7 +1,5 @@
 """Translates one container into the keys of a service, or into a `pre_start` step."""
 
-from __future__ import annotations
-
 from swarm.specs.containers.cdi import is_gpu
 from swarm.specs.syntax.values import MIN_MEMORY
 

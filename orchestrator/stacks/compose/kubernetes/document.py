@@ -3,8 +3,6 @@
 Its values are plain, or come from `Field.put`. Plain values that are None, False or empty are left out.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

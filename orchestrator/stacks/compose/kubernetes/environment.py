@@ -1,7 +1,5 @@
 """Translates the variables of a container, and `$(NAME)` in their values and in its command."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator

@@ -5,15 +5,13 @@ translation needs no code, only a row in `verdicts.txt`.
 Reading never raises: a wrong value is recorded as an error, and yields the default.
 """
 
-from __future__ import annotations
-
 import difflib
 import math
 import re
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from decimal import Decimal
-from typing import Any, TypeVar
+from typing import Any
 
 from swarm.basics.errors import InvalidArgument
 
@@ -21,8 +19,6 @@ from orchestrator.stacks.compose.kubernetes.verdicts import FieldPath, FieldVerd
 from orchestrator.stacks.compose.nodes import Entrance, Gap, Node, Problems, plain
 from orchestrator.stacks.compose.shapes import TRUTHS
 from orchestrator.stacks.compose.syntaxes import from_base64
-
-T = TypeVar("T")
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 _QUANTITY = re.compile(r"((?:[0-9]{1,20}\.?[0-9]{0,20}|\.[0-9]{1,20})(?:[eE][-+]?[0-9]{1,2})?)([KMGTPE]i|[mkMGTPE]?)")
@@ -139,7 +135,7 @@ class Field:
             self.refuse(f"{text[:80]!r} is neither true nor false")
         return TRUTHS.get(text.lower(), default)
 
-    def choice(self, meanings: Mapping[str, T]) -> T:
+    def choice[T](self, meanings: Mapping[str, T]) -> T:
         """The meaning of the field's text. The first one is the default."""
         first = next(iter(meanings))
         if (text := self.text(first)) not in meanings:

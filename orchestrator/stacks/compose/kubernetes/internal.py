@@ -3,8 +3,6 @@
 Kubernetes has no field for that. Each cloud and each controller has its own annotations, and users name their classes.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator
@@ -75,7 +73,7 @@ def _backend_configs(service: Object, port: Field) -> Iterator[str]:
             chosen = json.loads(str(annotation.peek() or "{}"))
             by_port = chosen.get("ports", {})
             yield by_port.get(port["name"].peek()) or by_port.get(port["port"].peek()) or chosen.get("default", "")
-        except (ValueError, AttributeError, TypeError, RecursionError):
+        except ValueError, AttributeError, TypeError, RecursionError:
             annotation.refuse('must be JSON, as in {"default": "NAME"}')
 
 

@@ -1,7 +1,5 @@
 """Finds the objects in the documents, and decides by its kind whether each is translated, ignored or refused."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 

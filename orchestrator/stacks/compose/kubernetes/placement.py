@@ -1,7 +1,5 @@
 """Translates the rules that choose the nodes of a pod."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from orchestrator.stacks.compose.kubernetes.document import Keys

@@ -1,7 +1,5 @@
 """What the parts of the translation know about the pods of one workload."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import cached_property
 

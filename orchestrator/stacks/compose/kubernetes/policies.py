@@ -1,7 +1,5 @@
 """Finds the ignored objects whose loss would be a gap: backups, and rules that keep clients from a route or a port."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import partial
 

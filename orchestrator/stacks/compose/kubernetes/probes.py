@@ -3,8 +3,6 @@
 A `preStop` hook has the same actions.
 """
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 from orchestrator.stacks.compose.kubernetes.document import Keys

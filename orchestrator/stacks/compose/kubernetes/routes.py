@@ -1,7 +1,5 @@
 """Translates Ingresses and HTTPRoutes into routes. A rule that may guard a site is never dropped: it is an error."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from itertools import product

@@ -1,7 +1,5 @@
 """The variables that Kubernetes gives each container for the Services of its namespace. Hosts are names here, not addresses."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Translates Services into aliases, port mappings and published ports of the workloads that they select."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarm.specs.services import MAX_ALIASES

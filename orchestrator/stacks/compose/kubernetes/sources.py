@@ -1,7 +1,5 @@
 """Finds the keys of ConfigMaps and Secrets. If the files lack a value, it must exist in the swarm as STACK_NAME.KEY."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from orchestrator.stacks.compose.kubernetes.document import Document

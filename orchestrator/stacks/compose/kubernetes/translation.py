@@ -1,7 +1,5 @@
 """The order of the translation: workloads, then what leads to them, and at last the report of what nobody has read."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarm.basics.names import HOOK_LABEL, HOOK_WEIGHT_LABEL

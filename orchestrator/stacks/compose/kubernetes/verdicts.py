@@ -9,8 +9,6 @@ and may have wildcards and `=VALUE`. The first row that matches counts, and also
 * see: the text names the type of the field.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
@@ -95,4 +93,6 @@ def names_below(place: FieldPath) -> frozenset[str]:
     """The names that rows have directly below the place. A wildcard stands for one name here."""
     own = place.path.split(".") if place.path else []
     paths = (each.field.partition("=")[0].split(".") for each in _verdicts(place.type))
-    return frozenset(path[len(own)] for path in paths if len(path) > len(own) and all(map(fnmatchcase, own, path)))
+    return frozenset(
+        path[len(own)] for path in paths if len(path) > len(own) and all(map(fnmatchcase, own, path, strict=False))
+    )

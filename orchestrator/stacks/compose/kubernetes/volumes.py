@@ -1,7 +1,5 @@
 """Translates the `volumeMounts` of a container into volumes, secrets and configs."""
 
-from __future__ import annotations
-
 import posixpath
 import stat
 from collections.abc import Iterator

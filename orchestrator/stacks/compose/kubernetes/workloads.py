@@ -1,7 +1,5 @@
 """Translates a workload into a service for its main container, and one for each sidecar."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from orchestrator.stacks.compose.kubernetes.autoscalers import autoscaling

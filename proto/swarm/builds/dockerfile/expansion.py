@@ -1,7 +1,5 @@
 """Expands variables and removes quotes, as a Dockerfile does for the arguments of most instructions."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A parsed instruction, whose variables are not expanded yet."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass

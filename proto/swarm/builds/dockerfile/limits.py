@@ -1,7 +1,5 @@
 """Limits that bound the time and memory for one Dockerfile. `swarm.builds.limits` has its size."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import InvalidArgument
 
 MAX_LINE_BYTES = 65_535  # as in Docker

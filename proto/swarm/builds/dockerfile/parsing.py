@@ -1,7 +1,5 @@
 """Parses a Dockerfile into stages of instructions. It checks everything that does not depend on variables."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping
@@ -218,7 +216,7 @@ def _json(text: str) -> list[str] | None:
         return None
     try:
         items: list[str] = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if not all(isinstance(item, str) for item in items):
         raise InvalidArgument("the JSON array may only contain strings; put each argument in double quotes")

@@ -1,7 +1,5 @@
 """Reads the lines of a Dockerfile: its encoding, parser directives, continuation lines, comments and here-documents."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ A node offers them as generic resources of a kind such as `nvidia.com/gpu`. `--g
 alone. `--gpus` and `--device KIND=NAME` share them, as containers do on a single host.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 

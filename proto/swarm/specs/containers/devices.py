@@ -1,8 +1,6 @@
 """Devices and generic resources: `--device` gives a device to a container, `--generic-resource` reserves countable
 resources."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

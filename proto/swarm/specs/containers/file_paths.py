@@ -1,7 +1,5 @@
 """The paths of secrets and configs in containers. This is separate from `files`, because agents need only this part."""
 
-from __future__ import annotations
-
 import posixpath
 
 from swarm.v1 import types_pb2 as types

@@ -1,7 +1,5 @@
 """The secrets and configs of a service, which its containers see as files."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from typing import Any

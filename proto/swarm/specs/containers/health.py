@@ -1,7 +1,5 @@
 """The settings of health checks and of readiness."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple

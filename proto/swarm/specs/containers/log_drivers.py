@@ -3,8 +3,6 @@
 With every driver except `none`, the node also keeps a rotated log of limited size, which `service logs` reads.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from urllib.parse import quote_plus, urlsplit
 

@@ -1,7 +1,5 @@
 """The steps that each task runs before its container. Only stacks set them, so there is no flag."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """The restart policies of standalone containers."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import InvalidArgument
 from swarm.v1.containers_pb2 import LocalContainerSpec
 

@@ -4,8 +4,6 @@ The entry stays in `env` as the user wrote it. `secret_variables` adds a referen
 like that of a file. Only entries with a reference get a secret, so a value that an earlier release stored stays plain text.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from swarm.v1.types_pb2 import ContainerSpec, FileReference

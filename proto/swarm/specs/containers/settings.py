@@ -1,7 +1,5 @@
 """The settings of a service's containers."""
 
-from __future__ import annotations
-
 import ipaddress
 import posixpath
 import re

@@ -1,7 +1,5 @@
 """How long a container may take to stop."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from swarm.basics.clock import seconds_of

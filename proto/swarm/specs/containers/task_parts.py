@@ -1,7 +1,5 @@
 """The containers of a task: its own, and those of its `pre_start` steps."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 from google.protobuf.message import Message

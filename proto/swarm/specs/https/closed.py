@@ -5,8 +5,6 @@ of a service. It yields to any route with its domain and path, and it goes with 
 route that replaces it, but uses none of their secrets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from copy import deepcopy
 

@@ -4,8 +4,6 @@ A domain and path belong to one service. A domain has one certificate: any of it
 share it. The console shares its domain with no service, whose tasks would get its cookie.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

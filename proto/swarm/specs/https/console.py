@@ -1,7 +1,5 @@
 """What managers, proxies and the console agree on: its route, its links, and the cookie of the route option `login`. Pure."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A guard can vanish although nobody changes it. If its route is gone, the request
 and longer route takes requests away from it. So code that protects guards compares requests, and not routes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from copy import deepcopy
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A route from a flag gets the guards that its requests have met so far, on whiche
 to another route is closed. Files and labels state whole routes, so they replace nothing here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from copy import deepcopy
 from typing import NamedTuple

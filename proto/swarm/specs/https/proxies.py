@@ -1,7 +1,5 @@
 """The swarm's settings for its proxies. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from ipaddress import ip_address
 

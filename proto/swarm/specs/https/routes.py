@@ -5,8 +5,6 @@ Proxies write these values into their configuration, so `check_route` accepts on
 Labels are another way to write routes. They become routes when a spec is read, so a stored spec has no such labels.
 """
 
-from __future__ import annotations
-
 import graphlib
 import itertools
 import re

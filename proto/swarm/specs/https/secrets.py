@@ -3,8 +3,6 @@
 Errors never quote the content, because they reach logs and viewers.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
@@ -118,7 +116,7 @@ def _names_of(data: bytes) -> list[str]:
         names = certificates[0].extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
         return []
-    except (ValueError, UnsupportedAlgorithm, x509.DuplicateExtension, x509.InvalidVersion):
+    except ValueError, UnsupportedAlgorithm, x509.DuplicateExtension, x509.InvalidVersion:
         raise InvalidArgument("a certificate or the key in it is damaged; copy the files again") from None
     return [name.lower() for name in names.get_values_for_type(x509.DNSName)]
 

@@ -4,8 +4,6 @@ Architectures have the names of image indexes. Variants such as arm/v7 are ignor
 each node chooses the right variant when it pulls the image.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from swarm.basics.errors import InvalidArgument

@@ -1,7 +1,5 @@
 """The names, settings and privileges of managed plugins. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from copy import deepcopy
 from typing import Any

@@ -8,8 +8,6 @@ tag            = [A-Za-z0-9_] and up to 127 of [A-Za-z0-9_.-]
 digest         = algorithm ":" at least 32 hexadecimal digits
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

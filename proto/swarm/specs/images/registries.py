@@ -1,7 +1,5 @@
 """Names of registries. Image names, Docker's configuration files and users write the same registry in several ways."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import InvalidArgument
 from swarm.specs.images.references import parse_image_reference
 

@@ -1,7 +1,5 @@
 """Trust rules: which rule covers an image, and what users read about a verification. Pure."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable

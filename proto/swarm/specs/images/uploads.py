@@ -1,7 +1,5 @@
 """What clients and nodes agree on when an image is uploaded: the limits, and the parts of its configuration that count."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import dataclass

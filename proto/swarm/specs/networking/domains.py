@@ -3,8 +3,6 @@
 Each value has one stored form. Proxies compare these forms and write them into their configuration.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 

@@ -1,7 +1,5 @@
 """The swarm's firewall settings. `--allow-from` names other machines that may reach the managers' ports."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 

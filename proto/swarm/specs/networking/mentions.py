@@ -1,7 +1,5 @@
 """The host names of a service, and the addresses that a text mentions, as in `web:8000` or `http://web/`. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 

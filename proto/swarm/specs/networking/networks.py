@@ -1,7 +1,5 @@
 """The MTU of networks, and how services name a network."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Collection, Iterable, Mapping

@@ -4,8 +4,6 @@ Docker accepts any option, so an unknown one only gets a warning. An option is r
 containers less than the user asked for.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Mapping

@@ -4,14 +4,12 @@
 another form, stacks that name it would change at their next deployment. Docker's services ignore the address.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from itertools import islice
-from typing import Any, TypeVar
+from typing import Any
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.basics.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, VXLAN_PORT
@@ -22,7 +20,6 @@ from swarm.specs.syntax.fields import pairs
 from swarm.specs.syntax.setting import Many, SettingContext, unique
 from swarm.v1 import types_pb2 as types
 
-T = TypeVar("T")
 MAX_CONTAINER_PORTS = 1 << 16  # that one container publishes, and that it exposes; each port of a range counts
 PortKey = tuple[str, int]  # protocol and published port
 SWARM_PORTS: Mapping[PortKey, str] = {  # what the swarm uses each port for
@@ -59,7 +56,7 @@ def conflict_messages(conflicts: Mapping[PortKey, str]) -> list[types.PortConfli
     ]
 
 
-def at_most(maximum: int, ports: Iterable[T], where: str) -> list[T]:
+def at_most[T](maximum: int, ports: Iterable[T], where: str) -> list[T]:
     """Collects the ports of ranges. Raises InvalidArgument at the first one too many, so pass a lazy iterable."""
     found = list(islice(ports, maximum + 1))
     if len(found) > maximum:

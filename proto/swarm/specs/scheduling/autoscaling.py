@@ -4,8 +4,6 @@ The replicas in the spec are the minimum. The managers keep their own count in `
 neither a deployment nor a rollback resets it. `orchestrator.core.controllers.scaling` chooses it.
 """
 
-from __future__ import annotations
-
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.modes import MAX_REPLICAS, current_replicas, is_autoscaled, mode_name, most_replicas
 from swarm.specs.syntax.checks import refuse

@@ -1,7 +1,5 @@
 """`--avoid`: the services whose nodes a service's tasks stay away from."""
 
-from __future__ import annotations
-
 from swarm.basics.errors import InvalidArgument
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.modes import replicas_of

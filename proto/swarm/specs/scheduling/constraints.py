@@ -5,8 +5,6 @@ node.platform.arch, node.labels.NAME or engine.labels.NAME. Comparisons ignore c
 counts as empty.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from functools import lru_cache

@@ -3,8 +3,6 @@
 A label counts on the service, where `deploy.labels` of a Compose file puts it, and on its container.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from swarm.basics.names import QUORUM_LABEL, SINGLETON_LABEL, STACK_LABEL

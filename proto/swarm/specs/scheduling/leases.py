@@ -11,8 +11,6 @@ A volume's lease is revoked by `VolumeHome.leaving_since` without `keeps_lease`,
 In a planned stop, both are renewed during the grace period.
 """
 
-from __future__ import annotations
-
 LEASE = 20.0  # seconds
 CLOCK_ERROR = 0.1  # how much slower or faster one host's clock may run than another's
 STOPPING = 5.0  # seconds in which the agent or its guard process stops the containers after the lease expired

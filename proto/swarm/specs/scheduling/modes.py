@@ -3,8 +3,6 @@
 `orchestrator.core.controllers.modes` defines how services of each mode behave.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from swarm.basics.errors import InvalidArgument

@@ -5,8 +5,6 @@ the change. If they go back, a run at a fixed time happens only once. Repeating 
 as usual.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from datetime import datetime, tzinfo
 from typing import Any
@@ -69,7 +67,7 @@ def _zone(name: str) -> tzinfo:
 
     try:
         return zoneinfo.ZoneInfo(name or "UTC")
-    except (LookupError, ValueError, OSError):  # unknown zone, a name with `..`, or a directory
+    except LookupError, ValueError, OSError:  # unknown zone, a name with `..`, or a directory
         raise InvalidArgument(f"{name!r} is not a time zone; use a name such as Europe/Berlin or UTC") from None
 
 

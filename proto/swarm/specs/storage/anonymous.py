@@ -4,8 +4,6 @@ The name says whose volume it is, so neither nodes nor managers need a list of t
 So if a slot has started empty elsewhere, its new volume has another name, and neither can replace the other.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from posixpath import normpath

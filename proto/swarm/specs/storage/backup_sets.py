@@ -4,8 +4,6 @@ Each volume has a repository of its own. So each backup describes its set in res
 backups belong together. A set is complete if it is not marked as partial, and all volumes that it names have their backup.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The settings of scheduled backups: their target, their secret, and how many are kept. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Patterns of volumes, such as `jupyterhub-user-*`. They give copies and backups to the volumes whose names match. Pure."""
 
-from __future__ import annotations
-
 import re
 from fnmatch import fnmatchcase
 

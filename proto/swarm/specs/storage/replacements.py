@@ -3,8 +3,6 @@
 Only the managers and the nodes know whether those volumes have files: see `orchestrator.core.volumes.emptying`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from copy import deepcopy
 from pathlib import PurePosixPath

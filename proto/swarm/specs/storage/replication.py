@@ -1,7 +1,5 @@
 """Says which services replicate their own data: by their label `swarm.quorum`, or else by a guess. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 

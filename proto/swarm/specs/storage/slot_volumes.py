@@ -3,8 +3,6 @@
 Each of them has a label with the common name. So a deployment changes all of them, and a new slot gets the same settings.
 """
 
-from __future__ import annotations
-
 import re
 from copy import deepcopy
 

@@ -5,8 +5,6 @@ mounts: an NFS export, a tmpfs, or another directory of the node (`type=none,o=b
 checks its options itself.
 """
 
-from __future__ import annotations
-
 import re
 from copy import deepcopy
 

@@ -1,7 +1,5 @@
 """Which mounts hold data, and the volumes and host paths that the tasks of a service write to. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from posixpath import normpath

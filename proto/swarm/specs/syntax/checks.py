@@ -1,7 +1,5 @@
 """Checks of single values for all kinds of objects: names, labels, durations, numbers."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

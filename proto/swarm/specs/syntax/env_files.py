@@ -4,8 +4,6 @@ Docker has two formats. `entries` reads that of `.env`, with quotes, comments af
 that of `--env-file`, in which a value is the rest of its line. Secrets with settings have the first format.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import NamedTuple

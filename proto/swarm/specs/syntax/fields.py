@@ -1,7 +1,5 @@
 """Parses values with several parts: `KEY=VALUE`, comma-separated fields, environments, mounts. Pure."""
 
-from __future__ import annotations
-
 import csv
 import io
 import re

@@ -3,8 +3,6 @@
 `where` is the name of the flag, for the error.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """What users are told if the value of a flag such as `--env-rm` matches nothing. Pure."""
 
-from __future__ import annotations
-
 import ipaddress
 import itertools
 import re

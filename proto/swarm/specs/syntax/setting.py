@@ -8,8 +8,6 @@ The command line and Compose files pass the user's input as `Given`: flag names 
 service uses `env`, a change uses `env-add` and `env-rm`. `apply` handles both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 

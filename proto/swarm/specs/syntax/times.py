@@ -1,7 +1,5 @@
 """Parses times, to the nanosecond: `2026-01-31T12:00:00.5Z`, `1769860800.5`, or an age such as `10m`. Pure."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta, tzinfo
 
@@ -55,7 +53,7 @@ def _of_date(text: str, zone: tzinfo | None) -> int | None:
     try:
         found = datetime.fromisoformat(_FRACTION.sub("", text, 1).replace(" UTC", "Z"))  # as `status` writes it
         found = found.replace(tzinfo=found.tzinfo or zone).astimezone(UTC)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return (found - _EPOCH) // timedelta(microseconds=1) * 1000 + _nanos(fraction[1] if fraction else "")
 

@@ -3,8 +3,6 @@
 A setting (`swarm.specs.syntax.setting`) combines one of these types with a field of the spec.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Formats values in the same form that flags and Compose files accept. `quantities` does the reverse. Pure."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import TYPE_CHECKING
 

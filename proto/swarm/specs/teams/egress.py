@@ -4,8 +4,6 @@
 address at which a cloud hands out its credentials.
 """
 
-from __future__ import annotations
-
 from ipaddress import IPv4Network
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The limits of a team: those that an administrator has set, and the defaults of the swarm. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 

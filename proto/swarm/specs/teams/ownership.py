@@ -3,8 +3,6 @@
 A name decides who owns a thing, because undeclared volumes, events and the logs of removed services have nothing else.
 """
 
-from __future__ import annotations
-
 import enum
 import posixpath
 import re

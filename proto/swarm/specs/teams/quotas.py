@@ -1,7 +1,5 @@
 """How much of a team's quota a service takes. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Renders a Go template for a value."""
 
-from __future__ import annotations
-
 from collections import ChainMap
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -169,7 +167,7 @@ class _Rendering:
         try:
             result = function(*values)
             return "".join(map(self._paid, result)) if isinstance(result, GeneratorType) else self._paid(result)
-        except (TypeError, AttributeError):
+        except TypeError, AttributeError:
             raise ValueError(f"{name} does not take the arguments ({', '.join(map(type_of, values[:9]))})") from None
 
     def _paid(self, value: Any) -> Any:

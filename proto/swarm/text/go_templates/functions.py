@@ -4,8 +4,6 @@ A function raises TypeError for wrong arguments, IndexError for a position that 
 sentence that shows no value. It returns a text of any length in pieces.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Mapping
 from functools import partial

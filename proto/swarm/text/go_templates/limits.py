@@ -1,7 +1,5 @@
 """The error of a template, and the limits of its work."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

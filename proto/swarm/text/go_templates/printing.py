@@ -4,8 +4,6 @@ The print functions yield pieces, so that the caller can stop before a result fi
 fractions in binary or hexadecimal.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Parses a Go template into a tree. The time is linear in the template's length."""
 
-from __future__ import annotations
-
 import codecs
 import re
 from collections.abc import Collection, Iterator

@@ -4,8 +4,6 @@ It prints each response as JSON, by the scene and the request: its status, and i
 prepare a step.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 

@@ -3,8 +3,6 @@
 It appends one project a line to the file `RECORDED_LOADS`: the arguments, the variables, and the text of each file.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import os

@@ -3,8 +3,6 @@
 It reads a JSON list of commands, and prints a line for each: its exit code, its output and its errors.
 """
 
-from __future__ import annotations
-
 import importlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Scenes with containers: their settings, their states, and their lists."""
 
-from __future__ import annotations
-
 import itertools
 import re
 

@@ -1,7 +1,5 @@
 """Scenes with the commands and the files in a container."""
 
-from __future__ import annotations
-
 import base64
 import io
 import json

@@ -1,7 +1,5 @@
 """The differences that remain, by the first cells of their rows in the manual. The patterns match lines of `differences`."""
 
-from __future__ import annotations
-
 import re
 
 KNOWN = {

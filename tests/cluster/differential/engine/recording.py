@@ -1,7 +1,5 @@
 """A client of the Engine API that records each response, without the values that differ between any two engines."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

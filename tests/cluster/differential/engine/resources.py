@@ -1,7 +1,5 @@
 """Scenes with images, volumes and networks."""
 
-from __future__ import annotations
-
 import time
 from datetime import datetime
 

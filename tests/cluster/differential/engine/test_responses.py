@@ -1,7 +1,5 @@
 """Our engine responds as Docker does, apart from the differences that the manual lists."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,13 +1,12 @@
 """`load`, `import` and `save` on a real store. The agent unpacks layers itself, and gives the unusual ones to buildah."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import json
 import lzma
 import random
 import tarfile
+from compression import zstd
 from contextlib import aclosing
 from pathlib import Path
 from unittest.mock import Mock
@@ -23,7 +22,6 @@ from agent.images.store import BuildahImages
 from tests.cluster.test_layer_transfers import changed, described, files_of, packed
 from tests.integration.agent.images.test_pulled_layers import BASE, EMPTY, OTHER, images, pytestmark
 from tests.support.image_archives import SmallImage, classic_archive, containerd_archive, digest, tar_of
-from tests.support.zstandard import zstd
 
 __all__ = ["images", "pytestmark"]
 

@@ -1,7 +1,5 @@
 """Real buildah pulls from a small registry: what a pull checks, and which work it leaves out."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A team knows the digests of another's image, which is in a real store, and tries each way to get its files."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from collections.abc import AsyncIterator, Callable, Iterator

@@ -1,7 +1,5 @@
 """The routes of a host, in a namespace of their own."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

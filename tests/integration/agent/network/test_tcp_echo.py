@@ -1,7 +1,5 @@
 """The probes of tunnels, between two bridges of a namespace of their own."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Builds snapshots, and runs the real HAProxy and test applications on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime

@@ -1,7 +1,5 @@
 """No redirect leads from a preview to production."""
 
-from __future__ import annotations
-
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import quote, unquote

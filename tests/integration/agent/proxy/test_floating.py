@@ -1,7 +1,5 @@
 """keepalived accepts our configuration, and the health checks follow a real proxy."""
 
-from __future__ import annotations
-
 import subprocess
 from ipaddress import ip_interface
 from pathlib import Path

@@ -5,8 +5,6 @@ So a path that has refused a stranger never answers one, in production or in its
 
 # ruff: noqa: F811  the fixture is imported
 
-from __future__ import annotations
-
 import json
 import random
 from collections import Counter

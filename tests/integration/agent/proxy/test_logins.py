@@ -114,7 +114,7 @@ def test_only_the_streams_of_an_ended_login_close(node: Node, one: int, options:
         try:
             sockets[user].send("hi")
             return sockets[user].recv() == "hi"
-        except (OSError, websocket.WebSocketConnectionClosedException):
+        except OSError, websocket.WebSocketConnectionClosedException:
             return False
 
     apply(ann, bob)

@@ -1,7 +1,5 @@
 """What the real HAProxy counts and logs, and what the agent makes of it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

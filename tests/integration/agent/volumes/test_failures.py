@@ -1,7 +1,5 @@
 """If the disk is full or a program is missing, the work on a volume fails with a sentence that says so."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os

@@ -1,7 +1,5 @@
 """A deletion in a volume is not final at once: the node with the copy keeps some earlier ones."""
 
-from __future__ import annotations
-
 import random
 import shutil
 from pathlib import Path

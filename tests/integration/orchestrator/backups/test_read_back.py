@@ -1,7 +1,5 @@
 """From damage to a backup that restores, with the leader's loops and the restic of Debian 12 and 13."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The leader's scheduled backups, with the real restic."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import AsyncIterator

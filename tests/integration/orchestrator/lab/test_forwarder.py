@@ -1,7 +1,5 @@
 """`lab forward` with a real HAProxy. Listeners on loopback stand for the hosts."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from dataclasses import replace

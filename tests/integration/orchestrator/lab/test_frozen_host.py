@@ -1,7 +1,5 @@
 """A host loses its power while a container is frozen, as for a copy of its volume."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What `lab up` says about a machine that lacks programs or kernel features."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Listing cgroups while containers come and go; namespaces and their links, without a fork."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

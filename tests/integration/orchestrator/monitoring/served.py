@@ -1,7 +1,5 @@
 """A real Prometheus with a stored history, and the way from a manager to it."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import urllib.error

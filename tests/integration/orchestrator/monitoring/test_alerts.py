@@ -1,7 +1,5 @@
 """Each kind of crash loop is one alert: from a simulated swarm over its metrics and the rules to an Alertmanager."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """The figures of a real Prometheus against the events from which its history was made."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import AsyncIterator, Iterator, Sequence

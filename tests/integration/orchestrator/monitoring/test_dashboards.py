@@ -1,7 +1,5 @@
 """The dashboards' queries on a real Prometheus, which has three days of each metric for the services of two teams."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -1,7 +1,5 @@
 """The charts of a service's own metrics, on a real Prometheus that has a history and scrapes the descriptions."""
 
-from __future__ import annotations
-
 import math
 import threading
 import time

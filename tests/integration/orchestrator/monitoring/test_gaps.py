@@ -1,7 +1,5 @@
 """What the charts show if a real Prometheus has missed scrapes."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The monitoring port, with the settings that `monitoring scrape-config` gives to an outside Prometheus."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import ssl

@@ -1,7 +1,5 @@
 """The alert rules and the dashboards."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A Prometheus with the stack's settings reads tasks through a real monitoring port and a real agent's service."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator
@@ -128,7 +126,7 @@ async def test_prometheus_stores_what_tasks_may_write_and_findings_explain_the_r
     async def has_scraped_all() -> bool:
         try:
             return len(await series("up")) >= len(PORTS) + 1
-        except (Unavailable, OSError):
+        except Unavailable, OSError:
             return False
 
     monkeypatch.setattr("agent.containers.exporters.EXPORTER_TIMEOUT", 2)

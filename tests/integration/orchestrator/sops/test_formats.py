@@ -1,7 +1,5 @@
 """We decrypt what the real `sops` has encrypted, and get what it gets."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """Users deploy files that the real `sops` has encrypted, with the command line against the real API."""
 
-from __future__ import annotations
-
 import base64
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Two real managers without agents. Users call the follower, so all that needs the leader is forwarded."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Logins at the console, and the rights of their users. The gate and the managers are real; no proxy runs."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import AsyncIterator, Iterator
 from urllib.parse import parse_qsl, urlencode

@@ -1,7 +1,5 @@
 """Invitations and tokens, from the command that prints them to the end of the session."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import signal

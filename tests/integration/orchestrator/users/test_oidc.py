@@ -1,7 +1,5 @@
 """Logins at a real identity provider, with Chromium."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import time

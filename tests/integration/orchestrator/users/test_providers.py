@@ -1,7 +1,5 @@
 """Logins with real managers and commands, at stand-ins for the providers that teams have."""
 
-from __future__ import annotations
-
 import socket
 import urllib.request
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Several tabs of one browser log in at once, with the console's gate and real managers. No proxy runs."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import itertools

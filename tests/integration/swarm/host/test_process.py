@@ -1,7 +1,5 @@
 """A killed process ends, whatever has become of its output."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import signal

@@ -1,7 +1,5 @@
 """The restic of Debian 12 and 13, with directories and S3: no fault costs earlier backups, and restores are exact."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """Passwords with quotes, a comment, or bytes that are not UTF-8. Earlier releases gave restic other readings of them."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

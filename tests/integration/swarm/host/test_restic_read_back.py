@@ -1,7 +1,5 @@
 """Reading repositories back with the restic of Debian 12 and 13: damage is found, and nothing else is called damage."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

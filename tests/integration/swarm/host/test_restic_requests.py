@@ -1,7 +1,5 @@
 """Providers bill requests. So pruning and reading back must fetch whole packs, and not each directory of each backup."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ All managers share one list of committed entries, but each applies them to its o
 that has lost its majority keeps believing that it leads until an election timeout has passed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections import deque

@@ -4,8 +4,6 @@ A container runs a coroutine of the application. It gets the real files of its v
 proxy only keep what the agent has told them, and the application finds its peers there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import signal

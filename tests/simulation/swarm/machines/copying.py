@@ -4,8 +4,6 @@ Rounds, captures, sets and the receiver's store are real. A pass sends each file
 `tests/integration` has the real programs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pickle

@@ -4,8 +4,6 @@ A host's link may be cut. Its calls then lose all messages, and break when gRPC'
 identify the callers, but nothing verifies their signatures.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from dataclasses import dataclass

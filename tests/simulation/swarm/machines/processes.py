@@ -4,8 +4,6 @@ A process is a name, `HOST/PROGRAM.NUMBER`, which each task inherits from the on
 `swarmctl` gets a thread, but that runs only while the loop waits for it. So the order of all steps follows from the seed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import itertools

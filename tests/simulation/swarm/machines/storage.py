@@ -1,7 +1,5 @@
 """The target of backups, and a stand-in for restic. It removes no old backups; `tests/integration` does that with restic."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections import defaultdict

@@ -4,8 +4,6 @@ Disks are real directories, but nothing is synced. Starting a process or opening
 simulation cannot miss a dependency, and never leaves the machine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import hashlib

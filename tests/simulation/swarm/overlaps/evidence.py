@@ -3,8 +3,6 @@
 A *setting* is a pair such as `(WORKER, "image")`. Nearly every value is used only once, so it shows who has set it.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 

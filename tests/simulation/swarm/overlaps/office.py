@@ -4,8 +4,6 @@ The workers are replicated, the collector is global, and neither has a port or a
 and is not restarted if it exits with 0. A job migrates before the workers are updated.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

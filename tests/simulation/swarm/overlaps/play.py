@@ -1,7 +1,5 @@
 """The office goes live, and has a few rounds. In most of them, two operators run `change || rollback` at about one time."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

@@ -1,7 +1,5 @@
 """What an operator must be able to trust. Each rule compares a command's answer with the containers."""
 
-from __future__ import annotations
-
 import json
 
 from swarm.basics.errors import Conflict, DeadlineExceeded, FailedPrecondition, OutcomeUnknown, Unavailable

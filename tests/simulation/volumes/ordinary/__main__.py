@@ -1,7 +1,5 @@
 """Plays seeds of ordinary commands. It tells the whole story of a single one, and otherwise names the failures."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 

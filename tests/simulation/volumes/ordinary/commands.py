@@ -1,7 +1,5 @@
 """Draws the commands of an operator, who never says `--force` or `--yes`, and the failures of hosts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

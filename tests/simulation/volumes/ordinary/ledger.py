@@ -4,8 +4,6 @@ A write is a number. Writes that went to one directory are one `Data`, wherever 
 data never runs without it. A new slot must not start empty while data of its program has no slot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The programs that the simulation runs: at least one for each kind of storage."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum, auto

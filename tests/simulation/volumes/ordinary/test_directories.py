@@ -1,7 +1,5 @@
 """A directory of the host binds while tasks and services are replaced. The world checks the data at each start."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import MoveServiceRequest, PromoteVolumeRequest

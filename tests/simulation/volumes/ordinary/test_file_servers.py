@@ -1,7 +1,5 @@
 """A database on a file server, whose host is silent and holds no lease."""
 
-from __future__ import annotations
-
 from swarm.v1 import types_pb2 as types
 
 from tests.simulation.volumes.ordinary.test_directories import running

@@ -1,7 +1,5 @@
 """Moves that meet other commands."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import FailedPrecondition
 from swarm.v1 import types_pb2 as types

@@ -1,7 +1,5 @@
 """Random histories of ordinary commands. Planted defects show that the ledger notices a loss on each kind of storage."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.volumes.ordinary.commands import play

@@ -5,8 +5,6 @@ taken over. Only a host can tell that a directory or an anonymous volume holds d
 the host can still say so.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from functools import partial

@@ -1,7 +1,5 @@
 """Tasks and standalone containers in one table: how clients find, stop and watch them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 from pathlib import Path

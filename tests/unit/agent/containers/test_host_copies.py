@@ -1,7 +1,5 @@
 """The copy of a host path has its files, and nothing that leads back to the host."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

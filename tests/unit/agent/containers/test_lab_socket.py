@@ -1,7 +1,5 @@
 """A lab's containers get their host's Docker socket. A socket that nobody serves plays that of the machine."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The kernel's tables of TCP sockets."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Each background loop of a container fails once, and then continues its work."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What a container is made of, and whether it is healthy."""
 
-from __future__ import annotations
-
 import errno
 from dataclasses import replace
 from pathlib import Path

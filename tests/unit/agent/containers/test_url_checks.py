@@ -1,7 +1,5 @@
 """HTTP and TCP checks against a server of the test, on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

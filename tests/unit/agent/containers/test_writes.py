@@ -1,7 +1,5 @@
 """Which changes count as those of a container. The container is a shell with mounts of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

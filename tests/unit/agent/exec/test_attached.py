@@ -1,7 +1,5 @@
 """The session of a client that is attached to a container's own command. A socket of this test is the container's monitor."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

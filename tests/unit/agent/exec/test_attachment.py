@@ -1,7 +1,5 @@
 """Following a container from now on to its end. The container is a program of this host, and the test its monitor."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

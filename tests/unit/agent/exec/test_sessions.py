@@ -1,7 +1,5 @@
 """Commands held by a process of their own, spoken to as `swarmctl` does. The programs run on this host, without a container."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from pathlib import Path

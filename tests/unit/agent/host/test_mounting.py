@@ -1,7 +1,5 @@
 """Reading the kernel's list of mounts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Processes that are found by their pid files, also where the daemon has no descriptor left to look at them."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

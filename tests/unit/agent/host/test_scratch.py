@@ -1,7 +1,5 @@
 """Scratch directories."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """How a container's files differ from its image, and the image that is made of them."""
 
-from __future__ import annotations
-
 import io
 import os
 import tarfile

@@ -1,7 +1,5 @@
 """Archives that are made to do harm are read by a real process: nothing is written outside, and the reading ends."""
 
-from __future__ import annotations
-
 import gzip
 import tarfile
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A node keeps the images for which the managers chose it."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """What of buildah's words is shown while it works."""
 
-from __future__ import annotations
-
 import pytest
 
 from agent.images.messages import progress_of

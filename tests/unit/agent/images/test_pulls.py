@@ -1,7 +1,5 @@
 """What those hear who wait for an image: while a registry is silent, while it is tried again, and once it answers."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncGenerator, AsyncIterator
@@ -25,7 +23,7 @@ class Buildah:
         self.resume = asyncio.Event()
         self.ended = False
 
-    async def lines(self) -> AsyncGenerator[str, None]:
+    async def lines(self) -> AsyncGenerator[str]:
         try:
             for word in self.words:
                 if word is None:

@@ -1,7 +1,5 @@
 """References as users write them."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import InvalidArgument
 

@@ -1,7 +1,5 @@
 """The logs of removed tasks on a node's disk."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Which line of its output the error of a failed task quotes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Containers' logs: records are joined, cut to a time, counted from the end, and followed over a new file."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Which archived logs a node deletes."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Rotation of logs with a stand-in for conmon, and readers of rotated logs."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import gzip

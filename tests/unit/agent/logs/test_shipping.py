@@ -1,7 +1,5 @@
 """Log drivers with a server: what small real servers receive of a log file, in order, and after failures."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

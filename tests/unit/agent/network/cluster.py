@@ -1,7 +1,5 @@
 """A small cluster's view for the planners' tests: three nodes, the ingress network and two others."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarm.basics import names

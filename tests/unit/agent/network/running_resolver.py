@@ -1,7 +1,5 @@
 """A resolver whose loop runs on a thread, with containers and upstream servers on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random
@@ -9,12 +7,10 @@ import socket
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from agent.network.dns.server import Container, Limits, Resolver
 from agent.network.dns.sockets import ServeStream, SocketListener
-
-T = TypeVar("T")
 
 TEST_TIMEOUT = 30.0  # seconds until a test gives up
 
@@ -27,7 +23,7 @@ class LocalResolver(Resolver):
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
         self._listeners: list[SocketListener] = []
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         async def on_loop() -> T:
             return function()
 

@@ -1,7 +1,5 @@
 """What a node asks of the managers for containers on the swarm's networks, and what it does with the answers."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Which connections hold a drain."""
 
-from __future__ import annotations
-
 import pytest
 
 from agent.network.container.connections import in_use

@@ -1,7 +1,5 @@
 """When the drift watch calls its keepers, on a clock that its own sleeps move."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """What waits for the clean-up of flows, and what does not."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 

@@ -1,7 +1,5 @@
 """Tables that follow the nodes one change at a time are the same as those that are computed anew."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Each loop of the data plane fails once, and then continues its work."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """From a view to a host's devices and entries, and from one state to the next."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from dataclasses import replace
 from unittest.mock import MagicMock

@@ -1,7 +1,5 @@
 """The order of what the data plane does to the kernel while views follow each other. The kernel is a set of bridges."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import threading

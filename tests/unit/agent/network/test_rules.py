@@ -1,7 +1,5 @@
 """From a view to the tables of a host and of a container."""
 
-from __future__ import annotations
-
 import copy
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The saved form of a container's interfaces."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A node follows its host to a new address or name. `tests/cluster/test_new_addresses.py` has real hosts."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The node keeps its own garbage within limits, and frees it when its disk runs out of bytes or inodes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable, Collection

@@ -1,7 +1,5 @@
 """The limits of garbage begin at once on a new host, and after a week of running on an upgraded one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

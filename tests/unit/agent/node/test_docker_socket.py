@@ -1,7 +1,5 @@
 """Docker's clients find this host, also while the process that answers them or `swarmd` restarts."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """How a membership ends, whatever else happens meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

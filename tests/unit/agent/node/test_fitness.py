@@ -1,7 +1,5 @@
 """Which disks count as broken, and what a node still does while its disk hangs."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import itertools

@@ -1,7 +1,5 @@
 """What an agent reports to the managers about its host."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection
 from pathlib import Path

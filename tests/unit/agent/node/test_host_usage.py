@@ -1,7 +1,5 @@
 """What a host uses, as its kernel says."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

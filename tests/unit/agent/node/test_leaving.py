@@ -1,7 +1,5 @@
 """A node that leaves the swarm while its managers still send."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import threading

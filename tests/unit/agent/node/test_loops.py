@@ -1,7 +1,5 @@
 """A background loop that fails stops nothing else, and the managers learn of it."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """The reserve of memory, its shortage and its kills. Directories stand for the cgroups, and a file for the kernel's log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The node's own files, options, children, and when a manager may leave."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import json

@@ -1,7 +1,5 @@
 """Which paths a node checks in the background, and when it reports one."""
 
-from __future__ import annotations
-
 import socket
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Which managers an agent listens to."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

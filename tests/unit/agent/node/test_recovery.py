@@ -1,7 +1,5 @@
 """A manager that is recovered or restored while its node does something else."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

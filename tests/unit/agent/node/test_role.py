@@ -1,7 +1,5 @@
 """A node's role: promotion, demotion, and what keeps certificate and manager process going."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

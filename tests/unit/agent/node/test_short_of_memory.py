@@ -1,7 +1,5 @@
 """A host that is short of memory, processes or descriptors for a moment: what is kept running is tried again."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

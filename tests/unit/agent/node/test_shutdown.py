@@ -1,7 +1,5 @@
 """A node whose host shuts down, with managers that help, managers that fail, and none."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A manager process that is to stop while it is being started, or while its files are worked on."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import signal

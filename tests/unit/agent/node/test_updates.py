@@ -1,7 +1,5 @@
 """When `swarmd` restarts to load updated libraries, and the kernel's limits that it raises or reports."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from pathlib import Path

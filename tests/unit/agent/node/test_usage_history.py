@@ -1,7 +1,5 @@
 """What a node remembers of its services."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Kernels and programs that are too old."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

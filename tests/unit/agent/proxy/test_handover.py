@@ -1,7 +1,5 @@
 """A planned move of the floating addresses."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Which files an uninstallation removes. tests/cluster/servers/test_package.py has the kernel's objects."""
 
-from __future__ import annotations
-
 import re
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """When containers are confined by AppArmor, and that its own tool understands the profile."""
 
-from __future__ import annotations
-
 import logging
 import subprocess
 from pathlib import Path

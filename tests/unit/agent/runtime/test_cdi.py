@@ -1,7 +1,5 @@
 """CDI files: what a node offers, and what a container gets."""
 
-from __future__ import annotations
-
 import json
 import random
 from contextlib import suppress

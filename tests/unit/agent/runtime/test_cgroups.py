@@ -1,7 +1,5 @@
 """Cgroups in the three layouts, on directories that look like the kernel's."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Which devices of the host a container gets."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from swarm.v1.types_pb2 import Device

@@ -1,7 +1,5 @@
 """Commands that are run in a container, on a host where something is lacking or ends meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -1,7 +1,5 @@
 """What the monitor and the OCI runtime print becomes a sentence."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

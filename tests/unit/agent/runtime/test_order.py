@@ -1,7 +1,5 @@
 """Who loses on a full host, and how the OCI specification tells the kernel."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

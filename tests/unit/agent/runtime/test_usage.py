@@ -1,7 +1,5 @@
 """What containers use, as the kernel reports it."""
 
-from __future__ import annotations
-
 import os
 
 from agent.runtime import usage

@@ -1,9 +1,8 @@
 """What a node accepts of an upload. `tests/cluster/test_image_pushes.py` has the real store."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Mapping
+from compression import zstd
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +13,6 @@ from swarm.v1.image_uploads_pb2 import FindLayersRequest, UploadRequest
 from agent.images.storage.partial import PartialImages
 from agent.services.image_uploads import kept_bytes, receive_image
 from tests.support.image_archives import SmallImage, digest
-from tests.support.zstandard import zstd
 
 LAYER = b"first second"
 IMAGE = SmallImage([b"stored already", LAYER])

@@ -1,7 +1,5 @@
 """Images and logs as the node serves them."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import gzip
@@ -302,7 +300,7 @@ def log_of(tmp_path: Path, task_id: str) -> TaskLog:
 NOW = 1_767_225_600 + 3600  # an hour after the lines
 
 
-async def one_by_one(batches: AsyncGenerator[list[Line], None]) -> AsyncGenerator[Line, None]:
+async def one_by_one(batches: AsyncGenerator[list[Line]]) -> AsyncGenerator[Line]:
     async with aclosing(batches):
         async for batch in batches:
             for line in batch:

@@ -1,7 +1,5 @@
 """The mirror of the assignments, its file, and what goes to the networks."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

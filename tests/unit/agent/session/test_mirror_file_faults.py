@@ -1,7 +1,5 @@
 """What a start makes of an assignments file that could not be written to its end."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

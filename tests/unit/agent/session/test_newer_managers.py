@@ -1,7 +1,5 @@
 """What an agent makes of managers that are newer than itself."""
 
-from __future__ import annotations
-
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from agent.session.mirror import Mirror

@@ -1,7 +1,5 @@
 """Assignments in the form that managers of level 10 send, and that lies on the disks of nodes."""
 
-from __future__ import annotations
-
 from swarm.v1.dispatcher_pb2 import AssignedObject
 from swarm.v1.proxy_pb2 import RoutedService
 from swarm.v1.types_pb2 import Network, PortConfig, Task

@@ -1,7 +1,5 @@
 """Statuses on their way to a manager."""
 
-from __future__ import annotations
-
 from swarm.v1 import types_pb2 as types
 
 from agent.session.outbox import BATCH_DELAY, MAX_BATCH, MAX_IN_FLIGHT, Outbox

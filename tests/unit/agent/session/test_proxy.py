@@ -1,7 +1,5 @@
 """What the proxy gets of the assignments, and how acknowledgements wait for it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """The session with a manager, against real gRPC on a Unix socket and a manager that follows a script."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """How long a stopping task waits for the other nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

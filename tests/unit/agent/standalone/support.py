@@ -1,7 +1,5 @@
 """Standalone containers on an in-memory host. `host.agent()` is a new process on the same host."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

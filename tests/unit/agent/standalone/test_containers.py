@@ -1,7 +1,5 @@
 """Standalone containers: what happens to them, whatever happens to their host."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The names of a container's files need not be UTF-8, but the strings of gRPC must."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarm.basics.errors import NotFound, to_status

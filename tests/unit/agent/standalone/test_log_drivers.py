@@ -1,7 +1,5 @@
 """The log driver of a standalone container sends each line once, over its runs and over restarts of the agent."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A container that could never start is refused at its creation, and nothing of it stays."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """What tasks write to the `VOLUME` of their image."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -1,7 +1,5 @@
 """What a node does with the files of a database's new version. The files are real, and the containers are not."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path

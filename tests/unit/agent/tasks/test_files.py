@@ -1,7 +1,5 @@
 """Secrets and configs reach the container as files of its own, and are gone with it."""
 
-from __future__ import annotations
-
 import gzip
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A task's life, as scripts: event in, commands out."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import types_pb2 as types
 

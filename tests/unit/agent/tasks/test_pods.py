@@ -1,7 +1,5 @@
 """A task and its sidecar on one node: when they start, when the task is ready, and in which order they stop."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """The steps that a task runs before its container."""
 
-from __future__ import annotations
-
 from swarm.basics.clock import duration
 from swarm.v1 import types_pb2 as types
 

@@ -1,7 +1,5 @@
 """What counts as data that a task has written among its image's files."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """When a task counts as running: by its ports, and by its readiness check."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A crashed task restarts in place while no leader confirms its statuses."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace

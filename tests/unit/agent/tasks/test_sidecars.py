@@ -1,7 +1,5 @@
 """Which replica of a service a sidecar joins."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from types import SimpleNamespace

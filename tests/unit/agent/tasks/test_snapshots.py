@@ -1,7 +1,5 @@
 """An application's new version gets a snapshot if that is cheap, and starts in any case."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 

@@ -1,7 +1,5 @@
 """Tasks on a host of memory: from assignment to end, and over restarts of the agent."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The loop that keeps the size limits of teams on their volumes."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """A service that has run with other options than its volume starts again. Every other request is refused."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

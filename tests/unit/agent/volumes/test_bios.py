@@ -1,7 +1,5 @@
 """The writes to LVM, LUKS and software RAID follow from the events of their bios."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """No container starts with an empty directory of the host in place of one that had data, unless a user wants that."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

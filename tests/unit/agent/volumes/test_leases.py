@@ -1,7 +1,5 @@
 """Containers use a volume that can move only while their node has a lease for it."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import fcntl

@@ -1,7 +1,5 @@
 """Volumes with options: what `mount` gets, and that passwords in them appear nowhere else."""
 
-from __future__ import annotations
-
 import os
 import socket
 import stat

@@ -1,7 +1,5 @@
 """The volumes of a plugin that is as strict as rclone. tests/cluster/test_plugins.py has the real one."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

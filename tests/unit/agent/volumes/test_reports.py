@@ -1,7 +1,5 @@
 """The manager never keeps a list of volumes that a change has outdated."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """New volumes are filled from the image: completely, once, and without others waiting for it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

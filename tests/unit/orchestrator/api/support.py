@@ -1,7 +1,5 @@
 """A manager's API without a network: the service over a one-member log, called as its handlers are."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import threading

@@ -2,8 +2,6 @@
 
 # ruff: noqa: F811  the fixture is imported
 
-from __future__ import annotations
-
 from tests.integration.agent.proxy.support import certificate
 from tests.unit.orchestrator.api.services.test_routes import Swarm, swarm  # noqa: F401
 

@@ -1,7 +1,5 @@
 """What the API does to the store: creating, updating, removing, and what it refuses with which sentence."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The swarm's logins for registries: one for each, and no answer of the API shows a password."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 

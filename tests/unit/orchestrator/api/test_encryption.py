@@ -1,7 +1,5 @@
 """The requests that turn encryption on or off, and those that it rules out."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

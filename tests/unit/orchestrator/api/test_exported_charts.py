@@ -1,7 +1,5 @@
 """The choices for the chart of an exported metric. tests/integration/orchestrator/monitoring runs its queries."""
 
-from __future__ import annotations
-
 import pytest
 
 from orchestrator.api.dashboards.exported.catalogue import Metric, Type

@@ -1,7 +1,5 @@
 """Secrets and configs through the command line and the whole API."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from pathlib import Path

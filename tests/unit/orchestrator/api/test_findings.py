@@ -1,7 +1,5 @@
 """What `swarmctl status` and `swarmctl service explain` say about a swarm."""
 
-from __future__ import annotations
-
 import pytest_asyncio
 from swarm.basics.clock import timestamp
 from swarm.v1 import types_pb2 as types

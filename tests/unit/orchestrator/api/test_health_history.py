@@ -1,7 +1,5 @@
 """How healthy services were in the last hours."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Capabilities and sysctls that no node would accept are refused, unless the service has them already."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

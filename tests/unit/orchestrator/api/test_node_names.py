@@ -1,7 +1,5 @@
 """A host chooses its own name, which must not get it what a user means for another node."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import InvalidArgument
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node

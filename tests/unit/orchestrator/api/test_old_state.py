@@ -1,7 +1,5 @@
 """The API of a leader that has loaded the state of an old swarm, and has not migrated it yet."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What the managers say about events: which ones, in which order, and how a client resumes after a lost connection."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """`swarmctl plugin` against the managers' API, and the configurations of plugins."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Iterator

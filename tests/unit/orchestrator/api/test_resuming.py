@@ -2,8 +2,6 @@
 
 # ruff: noqa: F811  the fixture is imported
 
-from __future__ import annotations
-
 import pytest
 from swarm.rules.feature_levels import RESTORED_LABEL
 from swarm.rules.restores import isolating_from

@@ -1,7 +1,5 @@
 """Pages of tasks are made from the slots that they show. Together they must be the whole list, in order."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Managers sum the counters of all proxies, and merge their access logs."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A manager and a node daemon that give scripted responses on Unix sockets and record their requests."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator

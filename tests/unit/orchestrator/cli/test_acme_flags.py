@@ -1,7 +1,5 @@
 """`swarm update --acme-*` and `route ca`, against the managers' API."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`swarmctl network create --driver bridge`."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

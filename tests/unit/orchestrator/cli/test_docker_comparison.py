@@ -1,7 +1,5 @@
 """docs/reference/docker.md says what our command line has of Docker's."""
 
-from __future__ import annotations
-
 from tests import docker_comparison
 
 

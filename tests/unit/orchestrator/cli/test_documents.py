@@ -1,7 +1,5 @@
 """The commands in the documents exist, with the flags and arguments that they are shown with. Links and paths resolve."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shlex

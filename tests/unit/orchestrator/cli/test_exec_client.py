@@ -1,7 +1,5 @@
 """The client's side of a session with a command."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import socket

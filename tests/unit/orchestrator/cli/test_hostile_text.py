@@ -1,7 +1,5 @@
 """Hosts and containers choose names, labels and errors. These must not control the user's terminal."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

@@ -1,7 +1,5 @@
 """Commands load only the modules that they use."""
 
-from __future__ import annotations
-
 import importlib
 import subprocess
 import sys

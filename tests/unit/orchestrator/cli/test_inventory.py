@@ -1,7 +1,5 @@
 """What `swarm upgrade` reads to name its changes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from typing import Any

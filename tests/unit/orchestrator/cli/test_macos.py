@@ -1,7 +1,5 @@
 """Runs the client without Linux-only modules and functions. tests/cluster/servers/test_setup.py does so with real servers."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

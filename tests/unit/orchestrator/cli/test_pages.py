@@ -1,7 +1,5 @@
 """Long lists come in pages."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import Unavailable
 from swarm.v1.control_pb2 import ListTasksResponse

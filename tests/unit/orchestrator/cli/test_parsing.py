@@ -1,7 +1,5 @@
 """What flags accept, and the sentences for what they do not."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

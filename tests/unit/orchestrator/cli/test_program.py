@@ -1,7 +1,5 @@
 """How the program starts and ends: help, errors, exit codes, pipes, speed of what must not be imported."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Commands that make images publish their names to the swarm, and `image rm` removes them there."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

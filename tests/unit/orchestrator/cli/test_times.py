@@ -1,7 +1,5 @@
 """The times of flags, and those of Docker's API."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """An exec session on asyncio, against a node that restarts."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from functools import partial

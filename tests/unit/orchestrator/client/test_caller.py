@@ -1,7 +1,5 @@
 """Blocking calls against real servers, some of which fail."""
 
-from __future__ import annotations
-
 import random
 import signal
 import socket

@@ -1,7 +1,5 @@
 """The failover policy, without a network."""
 
-from __future__ import annotations
-
 import errno
 import random
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """An administrator whose right comes from a group. tests/integration has the other cases, with real logins."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Commands read from a swarm below the oldest feature level, but write only to finish or undo its upgrade."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 

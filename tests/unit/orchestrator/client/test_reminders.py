@@ -1,7 +1,5 @@
 """Long steps are repeated until the next one begins."""
 
-from __future__ import annotations
-
 import threading
 
 from orchestrator.client.reminders import Reminders

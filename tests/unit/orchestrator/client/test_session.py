@@ -1,7 +1,5 @@
 """What a session reports if there is no manager or daemon to call."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import astuple
 from pathlib import Path

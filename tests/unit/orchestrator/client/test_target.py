@@ -1,7 +1,5 @@
 """Which endpoints the flags and the labs on this machine select."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

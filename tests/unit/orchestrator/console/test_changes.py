@@ -1,7 +1,5 @@
 """Stopping, removing, rotating and inviting, against the real API."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The charts of a service."""
 
-from __future__ import annotations
-
 import math
 import re
 

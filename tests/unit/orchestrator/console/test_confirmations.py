@@ -1,7 +1,5 @@
 """Each confirmation does what it showed, once. The API and the controllers are real, and each site is one console."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The pages of the dashboards."""
 
-from __future__ import annotations
-
 import math
 import re
 from html import unescape

@@ -1,7 +1,5 @@
 """What the console decides before it asks a manager. Here it knows none."""
 
-from __future__ import annotations
-
 from urllib.parse import urljoin, urlsplit
 
 import pytest

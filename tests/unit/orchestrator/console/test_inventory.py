@@ -1,7 +1,5 @@
 """The pages of stacks, volumes, secrets, configs and images."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from swarm.basics.names import STACK_LABEL

@@ -1,7 +1,5 @@
 """The form on the page of logs."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import suppress

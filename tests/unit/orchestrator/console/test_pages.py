@@ -1,7 +1,5 @@
 """What the pages of the dashboard say."""
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """The page of a release."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from swarm.v1 import stacks_pb2 as stacks

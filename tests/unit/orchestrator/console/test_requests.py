@@ -1,7 +1,5 @@
 """The requests on the page of a stack."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1.control_pb2 import GetStackResponse
 from swarm.v1.stacks_pb2 import StackRequest

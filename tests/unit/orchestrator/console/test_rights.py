@@ -1,7 +1,5 @@
 """Each kind of user follows every link and form of the pages, against the real API."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """What the browser's terminal sends. tests/cluster/test_dashboard.py runs a real shell."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 

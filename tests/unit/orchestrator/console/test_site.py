@@ -1,7 +1,5 @@
 """Who may use the dashboard, and how changes are made. The managers are real, with a log of one member."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import re

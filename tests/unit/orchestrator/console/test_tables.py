@@ -1,7 +1,5 @@
 """The pages of releases, domains and the audit log."""
 
-from __future__ import annotations
-
 import re
 
 from swarm.basics.clock import timestamp

@@ -1,7 +1,5 @@
 """What nodes and tasks use, and how pages get what is slow to read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from swarm.basics.errors import Unavailable

@@ -1,7 +1,5 @@
 """The options and files of BuildKit's clients, and the steps that they see."""
 
-from __future__ import annotations
-
 import stat
 
 import pytest

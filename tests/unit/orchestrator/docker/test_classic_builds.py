@@ -1,7 +1,5 @@
 """The query of the classic builder, and its output."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

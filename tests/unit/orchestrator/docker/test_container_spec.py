@@ -1,7 +1,5 @@
 """What clients send to create a container, and what it means. `requests.json` has bodies of real clients."""
 
-from __future__ import annotations
-
 import copy
 import json
 import random

@@ -1,7 +1,5 @@
 """Containers as clients of Docker's API see them."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

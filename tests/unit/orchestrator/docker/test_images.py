@@ -1,7 +1,5 @@
 """Images as clients of Docker's API see them."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

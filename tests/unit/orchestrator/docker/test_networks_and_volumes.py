@@ -1,7 +1,5 @@
 """Networks, volumes and events of a node in Docker's words."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

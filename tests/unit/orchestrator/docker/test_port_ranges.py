@@ -1,7 +1,5 @@
 """A few characters can name thousands of ports. Expanding them stops at a limit."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The flags of `swarmctl run`, and what they set in a container's spec."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The swarm's objects have the values that Docker's clients compute with."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types

@@ -1,7 +1,5 @@
 """Docker's requests to create and join a swarm."""
 
-from __future__ import annotations
-
 from swarm.v1.types_pb2 import ClusterSpec
 
 from orchestrator.docker.swarm_specs import read_init, read_join, recovered_spec

@@ -1,7 +1,5 @@
 """`docker stats` and `docker top`."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1.containers_pb2 import LocalContainer

@@ -1,7 +1,5 @@
 """A client of BuildKit's protocol. It makes the calls of `docker buildx build`, in the same order."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

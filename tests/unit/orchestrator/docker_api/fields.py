@@ -3,8 +3,6 @@
 The keys are paths; a number is a position in a list. A plain value must be applied. The classes mark the exceptions.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 

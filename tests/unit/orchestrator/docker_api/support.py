@@ -1,7 +1,5 @@
 """Asks an API without a network."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, NamedTuple
 from urllib.parse import parse_qsl

@@ -1,7 +1,5 @@
 """Builds of Docker's clients. The node is a fake that asks for things and builds nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -4,8 +4,6 @@ A field counts as applied if it changes what the daemons are asked to do. Parts 
 options of a container's host must also change its OCI specification.
 """
 
-from __future__ import annotations
-
 import inspect
 from copy import deepcopy
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The API of one node. The node is a fake with the containers, images and volumes of one host."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path

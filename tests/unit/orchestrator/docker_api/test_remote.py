@@ -1,7 +1,5 @@
 """The gRPC services behind the API."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path

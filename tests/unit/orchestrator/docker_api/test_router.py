@@ -1,7 +1,5 @@
 """Requests find their handlers, and responses look like Docker's."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncGenerator
 from typing import Any
@@ -47,7 +45,7 @@ async def remove(call: Call) -> None:
 
 @routes.add("GET", "/events")
 async def events(call: Call) -> Document:
-    async def parts() -> AsyncGenerator[bytes, None]:
+    async def parts() -> AsyncGenerator[bytes]:
         if call.flag("wrong"):
             raise NotFound("nothing there")
         yield b""

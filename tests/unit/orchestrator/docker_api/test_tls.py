@@ -1,7 +1,5 @@
 """Users with a certificate of the swarm use a node's API over the network, with the rights of their role."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

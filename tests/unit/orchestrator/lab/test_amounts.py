@@ -1,7 +1,5 @@
 """The argument of `lab break`."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import InvalidArgument
 

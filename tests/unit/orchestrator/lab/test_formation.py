@@ -1,7 +1,5 @@
 """Which host creates a lab's swarm and which hosts join it, given the state that each reports."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

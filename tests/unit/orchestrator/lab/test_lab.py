@@ -1,7 +1,5 @@
 """What is refused before anything is built, and what is said where there is nothing to remove."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import ipaddress

@@ -1,7 +1,5 @@
 """The lab's plan: names, addresses, and that labs keep out of each other's way."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 

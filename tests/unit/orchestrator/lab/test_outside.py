@@ -1,7 +1,5 @@
 """What a lab takes from its machine: name servers, the proxy, and the addresses that it must not hide."""
 
-from __future__ import annotations
-
 import re
 import sys
 from ipaddress import IPv4Network, ip_address

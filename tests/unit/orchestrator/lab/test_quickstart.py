@@ -1,7 +1,5 @@
 """Which answers the quickstart prints: one from each of three containers on three nodes; and what it leaves alone."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

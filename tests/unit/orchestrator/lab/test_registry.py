@@ -1,7 +1,5 @@
 """The lab's registry: whose certificate it shows, and finding its process among whatever else runs on the machine."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Managers of a test, ended after it."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 

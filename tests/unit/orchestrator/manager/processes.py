@@ -1,7 +1,5 @@
 """Managers as processes of their own, each on what looks like its own host."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import json

@@ -1,7 +1,5 @@
 """Autolock: managers whose keys on the disk can only be read with the swarm's unlock key."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

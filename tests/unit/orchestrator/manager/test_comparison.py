@@ -1,7 +1,5 @@
 """The leader compares the states of three managers, whose stores apply the same entries."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The leader's work begins and ends with the leadership."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """Each background loop of a real manager fails once."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A cut of history: what a recovered or restored manager commits, and what stands in the way of recovering and restoring."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from pathlib import Path

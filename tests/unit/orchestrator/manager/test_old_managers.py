@@ -1,7 +1,5 @@
 """A manager stays out of a swarm in which old managers still run."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A manager that was away: while it was, nodes joined, managers were promoted, and the CA was rotated."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

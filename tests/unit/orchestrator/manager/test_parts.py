@@ -1,7 +1,5 @@
 """The manager's small parts: its certificate, its lock, its options."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """The manager as a process of its own: it serves, it hands over, and it says why where it cannot."""
 
-from __future__ import annotations
-
 import signal
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A swarm that was restored on a new host leaves the original alone, and spoils no backup."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Members of the log follow the roles that the store wants, and never at the price of the quorum."""
 
-from __future__ import annotations
-
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.consensus import ConsensusStatus, Member, MemberStatus

@@ -1,7 +1,5 @@
 """An update of routes returns when the proxies have it."""
 
-from __future__ import annotations
-
 import asyncio
 
 from swarm.v1.routes_pb2 import Route

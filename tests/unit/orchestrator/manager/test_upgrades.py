@@ -1,7 +1,5 @@
 """Feature levels: what is written while managers of two versions run, and who is let in."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

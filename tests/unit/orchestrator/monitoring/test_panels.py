@@ -1,7 +1,5 @@
 """The definitions of the panels, and Grafana's files."""
 
-from __future__ import annotations
-
 import json
 import re
 

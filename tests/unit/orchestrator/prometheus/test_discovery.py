@@ -1,7 +1,5 @@
 """The scrape targets that Prometheus gets."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The Prometheus metrics of a manager."""
 
-from __future__ import annotations
-
 import time
 
 from swarm.basics.clock import timestamp

@@ -1,7 +1,5 @@
 """Reads what a server prints about itself."""
 
-from __future__ import annotations
-
 import random
 from ipaddress import IPv4Address, IPv4Network
 

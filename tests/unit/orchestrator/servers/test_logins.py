@@ -1,7 +1,5 @@
 """What the user reads if a login fails. Scripts stand in for `ssh` and `sudo`; the tests on servers use the real ones."""
 
-from __future__ import annotations
-
 import platform
 from pathlib import Path
 

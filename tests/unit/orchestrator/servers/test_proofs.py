@@ -1,7 +1,5 @@
 """A server proves with its node's key which node it is. The real script runs here, with the real OpenSSL."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 from unittest.mock import Mock

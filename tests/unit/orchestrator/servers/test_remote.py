@@ -1,7 +1,5 @@
 """Work on several servers at once."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """What each operating system prints about itself, and what a setup makes of it."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

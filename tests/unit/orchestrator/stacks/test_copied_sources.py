@@ -1,7 +1,5 @@
 """Where a Dockerfile puts the files of its context."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.builds.dockerfile.parsing import parse
 

@@ -1,7 +1,5 @@
 """Seeded histories of deployments and rollbacks. A request that needs a password or an address never gets by without."""
 
-from __future__ import annotations
-
 import json
 import random
 from contextlib import suppress

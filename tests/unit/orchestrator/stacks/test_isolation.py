@@ -1,7 +1,5 @@
 """A clone has nothing that leads to its original or to the world."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Network
 
 import pytest

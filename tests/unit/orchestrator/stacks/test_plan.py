@@ -1,7 +1,5 @@
 """Plans, executed with the managers' own decision functions on a snapshot. So a step in the wrong order raises."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Sequence

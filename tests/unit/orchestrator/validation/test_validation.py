@@ -1,7 +1,5 @@
 """Bad input: each kind gets one sentence that names the field and says what would be right."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Errors keep their kind on their way, and only kinds that both sides know travel."""
 
-from __future__ import annotations
-
 import urllib.parse
 
 import grpc

@@ -1,7 +1,5 @@
 """Ids are 128 bits in base 36."""
 
-from __future__ import annotations
-
 import random
 
 from swarm.basics.ids import format_id, is_id, stocked_id_source

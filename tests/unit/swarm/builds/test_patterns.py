@@ -1,7 +1,5 @@
 """Ignore files and the wildcards of COPY choose the same files as in Docker."""
 
-from __future__ import annotations
-
 import os
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """URLs of remote sources are recognized as in Docker, and shown without credentials."""
 
-from __future__ import annotations
-
 from swarm.builds.urls import is_git, is_url, without_credentials
 
 

@@ -1,7 +1,5 @@
 """The limits of the retry policy."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

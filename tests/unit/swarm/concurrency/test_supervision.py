@@ -1,7 +1,5 @@
 """The supervisor of background loops."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from itertools import pairwise

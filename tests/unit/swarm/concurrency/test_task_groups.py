@@ -1,7 +1,5 @@
 """Task groups that fail."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

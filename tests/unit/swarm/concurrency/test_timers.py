@@ -1,7 +1,5 @@
 """Periodic checks share their wake-ups."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Files through a stream follow the rules of `cp -r`."""
 
-from __future__ import annotations
-
 import io
 import os
 import tarfile

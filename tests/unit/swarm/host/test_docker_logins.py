@@ -1,7 +1,5 @@
 """Logins are found as Docker finds them."""
 
-from __future__ import annotations
-
 import base64
 import os
 from pathlib import Path

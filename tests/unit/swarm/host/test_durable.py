@@ -1,7 +1,5 @@
 """Which syncs a tree gets. tests/cluster/test_power_cuts.py shows that they suffice."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """What the daemons load at their start, and when they free garbage."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

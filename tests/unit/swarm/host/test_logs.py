@@ -1,7 +1,5 @@
 """What our programs write to their logs: untrusted text never looks like an entry."""
 
-from __future__ import annotations
-
 import io
 import logging
 import socket

@@ -1,7 +1,5 @@
 """Reading the kernel's table of mounts."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

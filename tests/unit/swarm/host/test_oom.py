@@ -1,7 +1,5 @@
 """The OOM scores of children. Only root may lower one, so these tests pretend that this process has a daemon's."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.host import oom
 from swarm.host.process import run

@@ -1,7 +1,5 @@
 """Operations in a separate process. This module offers two itself."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

@@ -1,7 +1,5 @@
 """No process that we start imports from the current directory."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

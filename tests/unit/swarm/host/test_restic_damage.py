@@ -1,7 +1,5 @@
 """Errors of `restic check` that are no damage. They are recorded, because restic retries them for minutes."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import FailedPrecondition
 from swarm.host import restic

@@ -1,7 +1,5 @@
 """A daemon whose event loop stands still says where, and one that is asked where its tasks wait."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """TLS settings for servers outside the swarm."""
 
-from __future__ import annotations
-
 import ssl
 import subprocess
 

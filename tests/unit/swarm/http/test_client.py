@@ -1,7 +1,5 @@
 """The HTTP client, against small servers on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import socket

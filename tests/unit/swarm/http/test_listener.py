@@ -1,7 +1,5 @@
 """The HTTP listener: pages for those who may read them."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import time

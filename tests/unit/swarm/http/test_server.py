@@ -1,7 +1,5 @@
 """The HTTP server: kept connections, bodies that flow, streamed responses, and connections that carry raw bytes."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket
@@ -112,7 +110,7 @@ async def test_a_refused_upload_is_not_sent() -> None:
     ],
 )
 async def test_a_stream_is_written_as_the_client_reads_it(request_line: bytes, expected: bytes) -> None:
-    async def said() -> AsyncGenerator[bytes, None]:
+    async def said() -> AsyncGenerator[bytes]:
         yield b""
         yield b"said"
 
@@ -128,7 +126,7 @@ async def test_a_stream_is_written_as_the_client_reads_it(request_line: bytes, e
 async def test_an_endless_answer_ends_when_the_client_leaves(pause: float) -> None:
     ended = asyncio.Event()
 
-    async def ticks() -> AsyncGenerator[bytes, None]:
+    async def ticks() -> AsyncGenerator[bytes]:
         try:
             while True:
                 yield b"tick\n"

@@ -1,7 +1,5 @@
 """The table of who may call what names every method that exists, and no other."""
 
-from __future__ import annotations
-
 import importlib
 import pkgutil
 

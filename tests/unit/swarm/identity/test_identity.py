@@ -1,7 +1,5 @@
 """The files of a member: replaced together, whatever happens in between."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What viewers do not see in answers: passwords of file servers."""
 
-from __future__ import annotations
-
 import pytest
 from google.protobuf.message import Message
 from swarm.identity.peers import Peer, Role

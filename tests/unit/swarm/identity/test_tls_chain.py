@@ -1,7 +1,5 @@
 """Reading the certificates that a manager shows."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import InvalidArgument, Unavailable
 from swarm.identity.tls_chain import shown_chain

@@ -1,7 +1,5 @@
 """HOST:PORT with names, IPv4 and IPv6 addresses."""
 
-from __future__ import annotations
-
 import random
 from ipaddress import IPv4Address, IPv6Address
 

@@ -1,7 +1,5 @@
 """Work in slices waits for short calls, and for nothing else."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

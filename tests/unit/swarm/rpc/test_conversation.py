@@ -1,7 +1,5 @@
 """Conversations that outlive their connections."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """How long the kernel waits for a silent host, at both ends of a real connection."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """A caller that floods us waits; other callers do not."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -4,8 +4,6 @@ The server runs in a process of its own, because what this test is about ends pr
 handshakes while it was given a configuration of its certificates at each.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import multiprocessing

@@ -1,7 +1,5 @@
 """Pauses between the rounds of a loop."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A probe of real sockets: a process that listens lives, even if it does nothing else."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """Real TLS on loopback: who is let in, as whom, and for how long."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

@@ -1,7 +1,5 @@
 """Handshakes with a real gRPC server show its clock, and whether large packets reach it."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A channel connects although the server is slow to answer the handshake: many agents turn to one manager at once."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """Fields that older managers and nodes do not know are never dropped silently."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

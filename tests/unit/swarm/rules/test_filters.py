@@ -1,7 +1,5 @@
 """Patterns in filters mean what they mean in Docker, and need little time."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import InvalidArgument
 from swarm.rules.filters import has_name, has_reference

@@ -1,7 +1,5 @@
 """Lines survive the way through messages, in order, for any reader."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Long log lines are put together again."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.rules import long_lines
 from swarm.rules.log_lines import Line, LineSource

@@ -1,7 +1,5 @@
 """Statuses of released versions are translated, and those of this version never."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.rules.old_causes import add_task_cause
 from swarm.rules.task_causes import cause_of

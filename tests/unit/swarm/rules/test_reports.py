@@ -1,7 +1,5 @@
 """A node's reports fit the limits of the managers, and say what they leave out."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A task is described like a standalone container."""
 
-from __future__ import annotations
-
 from swarm.rules.task_containers import as_container
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types

@@ -1,7 +1,5 @@
 """Percentiles and summaries of counted responses."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.rules.traffic import UNBOUNDED, percentile, summary, total
 from swarm.v1.traffic_pb2 import Responses

@@ -1,7 +1,5 @@
 """The refusals advise what the guide does."""
 
-from __future__ import annotations
-
 import re
 
 from swarm.rules.upgrade_routes import STOP_DAEMONS

@@ -1,7 +1,5 @@
 """Versions of contents against a model in which contents are sets of writes."""
 
-from __future__ import annotations
-
 import random
 from itertools import count, permutations
 

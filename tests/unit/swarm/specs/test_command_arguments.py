@@ -1,7 +1,5 @@
 """A check runs as written, whatever the entrypoint of its service."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

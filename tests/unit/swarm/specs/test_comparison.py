@@ -1,7 +1,5 @@
 """Settings are compared and moved one by one."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.specs.comparison import changed_settings, with_settings
 from swarm.v1.types_pb2 import ServiceSpec

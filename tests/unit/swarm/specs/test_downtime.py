@@ -1,7 +1,5 @@
 """The route options for planned downtime, and what proxies learn about a service."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import InvalidArgument
 from swarm.rules.routing import routed_service

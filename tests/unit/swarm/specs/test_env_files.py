@@ -1,7 +1,5 @@
 """Files with lines KEY=VALUE, as people type them and as their editors save them."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

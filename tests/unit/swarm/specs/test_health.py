@@ -1,7 +1,5 @@
 """The URLs of checks, and how the flags of a check replace each other."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import h11

@@ -1,7 +1,5 @@
 """Options of log drivers: which driver knows which, and how much of the output a node keeps."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import InvalidArgument
 from swarm.specs.containers.log_drivers import (

@@ -1,7 +1,5 @@
 """The driver options of networks and endpoints."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Port mappings, shared volumes and the placeholders that Docker lacks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

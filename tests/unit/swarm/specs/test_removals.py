@@ -1,7 +1,5 @@
 """A flag such as `--env-rm` that matches nothing warns, and its advice works."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

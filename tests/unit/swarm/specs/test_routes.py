@@ -1,7 +1,5 @@
 """The text of routes, their labels, and the contents of their secrets."""
 
-from __future__ import annotations
-
 import random
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """When schedules fire, and which specs of jobs are refused."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from datetime import datetime
 from zoneinfo import ZoneInfo

@@ -1,7 +1,5 @@
 """`secret://NAME` in the variables of a service."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

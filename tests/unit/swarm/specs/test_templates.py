@@ -1,7 +1,5 @@
 """Placeholders: what each stands for, what is refused, and that what comes out can lead nowhere else."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.rules.feature_levels import check_managers, needed_level

@@ -1,7 +1,5 @@
 """`swarm.text.advice` quotes what it is given, nothing bypasses it, and the command line understands all that it makes."""
 
-from __future__ import annotations
-
 import ast
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Text as editors and shells save it."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import InvalidArgument
 from swarm.text.decoding import decoded, unix_lines

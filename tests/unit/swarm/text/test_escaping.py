@@ -1,7 +1,5 @@
 """What a terminal would obey becomes visible, and the scripts of the world stay readable."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

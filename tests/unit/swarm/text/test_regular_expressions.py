@@ -1,7 +1,5 @@
 """The expressions with which users search logs."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

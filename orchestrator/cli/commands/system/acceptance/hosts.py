@@ -1,7 +1,5 @@
 """The checks of one node. Its *probe* is a container that also serves the checks of the overlay network."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """The checks of the overlay network. The probes form a ring, and each calls the next one."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Sequence

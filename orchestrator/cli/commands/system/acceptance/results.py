@@ -1,7 +1,5 @@
 """The checks, their outcomes, and how they are shown. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum

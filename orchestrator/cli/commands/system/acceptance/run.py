@@ -1,7 +1,5 @@
 """Runs the checks in their order. A check runs only if those that it needs have passed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The checks that send requests from the user's machine: a published port, a route, and an update under requests."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Sequence

@@ -1,14 +1,12 @@
 """The stack of one run, and the calls that all checks share. Each call and each wait has a deadline."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from swarm.basics.clock import duration
 from swarm.basics.errors import DeadlineExceeded, NotFound, SwarmError
@@ -27,7 +25,6 @@ from orchestrator.client.aio import AsyncCaller, Method
 from orchestrator.client.aio_exec import CommandSession
 from orchestrator.stacks.messages import as_contents
 
-T = TypeVar("T")
 POLL_INTERVAL = 0.5  # seconds
 LIFETIME = 20  # timeouts from a deployment until the stack expires
 AT_ONCE = 0.001  # seconds; a stack cannot expire in 0
@@ -59,13 +56,13 @@ class Trial:
         self.results.append(result)
         return result.outcome == CheckOutcome.PASSED
 
-    async def until(self, attempt: Callable[[], Awaitable[T]], timeouts: float = 1) -> T:
+    async def until[T](self, attempt: Callable[[], Awaitable[T]], timeouts: float = 1) -> T:
         """Repeats `attempt` while it raises Problem or SwarmError. Raises its last error."""
         deadline = time.monotonic() + timeouts * self.timeout
         while True:
             try:
                 return await attempt()
-            except (Problem, SwarmError):
+            except Problem, SwarmError:
                 if time.monotonic() > deadline:
                     raise
             await asyncio.sleep(POLL_INTERVAL)

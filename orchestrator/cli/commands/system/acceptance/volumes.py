@@ -1,7 +1,5 @@
 """The checks of volumes: a copy, a move, and a backup with its restore. Each reads back what a container has written."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import AsyncIterator

@@ -3,8 +3,6 @@
 Git keeps an index of the files that it wrote, and so writes only those that differ.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

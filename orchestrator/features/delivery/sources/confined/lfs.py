@@ -6,8 +6,6 @@ for them, never our credentials. `git-lfs` would pass some of those headers on a
 Git puts the pointers back at each checkout. So each downloaded file has a second name in the workspace's cache.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import json
@@ -223,5 +221,5 @@ def _naming(pointer: Pointer) -> Iterator[None]:
         if isinstance(error, OSError) and error.errno == errno.ENOSPC:
             raise TooLarge from None
         raise Failed(f"{name}: {error}") from None
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         raise Failed(f"{name}: the server's answer is not one of Git LFS") from None

@@ -1,7 +1,5 @@
 """The URLs of repositories, and which of them are on the followed server. Pure."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from typing import NamedTuple

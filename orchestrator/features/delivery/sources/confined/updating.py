@@ -1,7 +1,5 @@
 """Updates the workspace to a new commit. If the files of earlier polls get in the way, it starts again without them."""
 
-from __future__ import annotations
-
 import errno
 import sys
 from pathlib import Path
@@ -25,7 +23,7 @@ def update(job: dict[str, Any], credentials: Credentials, ref: str, head: str) -
         is_reused = any(Path(CACHE).iterdir())
         try:
             _check_out(job, credentials, ref, result)
-        except (TooLarge, FetchFailed):
+        except TooLarge, FetchFailed:
             _empty_workspace()
             if not is_reused:
                 raise

@@ -1,7 +1,5 @@
 """What a container's rules record of its calls."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from contextlib import closing

@@ -1,7 +1,5 @@
 """What the withdrawal of a backend does to the kernel's conntrack entries."""
 
-from __future__ import annotations
-
 import re
 import select
 import socket

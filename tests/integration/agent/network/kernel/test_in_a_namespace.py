@@ -1,7 +1,5 @@
 """What the kernel makes of our requests. Each test has an empty network namespace."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

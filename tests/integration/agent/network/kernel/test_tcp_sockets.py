@@ -1,7 +1,5 @@
 """What the kernel tells about the last data of a connection."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import time

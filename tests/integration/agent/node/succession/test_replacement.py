@@ -1,7 +1,5 @@
 """Outdated processes are replaced: real resolvers and guards, also those of the last release."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Large files are copied by their changed blocks, and no way of writing to them is missed."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import mmap

@@ -1,7 +1,5 @@
 """A copy shows the moment of the freeze, whatever a writer does before and after it."""
 
-from __future__ import annotations
-
 import asyncio
 import mmap
 import os

@@ -1,7 +1,5 @@
 """The volumes of a clone show one instant, must fit on the disk, and are filled with reports of the progress."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import itertools

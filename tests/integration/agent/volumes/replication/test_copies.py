@@ -1,7 +1,5 @@
 """A copy of a volume on another node: always one complete, and only the differences are sent."""
 
-from __future__ import annotations
-
 import asyncio
 import mmap
 import os

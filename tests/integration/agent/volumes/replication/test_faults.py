@@ -1,7 +1,5 @@
 """A copy is complete, or its round fails at once and says why. The last complete copy then stays."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import math

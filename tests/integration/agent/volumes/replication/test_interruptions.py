@@ -1,7 +1,5 @@
 """A pass continues where an interrupted one has stopped, and nothing else waits for a pass whose peer is dead."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """What a node reports about the room for backups and copies, on a small file system without reflinks."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The volumes `files` and `rows` of node n1 are copied together. Node n2 has both at one moment, whatever fails."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A write that began long before the freeze, and completes just before it, is in copies and captures."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import platform

@@ -1,7 +1,5 @@
 """A small server that stands in for the proxy, for the API of a DNS provider, and for an authority in trouble."""
 
-from __future__ import annotations
-
 import json
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, NamedTuple

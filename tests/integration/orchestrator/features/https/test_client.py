@@ -1,7 +1,5 @@
 """The keeper and its child process with the real Pebble, on loopback."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import time

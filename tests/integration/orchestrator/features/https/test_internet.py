@@ -1,7 +1,5 @@
 """Checks and orders with what stands between a swarm and its authority: balancers, caches, DNS providers and outages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The leader keeps the healthy proxies in the records of a real PowerDNS. Loopback addresses stand in for the nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

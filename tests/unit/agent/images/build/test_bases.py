@@ -1,7 +1,5 @@
 """What a user may have meant by an image that cannot be pulled."""
 
-from __future__ import annotations
-
 import pytest
 
 from agent.images.build.bases import similar_name

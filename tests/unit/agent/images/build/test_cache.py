@@ -1,7 +1,5 @@
 """The entries of the build cache on disk, across crashes and restarts of the host."""
 
-from __future__ import annotations
-
 import itertools
 from pathlib import Path
 

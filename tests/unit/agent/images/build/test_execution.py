@@ -1,7 +1,5 @@
 """What a build refuses before any step runs."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """What the cache key of a step covers."""
 
-from __future__ import annotations
-
 from dataclasses import fields, replace
 from typing import Any
 

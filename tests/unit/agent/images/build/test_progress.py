@@ -1,7 +1,5 @@
 """What a build reports while it runs."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Whatever entries a peer sends, they stay in their directory and give the layer of the digest, or none."""
 
-from __future__ import annotations
-
 import random
 import tarfile
 from contextlib import closing, suppress

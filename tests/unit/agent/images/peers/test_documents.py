@@ -1,7 +1,5 @@
 """Following a digest down to an image's configuration."""
 
-from __future__ import annotations
-
 import json
 import random
 

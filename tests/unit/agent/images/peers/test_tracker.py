@@ -1,7 +1,5 @@
 """The agent's calls to the leader's image tracker."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import AsyncMock, Mock
 

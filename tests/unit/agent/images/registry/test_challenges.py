@@ -1,7 +1,5 @@
 """Reads WWW-Authenticate headers as registries really send them."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

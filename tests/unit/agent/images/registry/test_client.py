@@ -1,7 +1,5 @@
 """What registries answer: digests, platforms, redirects, tokens, refusals. Small servers play the registries."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

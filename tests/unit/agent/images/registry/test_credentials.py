@@ -1,7 +1,5 @@
 """Which logins this node gives to buildah, and for which registry each is."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

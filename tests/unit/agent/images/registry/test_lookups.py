@@ -1,7 +1,5 @@
 """How images are looked up: redirects, kinds of login, mirrors and platforms. Each test plays the registries it needs."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

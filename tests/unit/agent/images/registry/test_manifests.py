@@ -1,7 +1,5 @@
 """The platforms of images, in the formats that registries have."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

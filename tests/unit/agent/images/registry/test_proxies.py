@@ -1,7 +1,5 @@
 """Lookups avoid the proxy where buildah's pulls do."""
 
-from __future__ import annotations
-
 import pytest
 
 from agent.images.registry.proxies import proxy_for

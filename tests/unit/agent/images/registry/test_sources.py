@@ -1,7 +1,5 @@
 """From where an image comes according to the host's configuration. `containers-registries.conf(5)` has the rules."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

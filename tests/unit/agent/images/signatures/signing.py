@@ -1,7 +1,5 @@
 """Makes signatures in both of cosign's formats, and stands in for a Sigstore: its CA and its two logs."""
 
-from __future__ import annotations
-
 import json
 import struct
 from base64 import b64encode

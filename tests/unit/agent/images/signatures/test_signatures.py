@@ -1,7 +1,5 @@
 """Finding and checking signatures. tests/cluster/test_signed_images.py has those of the real cosign."""
 
-from __future__ import annotations
-
 import json
 import random
 from base64 import b64decode

@@ -1,7 +1,5 @@
 """What buildah needs of this host, where the host has no more of it for a moment."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

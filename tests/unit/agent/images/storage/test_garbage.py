@@ -1,7 +1,5 @@
 """Old images go by number and age, in steps. The store is real, but its lists are generated and nothing runs buildah."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Which teams a private repository admits, also after a crash. A second object on the same file is a restarted agent."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Which interrupted transfers a node keeps."""
 
-from __future__ import annotations
-
 import os
 import time
 from contextlib import suppress

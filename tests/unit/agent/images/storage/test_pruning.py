@@ -1,7 +1,5 @@
 """Which images may be removed, and that nothing is removed while images move."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Root filesystems of containers: what a container left in its own goes with it."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Images, their configuration and layers, from the files of a store; what buildah says; archives; mount points."""
 
-from __future__ import annotations
-
 import base64
 import errno
 import gzip
@@ -10,6 +8,7 @@ import json
 import os
 import subprocess
 import tarfile
+from compression import zstd
 from pathlib import Path
 from unittest.mock import AsyncMock
 
@@ -33,7 +32,6 @@ from agent.images.registry.credentials import check_auth
 from agent.images.storage.layers import KEPT, Layers, parse_configuration
 from agent.images.storage.rootfs import RootFilesystems
 from agent.images.store import BuildahImages
-from tests.support.zstandard import zstd
 
 IMAGE = "ab" * 32
 LIST, MANIFEST = "sha256:" + "1" * 64, "sha256:" + "2" * 64

@@ -1,7 +1,5 @@
 """The files that describe the archives of layers."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Which addresses standalone containers get after a boot, and while others are stopped."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock

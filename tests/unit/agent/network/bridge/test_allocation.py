@@ -1,7 +1,5 @@
 """Which subnets, addresses and ports standalone containers get, and what is refused."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import InUse, InvalidArgument, NotFound, PermissionDenied, ResourceExhausted, SwarmError
 from swarm.v1 import containers_pb2 as containers

@@ -1,7 +1,5 @@
 """A bridge of this host and an overlay that have the same name."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock

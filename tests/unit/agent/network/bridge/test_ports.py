@@ -1,7 +1,5 @@
 """Which ports of the host the standalone containers get."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from pathlib import Path

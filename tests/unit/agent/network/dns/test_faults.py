@@ -1,7 +1,5 @@
 """The resolver and the agent's side of it on a host that lacks descriptors, memory or room for a moment."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

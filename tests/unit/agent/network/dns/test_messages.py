@@ -1,7 +1,5 @@
 """The resolver's replies are, byte for byte, those that dnslib builds."""
 
-from __future__ import annotations
-
 import ipaddress
 import random
 

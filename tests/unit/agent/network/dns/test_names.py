@@ -1,7 +1,5 @@
 """From a view to records, and from records to answers."""
 
-from __future__ import annotations
-
 import ipaddress
 import random
 import struct

@@ -1,7 +1,5 @@
 """The resolver over real sockets: its limits, its deadlines, and clients and servers that misbehave."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """Real name servers on loopback: the next one is asked if one cannot answer."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Rulesets in the shape that the common firewalls give them, as `nft --handle list ruleset` prints them."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """When a node writes and removes its firewall rules. `tests/cluster/servers/test_firewalls.py` has the real firewalls."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """The position of our accept rule in other programs' chains."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.host.firewalls import base_chains
 

@@ -1,7 +1,5 @@
 """What a node reports about the firewalls of its host."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

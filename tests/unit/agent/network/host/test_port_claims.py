@@ -1,7 +1,5 @@
 """Published ports belong to their first user: a program of the host, or a service."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Compares listings of nftables."""
 
-from __future__ import annotations
-
 from agent.network.host.verification import _parts
 
 EMPTY = "\tset callers {\n\t\ttype ipv4_addr\n\t\tsize 65535\n\t\tflags dynamic\n\t}\n"

@@ -1,7 +1,5 @@
 """Which ports and addresses a host uses on IPv6."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address
 from pathlib import Path
 

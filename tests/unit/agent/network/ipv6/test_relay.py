@@ -1,7 +1,5 @@
 """The relay's limits, on loopback sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """Frames and attributes, and how jobs keep to their namespace."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 import threading

@@ -1,7 +1,5 @@
 """Commands between two tables: applied to a model of nftables they must lead from the one to the other."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Two nodes behind NAT change between the relay and the direct path together."""
 
-from __future__ import annotations
-
 from agent.network.mesh.direct import INTERVAL, LOST_AFTER, DirectPaths
 
 

@@ -1,7 +1,5 @@
 """Which peers a WireGuard device has, and what a rotation waits for."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

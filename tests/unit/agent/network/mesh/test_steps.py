@@ -1,7 +1,5 @@
 """When a node reports a step of a rotation as finished."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.network.mesh import MeshPhase
 

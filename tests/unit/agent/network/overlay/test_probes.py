@@ -1,7 +1,5 @@
 """Probes between hosts, over a network of memory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from agent.network.overlay.probes import ALL, LARGE, SMALL, Exchange

@@ -1,7 +1,5 @@
 """The options that only standalone containers have, in the OCI specification."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

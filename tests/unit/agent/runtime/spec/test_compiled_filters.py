@@ -1,7 +1,5 @@
 """A compiled filter goes only to containers with the same rules."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from swarm.host.seccomp import profile

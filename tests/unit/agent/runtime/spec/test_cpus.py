@@ -1,7 +1,5 @@
 """The CPUs and memory nodes that a container may ask for."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

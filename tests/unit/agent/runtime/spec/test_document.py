@@ -1,7 +1,5 @@
 """The OCI specification: Docker's defaults, what the settings change, and what is refused."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

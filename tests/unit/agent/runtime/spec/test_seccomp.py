@@ -1,7 +1,5 @@
 """The system call filter, asked as the kernel would ask it."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from typing import Any

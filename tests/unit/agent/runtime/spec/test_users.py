@@ -1,7 +1,5 @@
 """Users are looked up in the image, and only there."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Containers use the contents that count, and what a node had before is kept aside."""
 
-from __future__ import annotations
-
 import errno
 import shutil
 from itertools import chain, repeat

@@ -1,7 +1,5 @@
 """A comparison visits each piece of each file once, also if it continues after a restart."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The rounds of the volumes whose primary node is this one."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import nullcontext
 from copy import deepcopy

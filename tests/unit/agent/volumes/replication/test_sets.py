@@ -1,7 +1,5 @@
 """When the volumes `files` and `rows` of one set get their rounds, and for how long one may hold the other back."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext

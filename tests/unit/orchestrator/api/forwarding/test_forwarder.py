@@ -1,7 +1,5 @@
 """Three managers with real TLS between them; who leads is up to the test. Any of them answers any call."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Publishing, resolving, listing and removing the swarm's own images, through the API and the command line."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

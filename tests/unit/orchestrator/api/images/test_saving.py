@@ -1,7 +1,5 @@
 """The archive of the swarm's own images, when holders fail. `tests/cluster/test_image_pushes.py` has real holders."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """Which node builds and receives the images of each platform."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from swarm.v1 import types_pb2 as types

@@ -1,7 +1,5 @@
 """Which task `exec SERVICE` and the like choose, and how the manager passes on what its node says."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress

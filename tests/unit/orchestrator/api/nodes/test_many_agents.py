@@ -1,7 +1,5 @@
 """Commands that ask thousands of nodes."""
 
-from __future__ import annotations
-
 import asyncio
 
 import grpc

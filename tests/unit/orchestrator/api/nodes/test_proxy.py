@@ -1,7 +1,5 @@
 """How users' calls reach a node, and which node builds for users outside the swarm."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The disk space of nodes, from the command line through a manager to the agents, all in this process."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Iterator

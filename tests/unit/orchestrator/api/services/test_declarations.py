@@ -2,8 +2,6 @@
 
 # ruff: noqa: F811  the fixture is imported
 
-from __future__ import annotations
-
 import pytest
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.v1 import types_pb2 as types

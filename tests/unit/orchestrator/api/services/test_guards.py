@@ -2,8 +2,6 @@
 
 # ruff: noqa: F811  the fixture is imported
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """Logs from real (in-process) agents: merged, labelled, following tasks that appear, outliving agents that do not answer."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Which digest and platforms a service gets when it is created, changed and deployed again."""
 
-from __future__ import annotations
-
 import pytest
 import pytest_asyncio
 from swarm.basics.errors import NotFound, PermissionDenied, RegistrySilent, SwarmError, Unavailable

@@ -1,7 +1,5 @@
 """A service says on which nodes another program has its published port."""
 
-from __future__ import annotations
-
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.services.port_conflicts import notices

@@ -1,7 +1,5 @@
 """Routes from the command line, Compose files and Docker's API to the store. The agents are fakes."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

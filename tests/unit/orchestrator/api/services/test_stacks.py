@@ -1,7 +1,5 @@
 """Whether a stack can be deployed, before anything of it is made."""
 
-from __future__ import annotations
-
 import pytest
 import pytest_asyncio
 from swarm.basics.names import STACK_LABEL

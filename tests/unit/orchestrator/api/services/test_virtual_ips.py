@@ -1,7 +1,5 @@
 """Services that ask for a fixed address."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import SwarmError
 from swarm.v1 import types_pb2 as types

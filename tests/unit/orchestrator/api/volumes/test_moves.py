@@ -1,7 +1,5 @@
 """`service move` and `volume promote`: what is written, and what is refused with which sentence."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

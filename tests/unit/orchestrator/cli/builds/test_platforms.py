@@ -1,7 +1,5 @@
 """Which platforms a build has, and where each is built. `tests/cluster/test_image_pushes.py` runs such builds."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The lines that show a build."""
 
-from __future__ import annotations
-
 from swarm.v1.builds_pb2 import StepProgress
 
 from orchestrator.cli.builds.progress import LAST_LINES, BuildDisplay

@@ -1,7 +1,5 @@
 """`image build` against the node's real side of the conversation. Only the builder is a fake."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json
@@ -64,7 +62,7 @@ class Builder:
         async with client.context(self.context, self.patterns) as root:
             return tree(root)
 
-    async def build(self, options: BuildOptions, client: BuildClient, _: Any) -> AsyncGenerator[BuildOutput, None]:
+    async def build(self, options: BuildOptions, client: BuildClient, _: Any) -> AsyncGenerator[BuildOutput]:
         self.options, self.found = options, await self.work(client)
         for output in self.outputs:
             yield output
@@ -198,7 +196,7 @@ class Wire:
         self._builds, self.carried = script.answers["Solve"], 0
         script.answers["Solve"] = self
 
-    async def solve(self, requests: AsyncIterator[BuildInput]) -> AsyncGenerator[BuildOutput, None]:
+    async def solve(self, requests: AsyncIterator[BuildInput]) -> AsyncGenerator[BuildOutput]:
         async for output in self._builds.solve(self._counted(requests)):
             self.carried += output.ByteSize()
             yield output

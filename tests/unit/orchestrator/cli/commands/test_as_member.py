@@ -1,7 +1,5 @@
 """What commands tell a member of a team, and what the audit log says of the member's attempts."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.unit.orchestrator.core.teams.test_commands import Swarm, swarm

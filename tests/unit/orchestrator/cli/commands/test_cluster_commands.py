@@ -1,7 +1,5 @@
 """Nodes, networks, the swarm itself, certificates, information: what is asked and what is printed."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Contexts choose the swarm of a command."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What `doctor --full` plans, and how it shows results. `tests/cluster/test_doctor.py` has the checks themselves."""
 
-from __future__ import annotations
-
 import itertools
 from unittest.mock import AsyncMock, Mock
 

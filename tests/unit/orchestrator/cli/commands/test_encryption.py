@@ -1,7 +1,5 @@
 """The commands that change and show encryption."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """A command exits with 0 only if what it was asked for is true, and waits or retries if that helps."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from copy import deepcopy

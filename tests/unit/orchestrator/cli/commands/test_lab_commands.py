@@ -1,7 +1,5 @@
 """The lab's commands as the program reads them, and what they say of labs and hosts that are not there."""
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """`node replace` and `node reboot` against the real API."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from pathlib import Path
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """`swarmctl monitoring` against the real API."""
 
-from __future__ import annotations
-
 import lzma
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What `swarm init --ssh` and `node add` decide before they log in. tests/cluster/servers/test_setup.py has the rest."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from dataclasses import asdict, fields, replace
 from pathlib import Path

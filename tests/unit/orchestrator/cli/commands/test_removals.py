@@ -1,7 +1,5 @@
 """The `--…-rm` flags of other objects than services."""
 
-from __future__ import annotations
-
 from tests.unit.orchestrator.cli.commands.stack.test_releases import Swarm, swarm
 
 __all__ = ["swarm"]

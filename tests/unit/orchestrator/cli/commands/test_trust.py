@@ -1,7 +1,5 @@
 """Trust rules against the real API and controllers. The agent's verifications are scripted."""
 
-from __future__ import annotations
-
 import asyncio
 from hashlib import sha256
 from pathlib import Path

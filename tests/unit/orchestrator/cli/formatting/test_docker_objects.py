@@ -1,7 +1,5 @@
 """Templates see Docker's fields and values, and beside them the fields that only we have."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """What `inspect --pretty` shows: every field that is set."""
 
-from __future__ import annotations
-
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 

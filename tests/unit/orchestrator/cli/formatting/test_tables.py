@@ -1,7 +1,5 @@
 """Tables in a terminal, which may be narrower than they are: no row wraps."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any

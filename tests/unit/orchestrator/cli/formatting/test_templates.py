@@ -1,7 +1,5 @@
 """Go's templates, as users write them in `--format`."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import InvalidArgument
 

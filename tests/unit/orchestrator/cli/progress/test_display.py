@@ -1,7 +1,5 @@
 """The progress of an update in a pipe."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types

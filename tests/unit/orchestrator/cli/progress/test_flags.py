@@ -1,7 +1,5 @@
 """Waiting for a service over the loss of managers, and how the wait looks in a terminal."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import suppress

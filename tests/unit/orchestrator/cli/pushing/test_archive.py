@@ -1,7 +1,5 @@
 """Reading the archives of `docker save`."""
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import io
@@ -9,13 +7,13 @@ import json
 import lzma
 import random
 from collections.abc import Callable
+from compression import zstd
 
 import pytest
 from swarm.basics.errors import InvalidArgument
 
 from orchestrator.cli.pushing.archive import open_archive
 from tests.support.image_archives import SmallImage, classic_archive, containerd_archive, tar_of
-from tests.support.zstandard import zstd
 
 BASE, APP = tar_of({"base": b"b" * (3 << 20)}), tar_of({"app": b"a"})
 

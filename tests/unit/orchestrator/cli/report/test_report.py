@@ -1,7 +1,5 @@
 """What a bug report leaves out, and that it is written without a swarm."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`swarmctl watch` in a terminal of 80×24, against the managers' real API."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, nullcontext

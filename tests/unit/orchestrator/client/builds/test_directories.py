@@ -1,7 +1,5 @@
 """Files that change while a build reads them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

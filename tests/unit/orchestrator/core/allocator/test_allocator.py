@@ -1,7 +1,5 @@
 """The allocator: what is unique in the cluster is given once, and freed things come round as late as possible."""
 
-from __future__ import annotations
-
 import ipaddress
 
 import pytest

@@ -1,7 +1,5 @@
 """Addresses of the swarm's networks for standalone containers."""
 
-from __future__ import annotations
-
 from swarm.v1.types_pb2 import AttachmentRequest, Cluster, MeshStatus, Network, NetworkSpec, Node, NodeDescription
 
 from orchestrator.core.store import Create, Snapshot, Update, copy_of

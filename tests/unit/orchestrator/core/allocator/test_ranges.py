@@ -1,7 +1,5 @@
 """`--ip-range` and `--aux-address` of overlay networks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A change costs the leader what it touches. The tests count executed lines of Python, which no machine changes."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from unittest import mock

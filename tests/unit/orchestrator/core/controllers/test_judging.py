@@ -1,7 +1,5 @@
 """The statistical rule, on seeded traffic: how often it raises a false alarm, and what it finds."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import astuple

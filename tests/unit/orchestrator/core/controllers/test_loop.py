@@ -1,7 +1,5 @@
 """The leader's loop over a log of one member: few entries, no polling, conflicts decided again, an end with the leadership."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """The mesh's path MTU and relay, and its event. `tests/simulation/control_plane/test_encryption.py` has the rotation."""
 
-from __future__ import annotations
-
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.mesh import keep_mesh

@@ -1,7 +1,5 @@
 """How many tasks services of each mode have."""
 
-from __future__ import annotations
-
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers import ControlCore

@@ -1,7 +1,5 @@
 """How far a service has come, and how a change of it ended."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Moves to emptier nodes: they make the load more even, and they end."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """When a task that ended is replaced: the policy, the backoff, the attempts."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.clock import duration
 from swarm.v1.types_pb2 import (

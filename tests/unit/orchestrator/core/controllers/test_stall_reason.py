@@ -1,7 +1,5 @@
 """Why a service is stalled."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

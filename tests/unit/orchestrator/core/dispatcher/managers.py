@@ -1,8 +1,6 @@
 """Managers and agents in one process, speaking real gRPC with mutual TLS on loopback. The managers share one store; one of
 them leads."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator

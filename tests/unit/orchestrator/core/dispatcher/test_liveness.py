@@ -1,7 +1,5 @@
 """Who is alive, as the leader judges it."""
 
-from __future__ import annotations
-
 import pytest
 
 from orchestrator.core.dispatcher.liveness import (

@@ -1,7 +1,5 @@
 """Agents below the oldest feature level get no session, and the leader records their version."""
 
-from __future__ import annotations
-
 import grpc
 import pytest
 from swarm.rules.feature_levels import OLDEST

@@ -1,7 +1,5 @@
 """Reads through real sessions. The leader asks; it has the session of n1, and a follower that of n2."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator

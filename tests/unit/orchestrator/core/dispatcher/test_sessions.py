@@ -1,7 +1,5 @@
 """Sessions over real connections: with the leader, with a follower, and across a change of leadership."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import weakref

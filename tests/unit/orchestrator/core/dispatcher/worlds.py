@@ -1,7 +1,5 @@
 """Small clusters for the tests of the dispatcher."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Certificates for tests: a CA, and TLS material of any member, as short-lived as a test needs."""
 
-from __future__ import annotations
-
 import time
 
 from swarm.identity.keys import new_key_and_request

@@ -1,7 +1,5 @@
 """The list of users's and servers' certificates, and what revoking one does."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Joining and renewal over real TLS: the host recognises the cluster before it shows the secret, and the other way round."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random

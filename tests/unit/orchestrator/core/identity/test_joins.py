@@ -1,7 +1,5 @@
 """Hosts that join from behind NAT or with a data path address, and what the managers then store and refuse."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.rules.feature_levels import SUPPORTED

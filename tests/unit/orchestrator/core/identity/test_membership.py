@@ -1,7 +1,5 @@
 """Who is a member, by the store: the first transaction, revocation and roles."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

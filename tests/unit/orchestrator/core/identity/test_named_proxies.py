@@ -1,7 +1,5 @@
 """A host name in a constraint of the proxies means one node, so no worker gets the sites' keys by a new name."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

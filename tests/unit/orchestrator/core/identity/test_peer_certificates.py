@@ -1,7 +1,5 @@
 """Which peer a certificate identifies."""
 
-from __future__ import annotations
-
 import datetime
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A host with an expired certificate gets its identity back only with a token, or from its own manager's log."""
 
-from __future__ import annotations
-
 import io
 import time
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Rotating the CA: at every moment all members accept one another, until the former CA is dropped."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import random

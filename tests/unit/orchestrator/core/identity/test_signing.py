@@ -1,7 +1,5 @@
 """How a manager signs certificates."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

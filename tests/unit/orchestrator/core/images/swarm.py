@@ -1,7 +1,5 @@
 """A swarm with images, for tests of the holders: the store, the leader's controller, and a model of the nodes' disks."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from hashlib import sha256

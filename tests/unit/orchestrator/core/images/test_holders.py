@@ -1,7 +1,5 @@
 """Which nodes keep the swarm's own images, and what `status` and `node rm` say about them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Single decisions of the tracker, and who may have an image. tests/simulation/images has whole distributions."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import PermissionDenied
 from swarm.v1 import types_pb2 as types

@@ -1,7 +1,5 @@
 """Members with real certificates, servers and disks, in this process, on ports that the kernel chose."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """The library as shipped, in a harness of three members under a hand-moved clock, for the tests that expect it to fail."""
 
-from __future__ import annotations
-
 import copy
 from collections import defaultdict, deque
 from typing import Any

@@ -1,7 +1,5 @@
 """Timings grow with the time that answers take, and return when the members are fast again."""
 
-from __future__ import annotations
-
 from orchestrator.core.raft.adaptive_timeouts import MAXIMUM_FACTOR, WINDOW, AdaptiveTimings
 from orchestrator.core.raft.config import Timings
 

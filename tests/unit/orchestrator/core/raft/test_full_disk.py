@@ -1,7 +1,5 @@
 """A disk that is full in ways that only the kernel knows beforehand: no inode left, a quota, metadata without room."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

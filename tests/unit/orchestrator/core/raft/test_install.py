@@ -1,7 +1,5 @@
 """A snapshot on its way in, and a leader that gives the transfer up."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import threading

@@ -1,7 +1,5 @@
 """The journal keeps what it synced, whatever moment the host stops at, and refuses what it cannot trust."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The dialing side of the transport, without a network: links that end late, and hosts that are short of something."""
 
-from __future__ import annotations
-
 import random
 import threading
 from collections.abc import Callable, Iterator

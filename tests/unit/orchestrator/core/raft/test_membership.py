@@ -1,7 +1,5 @@
 """Configurations of the log: who is a member."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import FailedPrecondition
 from swarm.v1 import raft_pb2 as pb

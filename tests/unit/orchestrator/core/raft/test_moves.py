@@ -1,7 +1,5 @@
 """Members at new addresses find each other without a leader, over gRPC and TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Sequence

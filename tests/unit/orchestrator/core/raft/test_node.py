@@ -1,7 +1,5 @@
 """Whole members over gRPC with mutual TLS, in one process."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -1,7 +1,5 @@
 """What keeps a member's neighbours and its own other threads going: small syncs, breaths, and few messages."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A member that is held by its disk keeps saying that it is there, for a while."""
 
-from __future__ import annotations
-
 import queue
 
 from swarm.v1 import raft_pb2 as pb

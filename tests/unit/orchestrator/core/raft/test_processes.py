@@ -1,7 +1,5 @@
 """Three real processes with real disks under kill -9 and SIGSTOP: what clients saw must be linearizable, nothing lost."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -38,7 +36,7 @@ class Process(LineProcess):
         request = {"kind": kind, "key": key, "value": value, "timeout": timeout}
         try:
             return await asyncio.wait_for(self.request(request), timeout + 2)
-        except (ProcessEnded, TimeoutError):
+        except ProcessEnded, TimeoutError:
             return {"outcome": "unknown"}
 
 

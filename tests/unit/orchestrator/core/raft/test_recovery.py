@@ -1,7 +1,5 @@
 """Rebuilding a cluster from one member, and snapshots as files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Recovery and restore, whatever moment the manager was stopped at before."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Iterable

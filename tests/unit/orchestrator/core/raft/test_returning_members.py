@@ -3,8 +3,6 @@
 `tests.simulation.raft.rounds` draws such histories; here they happen over gRPC and TLS, with real files.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

@@ -1,7 +1,5 @@
 """Who should lead, and what is said, when disks are full."""
 
-from __future__ import annotations
-
 import pytest
 
 from orchestrator.core.raft.room import Voter, obstacle, successor

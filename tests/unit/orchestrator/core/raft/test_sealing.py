@@ -1,7 +1,5 @@
 """What is stored reveals nothing without the key, and comes back with it."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -4,8 +4,6 @@ If one of them ever fails, the library has changed, and so may the reasons for w
 is shown by the simulation (tests/simulation/raft), where each defect is also put back and found.
 """
 
-from __future__ import annotations
-
 import gzip
 import io
 import multiprocessing

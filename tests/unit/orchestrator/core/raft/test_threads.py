@@ -1,7 +1,5 @@
 """What the tick thread passes to the event loop, and what the event loop looks up of it."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

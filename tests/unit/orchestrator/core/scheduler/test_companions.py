@@ -1,7 +1,5 @@
 """Services that volumes link run on one node."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

@@ -1,7 +1,5 @@
 """How the scheduler counts and shares CDI devices, and which nodes may give tasks access to their hosts."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The scheduler: where tasks are placed, and why a task stays pending."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

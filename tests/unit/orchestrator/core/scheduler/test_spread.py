@@ -1,7 +1,5 @@
 """Scaling down and drains rank nodes as placing does."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Which services of a stack use another one, and what it costs to find them."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock, call
 
 import pytest

@@ -1,7 +1,5 @@
 """Single decisions that protect data in updates and rollbacks. tests/simulation has whole releases."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Short ways to make objects for tests of the store."""
 
-from __future__ import annotations
-
 from swarm.v1.types_pb2 import (
     TASK_STATE_NEW,
     TASK_STATE_RUNNING,

@@ -1,7 +1,5 @@
 """The garbage collector does not scan the store, and still frees all cycles."""
 
-from __future__ import annotations
-
 import gc
 import queue
 import sys

@@ -1,7 +1,5 @@
 """What the allocator and the scheduler write into the status of a waiting task."""
 
-from __future__ import annotations
-
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store.decisions import Waiting, waiting_because

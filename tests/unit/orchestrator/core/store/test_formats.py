@@ -1,7 +1,5 @@
 """The stored formats of a released feature level never change, so all managers of one level read the log alike."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

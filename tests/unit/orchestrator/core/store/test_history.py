@@ -1,7 +1,5 @@
 """The events that the store derives from what it applies, and how it keeps them."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

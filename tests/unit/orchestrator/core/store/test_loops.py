@@ -1,7 +1,5 @@
 """The task of each object starts, restarts and ends alone."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

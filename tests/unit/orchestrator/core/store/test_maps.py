@@ -1,7 +1,5 @@
 """Small and large maps behave alike, and a change never reaches an earlier version."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

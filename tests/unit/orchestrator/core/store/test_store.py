@@ -1,7 +1,5 @@
 """The store: transactions are all or nothing, rules hold where entries are applied, watches lose nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

@@ -1,7 +1,5 @@
 """The store keeps count of each service's running tasks, so that lists need not look at every task."""
 
-from __future__ import annotations
-
 import random
 
 from swarm.v1 import types_pb2 as types

@@ -1,7 +1,5 @@
 """Administrators and members clone and rehearse stacks through the command line and the real API."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.unit.orchestrator.core.teams.test_commands import Swarm, swarm

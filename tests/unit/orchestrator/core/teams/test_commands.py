@@ -1,7 +1,5 @@
 """Administrators and members use the command line against the real API."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from contextlib import closing

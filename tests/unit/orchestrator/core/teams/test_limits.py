@@ -1,7 +1,5 @@
 """What the tasks and builds of a team get from its limits, and what `status` says about them."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Network
 from typing import Any
 

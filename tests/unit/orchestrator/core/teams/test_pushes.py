@@ -1,7 +1,5 @@
 """What a push without a team may use and build, and which built images a team may run."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The decisions about settings, images, builds and quotas."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

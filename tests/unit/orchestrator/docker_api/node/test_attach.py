@@ -1,7 +1,5 @@
 """`docker attach`, with a monitor that is a socket of this test."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

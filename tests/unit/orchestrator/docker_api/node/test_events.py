@@ -1,7 +1,5 @@
 """Events of a node and of its swarm in one stream."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncGenerator, AsyncIterator
@@ -56,11 +54,11 @@ def test_a_viewer_sees_no_arguments_in_a_batch() -> None:
 async def test_a_client_gets_nothing_before_every_source_has_subscribed() -> None:
     watching = asyncio.Event()
 
-    async def early() -> AsyncGenerator[bytes, None]:
+    async def early() -> AsyncGenerator[bytes]:
         yield b""
         yield b"early"
 
-    async def late() -> AsyncGenerator[bytes, None]:
+    async def late() -> AsyncGenerator[bytes]:
         await watching.wait()
         yield b""
         yield b"late"
@@ -75,7 +73,7 @@ async def test_a_client_gets_nothing_before_every_source_has_subscribed() -> Non
 
 
 async def test_a_source_that_breaks_ends_the_stream() -> None:
-    async def broken() -> AsyncGenerator[bytes, None]:
+    async def broken() -> AsyncGenerator[bytes]:
         yield b""
         raise Unavailable("swarmd ended")
 

@@ -1,7 +1,5 @@
 """A node's containers include those of its tasks."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock

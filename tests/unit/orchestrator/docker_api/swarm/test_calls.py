@@ -1,7 +1,5 @@
 """A request costs few calls, whose responses do not grow with the rest of the swarm."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

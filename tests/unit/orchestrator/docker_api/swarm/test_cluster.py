@@ -1,7 +1,5 @@
 """Docker's API for the swarm: specs go both ways unchanged, and requests get the responses that clients expect."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import AsyncIterator, Iterator

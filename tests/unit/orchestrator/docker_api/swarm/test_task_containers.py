@@ -1,7 +1,5 @@
 """Docker's API shows the tasks of all nodes as containers."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

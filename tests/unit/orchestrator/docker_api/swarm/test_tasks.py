@@ -1,7 +1,5 @@
 """Docker's client follows an update by listing the tasks that are up to date."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Each finding says since when it holds."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What the one list of findings names, and what is no reason to wake anybody."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Findings name their team, and members get those of the nodes that hold their tasks."""
 
-from __future__ import annotations
-
 from swarm.rules.reports import FREE_SPACE
 from swarm.v1 import types_pb2 as types
 from swarm.v1.teams_pb2 import Team, TeamSpec

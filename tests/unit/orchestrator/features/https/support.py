@@ -1,7 +1,5 @@
 """A leader's API with its keeper of certificates."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

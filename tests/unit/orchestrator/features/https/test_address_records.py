@@ -1,7 +1,5 @@
 """Lexicon's own classes for three providers, against models of their APIs. No request leaves the process."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The internal CA, and what callers see of it."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

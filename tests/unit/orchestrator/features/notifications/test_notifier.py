@@ -1,7 +1,5 @@
 """The receiver hears once of each problem, and once that it is over."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """One message to one address: what counts as delivered, and what an error may say."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """A leader hands over only if a majority of the managers has another time."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 

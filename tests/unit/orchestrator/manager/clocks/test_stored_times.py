@@ -1,7 +1,5 @@
 """Times in the future go back to the present. Jobs and backups then continue, and no job runs twice for one time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

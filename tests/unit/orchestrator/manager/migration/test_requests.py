@@ -1,7 +1,5 @@
 """Pushes and image updates that were on their way before feature level 9 continue as requests."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.ids import id_source

@@ -1,7 +1,5 @@
 """Statuses that have only a sentence get their cause."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.rules.task_causes import cannot_run_proxy, has_left, is_silent
 from swarm.v1 import types_pb2 as types

@@ -1,7 +1,5 @@
 """A leader converts an old state once, and a failure in the middle loses nothing."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 

@@ -1,7 +1,5 @@
 """Which running daemons stop an installation. The answers are those of the released programs."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

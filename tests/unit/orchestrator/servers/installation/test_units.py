@@ -1,7 +1,5 @@
 """Reading units, and adopting one that the operator wrote."""
 
-from __future__ import annotations
-
 import random
 import shlex
 from pathlib import Path

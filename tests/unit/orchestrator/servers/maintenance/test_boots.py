@@ -1,7 +1,5 @@
 """Whether a host needs a reboot. The script runs on this machine, with a directory in place of /boot."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.v1 import types_pb2 as types

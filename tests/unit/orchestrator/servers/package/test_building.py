@@ -1,7 +1,5 @@
 """The package as a file. tests/cluster/servers/test_package.py installs it."""
 
-from __future__ import annotations
-
 import io
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """Which package a host gets."""
 
-from __future__ import annotations
-
 from swarm.version import VERSION
 
 from orchestrator.servers.package import PackageTarget

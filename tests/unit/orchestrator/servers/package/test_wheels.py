@@ -1,7 +1,5 @@
 """Dependencies come from the lock, through a real pip and a directory that stands in for PyPI."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Which hosts try to reach each other, and how a setup keeps overlays off the hosts' networks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from ipaddress import IPv4Network
 

@@ -1,7 +1,5 @@
 """Which hosts take part, with which addresses and roles."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from ipaddress import ip_interface
 from typing import Any

@@ -1,7 +1,5 @@
 """Swarms for the tests of upgrades. Names that begin with m are managers, and m1 leads."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from swarm.rules.feature_levels import OLDEST, SUPPORTED

@@ -1,7 +1,5 @@
 """The plan of an upgrade names what changes for this swarm, and nothing else."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Reading the versions that a host can switch between."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

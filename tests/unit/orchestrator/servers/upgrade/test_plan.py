@@ -1,7 +1,5 @@
 """Which hosts an upgrade changes, in which order, and when it refuses."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Carrying out a plan, with a swarm in memory. tests/cluster/servers/test_upgrade.py uses real servers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

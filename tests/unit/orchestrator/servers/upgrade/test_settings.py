@@ -1,7 +1,5 @@
 """An upgrade restores what it changed in the swarm's spec."""
 
-from __future__ import annotations
-
 import pytest
 from google.protobuf.duration_pb2 import Duration
 from swarm.v1.types_pb2 import ClusterSpec

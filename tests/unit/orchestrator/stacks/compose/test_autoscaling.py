@@ -1,7 +1,5 @@
 """Autoscaling in Compose files and manifests."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

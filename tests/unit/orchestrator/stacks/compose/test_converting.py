@@ -1,7 +1,5 @@
 """What Compose files become on a swarm, and what is refused."""
 
-from __future__ import annotations
-
 import json
 import re
 import textwrap

@@ -1,7 +1,5 @@
 """A protection that would be lost is refused, unless the stack already runs without it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

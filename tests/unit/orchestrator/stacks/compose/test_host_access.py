@@ -1,7 +1,5 @@
 """Privileges, GPUs and services that stay apart, in Compose files and manifests, and what members of a team need for them."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

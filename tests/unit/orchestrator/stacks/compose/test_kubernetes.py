@@ -1,7 +1,5 @@
 """What Kubernetes manifests become on a swarm, and what is reported."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What Kubernetes does for a pod without being asked, and what is said about the fields without effect."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

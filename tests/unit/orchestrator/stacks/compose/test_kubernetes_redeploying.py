@@ -1,7 +1,5 @@
 """What manifests mean for a stack that the swarm has already."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

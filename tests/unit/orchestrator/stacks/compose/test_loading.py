@@ -1,7 +1,5 @@
 """What Compose files say together: the traps that other tools fell into, and the long form of every short one."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Mapping
 from pathlib import Path

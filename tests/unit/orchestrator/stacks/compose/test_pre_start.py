@@ -1,7 +1,5 @@
 """The steps of `pre_start` become a chain of jobs, or a part of each task."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import InvalidArgument
 from swarm.specs.services import show_dependency

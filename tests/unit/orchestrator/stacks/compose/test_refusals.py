@@ -1,7 +1,5 @@
 """Which keys of other people's Compose files are honoured, ignored or refused, and what a refusal says."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The names that the services of a Compose file get."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import InvalidArgument
 

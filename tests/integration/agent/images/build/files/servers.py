@@ -1,7 +1,5 @@
 """An HTTP server on loopback, with files and Git repositories, and a client that has only secrets and an SSH agent."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import threading

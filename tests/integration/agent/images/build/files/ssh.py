@@ -1,7 +1,5 @@
 """An SSH agent with a new key, and an SSH server on loopback that serves one Git repository to that key."""
 
-from __future__ import annotations
-
 import os
 import socket
 import socketserver

@@ -1,7 +1,5 @@
 """Repositories are checked out from real HTTP and SSH servers on loopback."""
 
-from __future__ import annotations
-
 import os
 import stat
 import subprocess

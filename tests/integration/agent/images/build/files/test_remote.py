@@ -1,7 +1,5 @@
 """ADD and build contexts download from real servers on loopback."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import socket

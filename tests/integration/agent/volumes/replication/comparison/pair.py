@@ -1,7 +1,5 @@
 """Two agents' volumes, with real rounds and comparisons between them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable

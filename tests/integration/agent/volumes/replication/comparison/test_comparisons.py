@@ -1,7 +1,5 @@
 """A wrong byte in a copy is found and repaired, and no move removes the last good data."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """On real file systems, a comparison finds what the code that copies has got wrong. Two former faults are put back for that."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

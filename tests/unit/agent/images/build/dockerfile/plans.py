@@ -1,9 +1,7 @@
 """Plans Dockerfiles for the tests of this directory."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from swarm.basics.errors import InvalidArgument
@@ -14,7 +12,6 @@ from agent.images.build.graph import BaseImage, Plan, Step
 
 AMD64 = "linux/amd64"
 PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-Kind = TypeVar("Kind")
 
 
 def planned(text: str | bytes, configs: Mapping[str, Any] | None = None, **options: Any) -> Plan:
@@ -37,7 +34,7 @@ def steps(result: Plan) -> list[Step]:
     return [entry.step for entry in result.history if entry.step]
 
 
-def last(kind: type[Kind], instructions: str, **options: Any) -> Kind:
+def last[Kind](kind: type[Kind], instructions: str, **options: Any) -> Kind:
     """The last operation of a stage with these instructions."""
     operation = steps(planned(f"FROM base\n{instructions}", **options))[-1].operation
     assert isinstance(operation, kind)

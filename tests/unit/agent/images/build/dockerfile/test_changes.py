@@ -1,7 +1,5 @@
 """`commit --change` and `import --change`."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.errors import InvalidArgument
 

@@ -1,7 +1,5 @@
 """The directive `check`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.unit.agent.images.build.dockerfile.plans import planned, refusal

@@ -1,7 +1,5 @@
 """COPY and ADD."""
 
-from __future__ import annotations
-
 import pytest
 
 from agent.images.build.graph import Context, Copy, Download, Git, Selection, Text

@@ -1,7 +1,5 @@
 """Variables and quotes."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 

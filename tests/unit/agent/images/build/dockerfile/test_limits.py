@@ -1,7 +1,5 @@
 """Any input gets a plan or a short refusal, in bounded memory."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 

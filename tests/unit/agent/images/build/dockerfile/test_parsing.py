@@ -1,7 +1,5 @@
 """The syntax of a Dockerfile: lines, encodings, directives, flags and here-documents."""
 
-from __future__ import annotations
-
 import json
 import random
 

@@ -1,7 +1,5 @@
 """Stages, arguments, triggers and the resulting configuration."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

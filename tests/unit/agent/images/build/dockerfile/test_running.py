@@ -1,7 +1,5 @@
 """RUN and its mounts."""
 
-from __future__ import annotations
-
 import pytest
 
 from agent.images.build.graph import (

@@ -1,7 +1,5 @@
 """COPY, ADD and WORKDIR give the files that BuildKit gives, and stay inside their roots."""
 
-from __future__ import annotations
-
 import asyncio
 import bz2
 import errno

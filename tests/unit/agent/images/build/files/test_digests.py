@@ -1,7 +1,5 @@
 """A digest changes with everything that a step can read, and with nothing else."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

@@ -1,7 +1,5 @@
 """The Dockerfile of a context that came as an archive or from a URL."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A context that arrives as an archive keeps its links and modes, and loses what its ignore file excludes."""
 
-from __future__ import annotations
-
 import io
 import stat
 import tarfile

@@ -1,7 +1,5 @@
 """The containers and networks of `RUN` steps."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from agent.images.build.run import network

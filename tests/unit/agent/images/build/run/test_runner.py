@@ -1,7 +1,5 @@
 """What a `RUN` step's container gets."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack, nullcontext
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Channels with clients that are slow, silent or gone."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing

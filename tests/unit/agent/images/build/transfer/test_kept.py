@@ -1,7 +1,5 @@
 """Kept copies of contexts after mishaps, and with clients that break the rules."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import stat

@@ -1,7 +1,5 @@
 """`swarmctl exec` as users run it, with real services. Commands run on this host instead of in containers."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pty

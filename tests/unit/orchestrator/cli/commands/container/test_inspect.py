@@ -1,7 +1,5 @@
 """`swarmctl inspect` finds objects of any kind."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 

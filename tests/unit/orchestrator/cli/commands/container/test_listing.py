@@ -1,7 +1,5 @@
 """The filters `before` and `since` of `swarmctl ps`."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands that take containers and services choose the right one."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

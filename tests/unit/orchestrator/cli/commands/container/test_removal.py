@@ -1,7 +1,5 @@
 """`swarmctl rm` of what does not exist."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """`swarmctl stats` and `swarmctl top` while a node does not answer."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

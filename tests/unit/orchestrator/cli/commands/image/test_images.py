@@ -1,7 +1,5 @@
 """Images through the node daemon: what is sent and what is printed."""
 
-from __future__ import annotations
-
 import base64
 import io
 import json

@@ -1,7 +1,5 @@
 """`swarmctl login`, `logout` and `registry ls`, against a real API. Only the registry is not there."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Where `image push` takes an image from, and where it sends it. `tests/cluster/test_image_pushes.py` has real ones."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

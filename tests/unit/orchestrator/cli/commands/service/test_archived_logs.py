@@ -1,7 +1,5 @@
 """The logs of removed and failed tasks, from the command line through the API to an agent with a fake runtime."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`service update --canary`, `promote`, `compare` and `rollback`, against the managers' real API."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """What `service move` says if the move does not end well."""
 
-from __future__ import annotations
-
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace

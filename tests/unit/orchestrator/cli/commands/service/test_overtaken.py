@@ -1,7 +1,5 @@
 """A command answers for its own change, from the command line to the real API. Tasks with the image `slow` never start."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

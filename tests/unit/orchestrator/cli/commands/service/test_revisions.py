@@ -1,8 +1,6 @@
 """`service history`, `diff`, `rollback --to`, `--dry-run`, `stop`, `start`,
 `--depends-on` and `rebalance`, against the managers' real API."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 

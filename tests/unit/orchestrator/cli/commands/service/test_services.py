@@ -1,7 +1,5 @@
 """What the service commands ask the managers for, and what they print of the answers (in a pipe)."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -3,8 +3,6 @@
 Each case goes through the real command line; the request that arrives at the manager is compared as JSON.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """`stack config` on a machine that has only the Compose file, as in a CI job."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The output of `stack config` means what its source meant, under any name and from any directory."""
 
-from __future__ import annotations
-
 import json
 import random
 import shutil

@@ -1,7 +1,5 @@
 """A stack behaves the same whether or not the managers have declared its volume, as they do for a move."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import types_pb2 as types
 

@@ -1,7 +1,5 @@
 """`stack diff` announces what `stack deploy` then does, against the real API."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What `import --from-docker` makes of the answers that a real Docker Swarm (20.10) gave."""
 
-from __future__ import annotations
-
 import json
 import socketserver
 import threading

@@ -1,7 +1,5 @@
 """No command gives a path with files an empty volume, unless the user has agreed to that."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from copy import deepcopy
 from pathlib import Path

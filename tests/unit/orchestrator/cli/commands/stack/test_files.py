@@ -1,7 +1,5 @@
 """Which stack and which swarm the user's files mean."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What a deployment does to the changes of other commands, from the command line to the real API."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.specs.scheduling.modes import current_replicas
 

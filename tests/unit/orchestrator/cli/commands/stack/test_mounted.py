@@ -1,7 +1,5 @@
 """What the paths of a real checkout become, in the first deployment and in later ones."""
 
-from __future__ import annotations
-
 import gzip
 from dataclasses import dataclass, field
 from hashlib import sha256

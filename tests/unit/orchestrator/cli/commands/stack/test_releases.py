@@ -1,7 +1,5 @@
 """`stack deploy`, `history` and `rollback` against the real API and controllers, with a node whose tasks start at once."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """`x-release` and the history of requests, from the command line to the real API."""
 
-from __future__ import annotations
-
 import sys
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """What `stack restore` finds before it stops a service, against the real API and controllers. No node has backups."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any

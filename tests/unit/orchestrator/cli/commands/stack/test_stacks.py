@@ -1,7 +1,5 @@
 """What `stack deploy` asks of the managers for a stack that is too large for a release."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What a rollback may need stays, from the command line to the real API."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import types_pb2 as types
 

@@ -1,7 +1,5 @@
 """`swarm rejoin` with the hosts of a context. `tests/cluster/test_rejoining.py` has real ones."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from pathlib import Path
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """What `swarm snapshot` says of what it saved, found and restored."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """`swarm unlock` waits until the manager serves."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable
 from typing import Any

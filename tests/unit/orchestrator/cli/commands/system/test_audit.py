@@ -1,7 +1,5 @@
 """The audit log, from calls to `swarmctl audit`. tests/cluster/test_audit.py has the other ways in."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from unittest.mock import AsyncMock

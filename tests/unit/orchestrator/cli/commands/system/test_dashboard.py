@@ -1,7 +1,5 @@
 """`swarmctl dashboard` as a process, with a browser that only notes its arguments."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

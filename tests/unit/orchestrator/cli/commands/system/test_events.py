@@ -1,7 +1,5 @@
 """`swarmctl events` as users and scripts see it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from pathlib import Path

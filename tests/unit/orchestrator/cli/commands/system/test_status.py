@@ -1,7 +1,5 @@
 """`swarmctl status` and `swarmctl service explain` as users see them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which nodes get the copies of a volume."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarm.basics.clock import timestamp

@@ -1,7 +1,5 @@
 """Single decisions about the primary node of a volume. tests/simulation has the long histories."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.clock import timestamp
 from swarm.rules import volume_versions as versions

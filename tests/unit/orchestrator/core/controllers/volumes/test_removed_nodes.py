@@ -1,7 +1,5 @@
 """What becomes of a volume whose node is removed from the swarm."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import types_pb2 as types
 

@@ -1,7 +1,5 @@
 """What nodes receive about a service: its names on its networks, its published ports on the ingress network."""
 
-from __future__ import annotations
-
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.dispatcher.assignments.endpoints import endpoints_of, service_endpoints_of

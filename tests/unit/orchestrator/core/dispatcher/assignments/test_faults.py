@@ -1,7 +1,5 @@
 """An exception for one object keeps no other from the nodes, and takes no task from them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What nodes get of the mesh."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

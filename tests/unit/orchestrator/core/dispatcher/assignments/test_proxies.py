@@ -1,7 +1,5 @@
 """What proxy nodes hold, and that no other node gets a key."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What nodes get of large services."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

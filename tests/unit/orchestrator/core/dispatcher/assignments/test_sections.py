@@ -1,7 +1,5 @@
 """An agent that connects again gets only the sections that differ from its own."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from swarm.v1 import dispatcher_pb2 as dispatcher

@@ -1,7 +1,5 @@
 """Where a service's names lead before its tasks are healthy: from the managers' state to a host's records and rules."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2 import Endpoint, ServiceEndpoint

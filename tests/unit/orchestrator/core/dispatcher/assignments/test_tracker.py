@@ -1,7 +1,5 @@
 """The mirrors of nodes: what each node holds, and that differences always lead to the same as a complete mirror."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

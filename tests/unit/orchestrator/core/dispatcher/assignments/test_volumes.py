@@ -1,7 +1,5 @@
 """Nodes hear of the volumes whose primary node or copy they have, and of those that they only have old contents of."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from swarm.v1 import dispatcher_pb2 as dispatcher

@@ -1,7 +1,5 @@
 """Hand-made bytes parse as the messages that they stand for."""
 
-from __future__ import annotations
-
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.core.dispatcher.assignments import wire

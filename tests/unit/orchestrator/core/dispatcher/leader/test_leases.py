@@ -1,7 +1,5 @@
 """Leases of volumes: who gets them, and that the leader checks first that it still leads."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """One session for each node id."""
 
-from __future__ import annotations
-
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.core.dispatcher.leader.registry import SessionClaim, SessionRegistry

@@ -1,7 +1,5 @@
 """Silent nodes whose agents still listen are slow; the others are not."""
 
-from __future__ import annotations
-
 import socket
 from types import SimpleNamespace
 

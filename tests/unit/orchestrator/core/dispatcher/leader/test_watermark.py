@@ -1,7 +1,5 @@
 """The index up to which all live nodes have programmed the endpoint table."""
 
-from __future__ import annotations
-
 from orchestrator.core.dispatcher.leader.watermark import SILENT_TICKS, STUCK_TICKS, AcknowledgementTable
 
 

@@ -1,7 +1,5 @@
 """A relay that is cancelled while its leader does not answer."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

@@ -1,7 +1,5 @@
 """How often a follower and its leader tell each other that they are alive."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

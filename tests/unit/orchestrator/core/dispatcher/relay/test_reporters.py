@@ -1,7 +1,5 @@
 """Whom the leader acknowledges relayed statuses to."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 from types import SimpleNamespace

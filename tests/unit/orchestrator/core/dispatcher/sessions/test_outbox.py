@@ -1,7 +1,5 @@
 """What one agent is sent, in which order, and that a slow one costs little."""
 
-from __future__ import annotations
-
 import asyncio
 
 from swarm.v1 import dispatcher_pb2 as dispatcher

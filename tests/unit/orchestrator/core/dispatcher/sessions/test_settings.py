@@ -1,7 +1,5 @@
 """The cluster settings that sessions receive, and whom a change concerns."""
 
-from __future__ import annotations
-
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.dispatcher.sessions.settings import SettingsSource, period_of

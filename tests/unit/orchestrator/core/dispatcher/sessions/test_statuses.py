@@ -1,7 +1,5 @@
 """Statuses between agents and the store: coalesced, forward only, of the reporter's own tasks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A login address names one swarm, also after rotations of its CA."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from cryptography import x509

@@ -1,7 +1,5 @@
 """Only a current token that the issuer has signed for this audience is accepted."""
 
-from __future__ import annotations
-
 import base64
 from contextlib import suppress
 from typing import Any

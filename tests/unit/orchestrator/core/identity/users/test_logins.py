@@ -1,7 +1,5 @@
 """How long credentials last, and whom a proof logs in."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

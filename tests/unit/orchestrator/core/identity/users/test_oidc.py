@@ -1,7 +1,5 @@
 """Logins at a provider that fails or sends wrong responses. No test here opens a connection."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """Who gets a cookie for a route with `login`, and what proxies learn of it."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import InvalidArgument, PermissionDenied, Unauthenticated

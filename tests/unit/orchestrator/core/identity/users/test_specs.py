@@ -1,7 +1,5 @@
 """Which users and identity providers are refused, and with which sentence."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

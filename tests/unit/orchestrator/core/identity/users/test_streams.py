@@ -1,7 +1,5 @@
 """A user's stream ends with the session, also if no response is due."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator
 from dataclasses import replace

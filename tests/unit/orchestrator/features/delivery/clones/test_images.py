@@ -1,7 +1,5 @@
 """An expired stack takes the images that it has built, and none that anything else uses."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.clock import timestamp
 from swarm.v1 import types_pb2 as types

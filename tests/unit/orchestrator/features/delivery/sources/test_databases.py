@@ -1,7 +1,5 @@
 """Neither a push nor the build of another platform restarts a database."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

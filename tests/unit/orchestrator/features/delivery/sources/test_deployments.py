@@ -1,7 +1,5 @@
 """Which commits are deployed, and what becomes of them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

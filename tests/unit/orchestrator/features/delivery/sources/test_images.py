@@ -1,7 +1,5 @@
 """A stack follows its images: the command line, the real API and controllers, and a registry that the test sets."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """What `source sync` prints while the leader's record of a deployment grows."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

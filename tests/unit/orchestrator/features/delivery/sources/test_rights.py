@@ -1,7 +1,5 @@
 """What a deployment from Git may do, and which servers a team may follow. No test here opens a connection."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 

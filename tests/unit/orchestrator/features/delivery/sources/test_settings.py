@@ -1,7 +1,5 @@
 """`stack follow` and `source update` against the real API. Nothing polls here."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

@@ -1,7 +1,5 @@
 """What `status` advises if a changed address has cut a node off."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

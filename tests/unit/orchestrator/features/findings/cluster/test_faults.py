@@ -1,7 +1,5 @@
 """An exception in one check hides no other finding, and is no pass."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`status` on a manager without a quorum."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

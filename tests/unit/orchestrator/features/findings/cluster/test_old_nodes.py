@@ -1,7 +1,5 @@
 """`status` tells a node that is too old from one that is only down."""
 
-from __future__ import annotations
-
 from swarm.rules.feature_levels import OLDEST
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding

@@ -1,7 +1,5 @@
 """The leader examines the nodes that are silent, and `status` names what it has found."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

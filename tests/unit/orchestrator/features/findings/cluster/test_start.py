@@ -1,7 +1,5 @@
 """After all managers have restarted, `status` does not trust the stored state until the nodes have reported."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """What `status` and `doctor` say about encryption."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Which closed paths `status` and `doctor` name, and how."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from swarm.basics.clock import timestamp

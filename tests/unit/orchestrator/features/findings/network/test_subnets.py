@@ -1,7 +1,5 @@
 """Overlays that hide a network of a host that came later."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.v1 import types_pb2 as types
 

@@ -1,7 +1,5 @@
 """Who takes part in the election of the floating addresses, and what `status` says about their holders."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A service that runs, but fails many requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Operations that the operator has to finish."""
 
-from __future__ import annotations
-
 from orchestrator.features.findings.stacks.unfinished import unfinished_findings
 from orchestrator.stacks.handover import interim
 from tests.unit.orchestrator.api.volumes.test_moves import service, world

@@ -1,7 +1,5 @@
 """What `status` says about the comparisons of copies with their volumes."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.basics.clock import timestamp
 from swarm.v1 import types_pb2 as types

@@ -1,7 +1,5 @@
 """What `status` says about volumes with copies."""
 
-from __future__ import annotations
-
 from swarm.basics.clock import duration, timestamp
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding

@@ -1,7 +1,5 @@
 """When a second crash is a loop."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """From the sockets of a task, through its agent's report, to the finding."""
 
-from __future__ import annotations
-
 import pytest
 from swarm.network.addresses import split_address
 from swarm.v1 import types_pb2 as types

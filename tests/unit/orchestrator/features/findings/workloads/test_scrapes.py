@@ -1,7 +1,5 @@
 """Findings about the label `prometheus.port`, from the answers of Prometheus."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from unittest.mock import Mock
