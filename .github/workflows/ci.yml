@@ -12,17 +12,11 @@ jobs:
   linux:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    strategy:
-      matrix:
-        python: ["3.15", "3.11"]  # the default, and that of the oldest servers
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0  # the tests build earlier releases
-      - uses: actions/setup-python@v5
-        with:
-          python-version: ${{ matrix.python }}
-      - run: sudo env PYTHON="$(command -v python)" .ci/run
+      - run: sudo .ci/run  # it fetches the locked Python 3.15
 
   macos-client:
     runs-on: macos-26

@@ -16,7 +16,7 @@ jobs:
         with:
           persist-credentials: false
       - name: Build the servers' packages
-        run: ./dev package --arch amd64 --arch arm64
+        run: PYTHON=$(./dev python) ./dev package --arch amd64 --arch arm64
       - name: Build the client's wheel
         run: .venv/bin/python -m pip wheel --no-deps --no-build-isolation --wheel-dir dist .
       - name: Draft the release

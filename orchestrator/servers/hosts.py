@@ -18,7 +18,6 @@ from swarm.identity.keys import is_signed_by_holder
 from swarm.identity.peers import peer_from_certificate
 from swarm.network.subnets import SHORTEST_ROUTE
 
-from orchestrator.servers import systems
 from orchestrator.servers.installation import layout
 from orchestrator.servers.package import describe
 from orchestrator.servers.package.target import PackageTarget
@@ -42,7 +41,7 @@ fact kernel uname -r
 fact machine cat /proc/sys/kernel/random/boot_id
 fact machine readlink /proc/self/ns/net
 fact architecture dpkg --print-architecture
-fact python /usr/bin/python3 -c 'import sys; print(*sys.version_info[:2], sep=".")'
+fact glibc getconf GNU_LIBC_VERSION
 fact systemd ls -d /run/systemd/system
 fact users cat /proc/self/uid_map
 fact memory grep MemTotal /proc/meminfo
@@ -112,7 +111,6 @@ class Facts:
     system: str  # "debian 12"
     kernel: str
     architecture: str  # in dpkg's words
-    python: str  # "3.11": the system's own version, also if it is not installed
     systemd: bool
     free_bytes: int
     clock_ahead: float  # seconds by which its clock differs at least from this machine's
@@ -120,6 +118,7 @@ class Facts:
     addresses: Sequence[Address]
     groups: Sequence[str]  # of the user who logs in
     system_name: str = ""  # "Debian GNU/Linux 12 (bookworm)"
+    glibc: str = ""  # "2.36"
     family: Sequence[str] = ()  # its distribution, and those that it derives from
     memory_bytes: int = 0  # 0 if unknown
     user_namespace: bool = False  # its root is not the kernel's
@@ -142,7 +141,7 @@ class Facts:
 
     @property
     def target(self) -> PackageTarget:
-        return PackageTarget(python=self.python, architecture=self.architecture)
+        return PackageTarget(self.architecture)
 
 
 def facts(server: Server) -> Facts:
@@ -180,14 +179,12 @@ def parse_facts(text: str, asked: float, answered: float) -> Facts:
 
     clock = int(one("time") or asked)
     node = _node(one("info"))
-    listed = systems.find(one("system"))
     return Facts(
         hostname=one("hostname"),
         machine=one("machine"),
         system=one("system"),
         kernel=one("kernel"),
         architecture=one("architecture"),
-        python=listed.python if listed and listed.python else one("python"),
         systemd=bool(one("systemd")),
         free_bytes=min((int(free) * 1024 for free in re.findall(r"(\d+) +\d+% ", one("disk"))), default=0),
         clock_ahead=clock - min(max(clock, asked), answered),
@@ -198,6 +195,7 @@ def parse_facts(text: str, asked: float, answered: float) -> Facts:
         ],
         groups=one("groups").split(),
         system_name=one("name") or one("system"),
+        glibc=one("glibc").removeprefix("glibc "),
         family=one("family").split(),
         memory_bytes=int(re.sub(r"\D", "", one("memory")) or 0) * 1024,
         user_namespace=one("users").split() not in ([], _ALL_USERS),

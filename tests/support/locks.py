@@ -1,4 +1,4 @@
-"""`./dev lock`: writes the three locks from pyproject.toml, with uv. Arguments go to `uv pip compile`.
+"""`./dev lock`: writes the three locks of pyproject.toml with uv, and that of Python itself. Arguments go to `uv pip compile`.
 
 Locked versions stay unless pyproject.toml excludes them, or `--upgrade` or `--upgrade-package NAME` is given. Each lock is
 constrained by those before it, so they agree. The first line has a digest of the requirements, which reveals a stale lock.
@@ -11,7 +11,9 @@ import tempfile
 import tomllib
 from pathlib import Path
 
+from orchestrator.servers.package import interpreter
 from tests import ROOT
+from tests.support import python_lock
 
 RUNTIME = ROOT / "orchestrator/servers/package/runtime.lock"
 BUILD = ROOT / "orchestrator/servers/package/build.lock"
@@ -53,6 +55,7 @@ def main() -> None:
             if subprocess.run(command, input="\n".join(lines), text=True, cwd=ROOT, check=False).returncode:
                 sys.exit(f"Error: uv could not resolve {path.name}, so no lock was changed; see above")
             texts[path] = heading(lines) + draft.read_text()
+    texts[interpreter.LOCK] = python_lock.text(sys.argv[1:])
     for path, text in texts.items():
         path.write_text(text)
 

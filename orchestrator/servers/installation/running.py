@@ -1,7 +1,8 @@
 """Finds out whether the daemons that run on this host are too old for a rolling upgrade.
 
 It asks the installed `swarmctl`, of whichever release, with `version` and `info`. The package's `preinst` contains this file,
-because it runs before any other is unpacked. So it imports only the standard library.
+because it runs before any other is unpacked. So it imports only the standard library, and stays valid on the Python
+of each earlier release, from 3.11 on.
 
 A worker does not know its swarm's level. Managers of this version refuse an old one, so an old worker is an obstacle only
 while it has a session.

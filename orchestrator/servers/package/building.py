@@ -1,4 +1,4 @@
-"""Arranges our code, its dependencies, the units and the manual as a package.
+"""Arranges our code, Python, the libraries, the units and the manual as a package.
 
 A package's version ends with a digest of our code and the locks, the same for every target. So a file with the right
 name is never stale, and two builds that differ never share a directory on a host.
@@ -22,7 +22,7 @@ from swarm.rules.upgrade_routes import refusal
 from swarm.version import VERSION
 
 from orchestrator.servers.installation import layout, running
-from orchestrator.servers.package import contents, deb, wheels
+from orchestrator.servers.package import contents, deb, interpreter, wheels
 from orchestrator.servers.package.target import GLIBC_MINOR, Package, PackageTarget
 
 DEPENDS = (
@@ -35,6 +35,7 @@ DESCRIPTION = """container orchestrator in the style of Docker Swarm
  joins it to a swarm. The command swarmctl manages the swarm."""
 PROGRAMS = {"swarmctl": "orchestrator.swarmctl", "swarmd": "agent.main"}
 MANUAL_TIMEOUT = 300.0
+_LIBRARIES = f"{layout.PACKAGED}/{contents.SITE_PACKAGES}"
 _SCRIPTS = Path(__file__).with_name("scripts")
 _building = threading.Lock()  # hosts of one kind wait for the same build
 
@@ -46,9 +47,9 @@ def build(target: PackageTarget, directory: Path | None = None, *, version: str 
     with _building:
         code = _code(version)
         package = Package(f"{version}+py{target.python.replace('.', '')}.{_digest(code)}", target)
-        path = (directory or wheels.cache_directory()) / package.file_name
+        path = (directory or interpreter.cache_directory()) / package.file_name
         if not path.exists():
-            _write(path, package, _files(package, {**contents.dependencies(target), **code}))
+            _write(path, package, _files(package, code))
         if directory is None:
             wheels.note_use(path, "swarmctl_*.deb")
         return path
@@ -71,17 +72,16 @@ def describe(path: Path) -> Package:
             fields = deb.read_fields(stream)
     except ValueError:
         fields = {}
-    found = re.fullmatch(r"[\d.]+\+py3(\d+)\.[0-9a-f]+", fields.get("Version", ""))
+    found = re.fullmatch(r"[\d.]+\+py\d+\.[0-9a-f]+", fields.get("Version", ""))
     if fields.get("Package") != "swarmctl" or found is None:
         raise InvalidArgument(f"{path} is not a complete package of swarmctl; `./dev package` builds one")
-    return Package(found[0], PackageTarget(f"3.{found[1]}", fields.get("Architecture", "")))
+    return Package(found[0], PackageTarget(fields.get("Architecture", "")))
 
 
 def scripts(package: Package) -> dict[str, bytes]:
     """The scripts that dpkg runs, by name."""
     values = {
         "VERSION": package.version,
-        "PYTHON": package.target.python,
         "OLDEST": str(OLDEST),
         "FIND_OBSTACLE": shlex.quote(Path(running.__file__).read_text("utf-8")),
         "REFUSAL": shlex.quote(f"Error: {refusal('%s')}\n"),
@@ -111,7 +111,7 @@ def _write(path: Path, package: Package, files: deb.Tree) -> None:
         "Maintainer": "The swarmctl maintainers",
         "Section": "admin",
         "Priority": "optional",
-        "Depends": ", ".join([f"python{package.target.python}", f"libc6 (>= 2.{GLIBC_MINOR})", *DEPENDS]),
+        "Depends": ", ".join([f"libc6 (>= 2.{GLIBC_MINOR})", *interpreter.HOST_PACKAGES, *DEPENDS]),
         "Suggests": "apparmor",
         "Description": DESCRIPTION,
     }
@@ -123,15 +123,15 @@ def _write(path: Path, package: Package, files: deb.Tree) -> None:
 
 
 def _files(package: Package, code: dict[str, bytes]) -> deb.Tree:
-    interpreter = f"python{package.target.python}"
-    libraries = f"{layout.PACKAGED}/lib/{interpreter}/site-packages"
-    files: dict[str, bytes | PurePosixPath] = {
-        **{f"{libraries}/{name}": data for name, data in code.items()},
+    runtime = contents.runtime(package.target, layout.ROOT / package.version)
+    files: interpreter.Files = {
+        **{f"{layout.PACKAGED}/{name}": content for name, content in runtime.items()},
+        **{f"{_LIBRARIES}/{name}": data for name, data in code.items()},
         **{f"/usr/share/{name}": data for name, data in _manual().items()},
         **{str(layout.UNIT.with_name(name)): text.encode() for name, text in layout.units().items()},
-        "/usr/share/doc/swarmctl/copyright": _copyright(libraries, wheels.pins(wheels.RUNTIME_LOCK, package.target)),
-        f"{layout.PACKAGED}/pyvenv.cfg": b"home = /usr/bin\ninclude-system-site-packages = false\n",
-        f"{layout.PACKAGED}/bin/python": PurePosixPath("/usr/bin", interpreter),
+        "/usr/share/doc/swarmctl/copyright": _copyright(package.target),
+        # Without this file, Python would prefer the libraries in the user's home directory to ours.
+        f"{layout.PACKAGED}/pyvenv.cfg": b"include-system-site-packages = false\n",
         str(layout.PACKAGED_VERSION): package.version.encode(),
     }
     for name, module in PROGRAMS.items():
@@ -154,11 +154,14 @@ def _manual() -> dict[str, bytes]:
         }
 
 
-def _copyright(libraries: str, dependencies: list[wheels.Pin]) -> bytes:
+def _copyright(target: PackageTarget) -> bytes:
+    programs = "".join(f"  {one.name} {one.version}: {one.license}\n" for one in interpreter.archives(target.machine))
+    libraries = "".join(f"  {one.name} {one.version}\n" for one in wheels.pins(wheels.RUNTIME_LOCK, target))
     return (
         "Copyright: the swarmctl maintainers\n"
         "License: Apache-2.0; see /usr/share/common-licenses/Apache-2.0\n\n"
-        f"xterm.js is included under the MIT license; see {libraries}/orchestrator/console/static/xterm.\n\n"
-        f"The Python packages below are included. Each has its own license, in its directory NAME-VERSION.dist-info of\n"
-        f"{libraries}.\n\n" + "".join(f"  {each.name} {each.version}\n" for each in dependencies)
+        f"xterm.js is included under the MIT license; see {_LIBRARIES}/orchestrator/console/static/xterm.\n\n"
+        f"These builds of conda-forge are included. Their licenses are in {layout.PACKAGED}/licenses.\n\n{programs}\n"
+        "The Python packages below are included. Each has its own license, in its directory NAME-VERSION.dist-info of\n"
+        f"{_LIBRARIES}.\n\n{libraries}"
     ).encode()

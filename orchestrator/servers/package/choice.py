@@ -6,6 +6,7 @@ from pathlib import Path
 from swarm.basics.errors import InvalidArgument
 from swarm.version import VERSION
 
+from orchestrator.servers.installation import layout
 from orchestrator.servers.package import contents
 from orchestrator.servers.package.building import build, build_of, describe, own_build
 from orchestrator.servers.package.target import PackageTarget
@@ -20,6 +21,9 @@ class Packages:
         releases = sorted({one.release for one in described.values()})
         if len(releases) > 1:
             raise InvalidArgument(f"--package names different versions: {', '.join(releases)}; choose one")
+        for file, one in described.items():
+            if described[other := self._files[one.target]] != one:
+                raise InvalidArgument(f"--package names {file} and {other} for {one.target.architecture}; choose one")
         self.version = releases[0] if releases else VERSION
         self._builds = {build_of(one.version) for one in described.values()}
 
@@ -38,13 +42,13 @@ class Packages:
                 "run `swarmctl swarm upgrade` first, or name the swarm's package with --package"
             )
         if self._files and target not in self._files:
-            return f"no --package is for Python {target.python} on {target.architecture}; add one, or name none"
+            return f"no --package is for {target.architecture}; add one, or name none"
         return ""
 
     def check(self, targets: Iterable[PackageTarget]) -> None:
-        """Checks for a dry run that no wheel is missing. The downloads stay in the cache."""
+        """Checks for a dry run that all downloads succeed. The downloads stay in the cache."""
         for target in set(targets) - self._files.keys():
-            contents.dependencies(target)
+            contents.runtime(target, layout.PACKAGED)
 
     def get(self, target: PackageTarget) -> Path:
         return self._files.get(target) or build(target)

@@ -69,7 +69,9 @@ def _tar(files: Tree, modified: int) -> bytes:
             elif isinstance(content, PurePosixPath):
                 member.type, member.mode, member.linkname = tarfile.SYMTYPE, 0o777, str(content)
             else:
-                is_program = content.startswith(b"#!") and not path.endswith(".py")
+                is_program = PurePosixPath(path).parent.name == "bin" or (
+                    content.startswith(b"#!") and not path.endswith(".py")
+                )
                 member.size, member.mode = len(content), 0o755 if is_program else 0o644
             archive.addfile(member, io.BytesIO(content) if isinstance(content, bytes) else None)
     return buffer.getvalue()

@@ -1,9 +1,11 @@
-"""The kind of host that a package is for, and the wheels that run there. Pure."""
+"""The processor that a package is for, and the wheels that run there. Pure."""
 
-import re
 from dataclasses import dataclass
+from typing import ClassVar
 
 from swarm.basics.errors import InvalidArgument
+
+from orchestrator.servers.package import interpreter
 
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}  # dpkg's names of processors, and the kernel's
 GLIBC_MINOR = 36  # that of Debian 12
@@ -11,24 +13,26 @@ GLIBC_MINOR = 36  # that of Debian 12
 
 @dataclass(frozen=True)
 class PackageTarget:
-    """The Python and the architecture that a package is for. Raises InvalidArgument if there can be no package for it."""
+    """The processor that a package is for. Raises InvalidArgument if there can be no package for it."""
 
-    python: str
     architecture: str
+    python: ClassVar[str] = interpreter.VERSION
 
     def __post_init__(self) -> None:
         if self.architecture not in MACHINES:
             raise InvalidArgument(
                 f"there is no package for the processor {self.architecture}, only for {' and '.join(MACHINES)}"
             )
-        if not re.fullmatch(r"3\.(1[1-9]|[2-9]\d)", self.python):
-            raise InvalidArgument(f"there is no package for Python {self.python}; it needs 3.11 or newer")
+
+    @property
+    def machine(self) -> str:
+        return MACHINES[self.architecture]
 
     @property
     def platforms(self) -> list[str]:
         """The platform tags of the wheels that run here, newest first."""
         names = [*(f"manylinux_2_{minor}" for minor in range(GLIBC_MINOR, 16, -1)), "manylinux2014"]
-        return [f"{name}_{MACHINES[self.architecture]}" for name in names]
+        return [f"{name}_{self.machine}" for name in names]
 
     @property
     def markers(self) -> dict[str, str]:
@@ -41,7 +45,7 @@ class PackageTarget:
             "os_name": "posix",
             "sys_platform": "linux",
             "platform_system": "Linux",
-            "platform_machine": MACHINES[self.architecture],
+            "platform_machine": self.machine,
         }
 
 

@@ -21,6 +21,7 @@ from swarm.basics.errors import FailedPrecondition
 from swarm.host.process import run
 from swarm.host.python import python
 
+from orchestrator.servers.package.interpreter import cache_directory
 from orchestrator.servers.package.target import PackageTarget
 
 RUNTIME_LOCK = Path(__file__).with_name("runtime.lock")
@@ -51,10 +52,6 @@ def pins(lock: Path, target: PackageTarget) -> list[Pin]:
         if requirement.marker is None or requirement.marker.evaluate(target.markers):
             found.append(Pin(requirement.name, str(requirement.specifier).removeprefix("=="), tuple(hashes)))
     return found
-
-
-def cache_directory() -> Path:
-    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "swarmctl").absolute()
 
 
 def note_use(path: Path, pattern: str) -> None:
@@ -90,7 +87,7 @@ def fetch(wanted: Sequence[Pin], target: PackageTarget) -> Path:
 
 
 def _download(wanted: Sequence[Pin], target: PackageTarget, scratch: Path) -> None:
-    # The lock has checked which Pythons each version allows. pip would take 3.11 for 3.11.0.
+    # The lock has checked which Pythons each version allows. pip would take 3.15 for 3.15.0.
     arguments = [
         "download", "--only-binary=:all:", f"--dest={scratch}/wheels", "--ignore-requires-python", "--implementation=cp",
         f"--python-version={target.python}", f"--abi=cp{target.python.replace('.', '')}",
@@ -127,6 +124,6 @@ def _pip(
     else:
         reason = "pip failed ({})".format(said.rpartition("\n")[2])
     raise FailedPrecondition(
-        f"the package for Python {target.python} on {target.architecture} cannot be built: {reason}; "
+        f"the package for {target.architecture} cannot be built: {reason}; "
         "check the connection to PyPI or to the mirror that PIP_INDEX_URL names, or name a package with --package"
     )

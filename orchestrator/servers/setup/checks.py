@@ -6,7 +6,6 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, OLDEST_KERNEL, VXLAN_PORT, WIREGUARD_PORTS
 from swarm.network.subnets import is_public
 from swarm.text.advice import swarmctl
@@ -14,7 +13,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.servers import systems
 from orchestrator.servers.hosts import Facts
-from orchestrator.servers.package.target import MACHINES, PackageTarget
+from orchestrator.servers.package.target import GLIBC_MINOR, MACHINES
 from orchestrator.servers.setup.wishes import MANAGER, WORKER, Wish
 
 LEAST_FREE_BYTES = 1 << 30  # the package with its dependencies takes about half of it
@@ -111,19 +110,17 @@ def _of_system(host: Facts) -> Iterator[str]:  # noqa: C901
     unsupported = f"{host.system_name} is not supported"
     if (listed := systems.find(host.system, host.family)) and listed.refusal:
         yield f"{unsupported}: {listed.refusal}; {systems.ADVICE}"
-    if not host.architecture or not host.python:
-        yield f"{unsupported}: it has no {'python3' if host.architecture else 'apt'}; {systems.ADVICE}"
+    if not host.architecture:
+        yield f"{unsupported}: it has no apt; {systems.ADVICE}"
     if host.architecture not in MACHINES:
         yield f"{unsupported} on the processor {host.architecture}; use a 64-bit system for {' or '.join(MACHINES)}"
-    try:
-        PackageTarget(host.python, host.architecture)
-    except InvalidArgument as error:
-        yield f"{unsupported} ({error}); {systems.ADVICE}"
+    if host.glibc and _first_numbers(host.glibc) < (2, GLIBC_MINOR):
+        yield f"{unsupported}: it has glibc {host.glibc}, and the package needs 2.{GLIBC_MINOR}; {systems.ADVICE}"
     if host.user_namespace:
         yield "it is an unprivileged container (such as LXC), where networks and builds fail; use a virtual machine"
     if not host.systemd:
         yield "it does not run systemd, which starts swarmd"
-    if tuple(int(number) for number in re.findall(r"\d+", host.kernel)[:2]) < OLDEST_KERNEL:
+    if _first_numbers(host.kernel) < OLDEST_KERNEL:
         yield f"Linux {host.kernel} is too old; use Linux {'.'.join(map(str, OLDEST_KERNEL))} or newer"
     if not host.version and host.free_bytes < LEAST_FREE_BYTES:
         yield f"only {host.free_bytes >> 20} MiB are free in /usr or /var; it needs {LEAST_FREE_BYTES >> 20} MiB"
@@ -131,6 +128,10 @@ def _of_system(host: Facts) -> Iterator[str]:  # noqa: C901
         yield f"it has only {host.memory_bytes >> 20} MiB of memory; it needs {LEAST_MEMORY_BYTES >> 20} MiB"
     if "ubuntu" in host.family and not host.has_universe:
         yield "apt lacks Ubuntu's component universe, which has crun and buildah; run `add-apt-repository universe` there"
+
+
+def _first_numbers(version: str) -> tuple[int, ...]:
+    return tuple(int(number) for number in re.findall(r"\d+", version)[:2])
 
 
 def _of_newcomer(host: Facts, wish: Wish, swarm: JoinedSwarm) -> Iterator[str]:  # noqa: C901

@@ -56,7 +56,7 @@ class UpgradeFlags:
     ssh: SshDestinations = None
     package: Annotated[
         list[Path] | None,
-        typer.Option("--package", metavar="FILE", help="Install this package; repeat it for other kinds of hosts"),
+        typer.Option("--package", metavar="FILE", help="Install this package; repeat it for other processors"),
     ] = None
     parallelism: Annotated[
         str | None, typer.Option("--parallelism", metavar="N", help="Workers that restart at once (default 1)")
@@ -213,7 +213,7 @@ class _Command:
             return
         by_target = {}
         for needed in set(targets.values()):
-            output.note(f"Preparing the package for Python {needed.python} on {needed.architecture}…")
+            output.note(f"Preparing the package for {needed.architecture}…")
             by_target[needed] = packages.get(needed)
         if planned.holds_level and not swarm.unfinished:
             self._save_snapshot(packages.version)
