@@ -9,7 +9,9 @@ import rattler
 from orchestrator.servers.package import interpreter
 from orchestrator.servers.package.target import GLIBC_MINOR
 
-HEADING = "# Written by `./dev lock`. Do not edit. Each line has an archive of conda-forge, its SHA-256 and its licence.\n"
+HEADING = (
+    "# Written by `./dev lock`. Do not edit. Each line has an archive of conda-forge, its SHA-256 and its licence.\n"
+)
 TIMEOUT = 600.0  # seconds
 
 
@@ -45,4 +47,6 @@ async def _solve(wanted: list[str], platform: str) -> list[rattler.RepoDataRecor
         for name, version in (("__unix", "0"), ("__glibc", f"2.{GLIBC_MINOR}"))
     ]
     async with asyncio.timeout(TIMEOUT):
-        return await rattler.solve([interpreter.channel()], wanted, platforms=[platform, "noarch"], virtual_packages=host)
+        return await rattler.solve(
+            [interpreter.channel()], wanted, platforms=[platform, "noarch"], virtual_packages=host
+        )

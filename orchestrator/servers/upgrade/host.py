@@ -51,18 +51,18 @@ def parse_host(text: str) -> InspectedHost:
 
 def with_installed(server: Server, host: InspectedHost) -> InspectedHost:
     """Adds the versions that the host can switch between."""
-
-    def installed(link: Path) -> Installed | None:
-        result = server.run(f"readlink -e {link}; {link}/bin/python {_DESCRIBE}", check=False)
-        if result.code:
-            return None
+    found, broken = {}, ""
+    for link in (layout.CURRENT, layout.PREVIOUS):
+        result = server.run(f"readlink {link}; {link}/bin/python {_DESCRIBE}", check=False)
         directory, _, document = result.out.partition("\n")
+        if result.code:
+            broken = directory or broken
+            continue
         client = json.loads(document)["client"]
         is_packaged = Path(directory).parent == layout.ROOT
         version = build_of(Path(directory).name) if is_packaged else client["version"]
-        return Installed(directory, version, client.get("feature_level", 0))
-
-    return replace(host, current=installed(layout.CURRENT), previous=installed(layout.PREVIOUS))
+        found[link] = Installed(directory, version, client.get("feature_level", 0))
+    return replace(host, current=found.get(layout.CURRENT), previous=found.get(layout.PREVIOUS), broken=broken)
 
 
 def target_of(server: Server) -> PackageTarget:

@@ -7,13 +7,18 @@ and pip installations report only RELEASE, which matches each of its builds. Onl
 """
 
 import re
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
 
 from swarm.basics.errors import FailedPrecondition
 from swarm.basics.names import some_of
 from swarm.rules.feature_levels import OLDEST
 from swarm.rules.upgrade_routes import PREVIOUS_RELEASE, STOP_DAEMONS, check_swarm
+
+AFTER_NEW_PROBLEMS = (
+    "go back with `swarmctl swarm upgrade --rollback`, or solve them (see `swarmctl status`) and run this command again, "
+    "or accept them with --force"
+)
 
 
 @dataclass(frozen=True)
@@ -46,6 +51,15 @@ class ListedSwarm:
 
 
 @dataclass(frozen=True)
+class Problem:
+    """A problem that `status` reports."""
+
+    text: str
+    kind: str = ""
+    node: str = ""  # the name of the node or manager that has it, if any
+
+
+@dataclass(frozen=True)
 class Installed:
     """A version on a host's disk."""
 
@@ -65,6 +79,7 @@ class InspectedHost:
     previous: Installed | None = None
     packaged: str = ""  # the version of the installed package, whether it runs or not
     running: frozenset[str] = frozenset()  # the versions of the packages from which swarmd and the manager were started
+    broken: str = ""  # the directory of a version that it has kept, but that does not start
 
     def runs(self, version: str, node: ListedNode) -> bool:
         """Whether the node is healthy in this version."""
@@ -84,6 +99,9 @@ class UpgradePlan:
     batches: Sequence[Sequence[UpgradeStep]]  # the steps of a batch run at the same time
     notes: Sequence[str]
     holds_level: bool = True  # afterwards
+    # By the name of each node that must not get worse: the kinds of problems that do not stop the upgrade.
+    tolerated: Mapping[str, Collection[str]] = field(default_factory=dict)
+    failure: str = ""  # why the command fails, even if all steps succeed
 
     @property
     def steps(self) -> list[UpgradeStep]:
@@ -94,7 +112,7 @@ def plan_upgrade(
     swarm: ListedSwarm,
     hosts: Mapping[str, InspectedHost],
     version: str,
-    problems: Sequence[str],
+    problems: Sequence[Problem],
     *,
     parallelism: int,
     force: bool,
@@ -119,12 +137,29 @@ def plan_upgrade(
     # Workers that are too old are out of service, so their upgrade risks nothing and has no way back.
     serving = [step.node for step in steps if not step.node.is_too_old]
     silent = [node for node in serving if not (node.is_up and hosts[node.id].daemon)]
-    problems = problems or [f"node {node.name} does not answer" for node in silent]
+    problems = problems or [Problem(f"node {node.name} does not answer") for node in silent]
     if serving and problems and not swarm.unfinished and not force:  # later, the upgrade itself may be the cause
-        advice = "the swarm has problems; solve them first (see `swarmctl status`), or add --force"
-        raise FailedPrecondition("\n  ".join((advice, *problems)))
-    holds = bool(serving or swarm.unfinished)
-    return UpgradePlan(_batches(swarm, steps, parallelism, force=force), _notes(swarm, hosts, steps), holds)
+        raise error_with("the swarm has problems; solve them first (see `swarmctl status`), or add --force", problems)
+    upgraded = {node.name for node in swarm.nodes if node.id in hosts} - {step.node.name for step in steps}
+    if swarm.unfinished and not force and (found := [each for each in problems if each.node in upgraded]):
+        raise error_with(f"hosts that run {version} have problems; {AFTER_NEW_PROBLEMS}", found)
+    tolerated = {
+        step.node.name: {each.kind for each in problems if each.node == step.node.name or each.node in upgraded}
+        for step in steps
+    }
+    batches = _batches(swarm, steps, parallelism, force=force)
+    return UpgradePlan(batches, _notes(swarm, hosts, steps), bool(serving or swarm.unfinished), tolerated)
+
+
+def new_problems(plan: UpgradePlan, switched: Collection[str], problems: Sequence[Problem]) -> list[Problem]:
+    """The problems that make a node worse off than before the upgrade. `switched` has the names of the nodes so far."""
+    watched = plan.tolerated.keys() & switched
+    return [each for each in problems if each.node in watched and each.kind not in plan.tolerated[each.node]]
+
+
+def error_with(advice: str, problems: Sequence[Problem]) -> FailedPrecondition:
+    """An error that lists the problems below one line of advice."""
+    return FailedPrecondition("\n  ".join((advice, *(each.text for each in problems))))
 
 
 def check_levels(swarm: ListedSwarm) -> None:
@@ -143,14 +178,16 @@ def plan_rollback(
 ) -> UpgradePlan:
     """Takes back the hosts that got the package of the unfinished upgrade. Raises FailedPrecondition."""
     check_may_roll_back(swarm)
-    steps, staying = [], []
+    steps, staying, stuck = [], [], []
     for node in swarm.nodes:
         host = hosts.get(node.id)
         if host is None or not is_same(host.packaged, swarm.unfinished):
             continue
         kept = (each for each in (host.current, host.previous) if each and _may_precede(each.version, swarm.unfinished))
         back = next(kept, None)
-        if back is None or (back.level < OLDEST <= swarm.level and not node.is_manager):  # or it missed a release
+        if back is None and host.broken:
+            stuck.append(f"{node.name} ({host.broken})")
+        elif back is None or (back.level < OLDEST <= swarm.level and not node.is_manager):  # or it missed a release
             staying.append(node)
         elif back.level < swarm.level:
             raise FailedPrecondition(
@@ -162,8 +199,16 @@ def plan_rollback(
     notes = _notes(swarm, hosts, steps)
     if staying:
         notes.append(f"No earlier version to go back to: {some_of([node.name for node in staying])}.")
-    holds = len(hosts) < len(swarm.nodes) or all(node in staying for node in swarm.nodes if node.is_manager)
-    return UpgradePlan(_batches(swarm, steps, parallelism, force=force), notes, holds)
+    failure = ""
+    if stuck:
+        failure = (
+            f"the earlier version does not start on {some_of(stuck)}; repair it there, for example by installing the "
+            "Python that its bin/python links to, and run this command again"
+        )
+    elif all(node in staying for node in swarm.nodes if node.is_manager):
+        failure = "no manager has an earlier version; to go back, restore the snapshot that the upgrade saved"
+    holds = len(hosts) < len(swarm.nodes) or bool(failure)
+    return UpgradePlan(_batches(swarm, steps, parallelism, force=force), notes, holds, failure=failure)
 
 
 def check_may_roll_back(swarm: ListedSwarm) -> None:

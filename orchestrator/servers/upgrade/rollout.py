@@ -1,4 +1,5 @@
-"""Finds the server of each node, and carries out a plan: one batch at a time, until a host does not return."""
+"""Finds the server of each node, and carries out a plan: one batch at a time, until a host does not return or is
+worse off than before."""
 
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -6,8 +7,9 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Protocol
 
-from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, SwarmError
+from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable
 from swarm.basics.names import some_of
+from swarm.concurrency.supervision import RECOVERED_AFTER
 from swarm.v1.types_pb2 import ClusterSpec
 
 from orchestrator.servers.hosts import require_node
@@ -15,15 +17,22 @@ from orchestrator.servers.installation import layout
 from orchestrator.servers.remote import Server, connected, each, fail
 from orchestrator.servers.upgrade import host, settings
 from orchestrator.servers.upgrade.plan import (
+    AFTER_NEW_PROBLEMS,
     InspectedHost,
     ListedSwarm,
+    Problem,
     UpgradePlan,
     UpgradeStep,
     check_quorum,
+    error_with,
     is_same,
+    new_problems,
 )
 
 POLL_INTERVAL = 0.5  # seconds
+WATCH_INTERVAL = 1.0  # seconds between two looks at the problems
+WATCH_PERIOD = 5.0  # seconds for which a host that is back must have no new problem
+RECOVERY_TIME = RECOVERED_AFTER + 2 * WATCH_PERIOD  # a loop that has failed only once stays a problem for a while
 
 _STOPPED = f"""Stopped, because a host did not return; later hosts are unchanged. `journalctl -u swarmd` there may say why.
 Then run the same command again, or `swarmctl swarm upgrade --rollback`. If no manager answers, this takes one host back:
@@ -31,9 +40,11 @@ Then run the same command again, or `swarmctl swarm upgrade --rollback`. If no m
 
 
 class UpgradeManagers(Protocol):
-    """What an upgrade needs from the managers. Both methods raise SwarmError."""
+    """What an upgrade needs from the managers. All methods raise SwarmError."""
 
     def read(self) -> ListedSwarm: ...
+
+    def problems(self) -> list[Problem]: ...
 
     def change(self, edit: Callable[[ClusterSpec], None]) -> None: ...
 
@@ -115,8 +126,12 @@ class Rollout:
         try:
             if plan.batches:
                 self.managers.change(lambda spec: settings.begin(spec, version))
+            switched: list[str] = []
             for batch in plan.batches:
                 self._run_batch(batch)
+                switched += (step.node.name for step in batch)
+                if plan.tolerated:
+                    self._watch(plan, switched)
         except BaseException:
             with suppress(SwarmError):  # the label stays, so `status` shows it and the next command restores it
                 self.managers.change(settings.restore_heartbeat)
@@ -129,6 +144,25 @@ class Rollout:
         steps = {self.servers[step.node.id]: step for step in batch}
         _, failures = each(list(steps), lambda server: self._restart(server, steps[server]), parallel=len(steps))
         fail(failures, _STOPPED)
+
+    def _watch(self, plan: UpgradePlan, switched: Sequence[str]) -> None:
+        """Returns when the switched nodes have had no new problem for a while. Raises SwarmError if one lasts."""
+        deadline, quiet_from, told = self.now() + RECOVERY_TIME, self.now(), set[str]()
+        while True:
+            try:
+                found = new_problems(plan, switched, self.managers.problems())
+            except Unavailable as error:  # an election may follow a restart
+                found = [Problem(str(error))]
+            if not found and self.now() - quiet_from >= WATCH_PERIOD:
+                return
+            if found and self.now() >= deadline:
+                raise error_with(f"stopped at new problems, and later hosts are unchanged; {AFTER_NEW_PROBLEMS}", found)
+            if found:
+                quiet_from = self.now()
+            for name in {each.node for each in found if each.node} - told:
+                self.say(name, "has a new problem; waiting to see whether it lasts…")
+                told.add(name)
+            self.sleep(WATCH_INTERVAL)
 
     def _restart(self, server: Server, step: UpgradeStep) -> None:
         name = step.node.name

@@ -1,7 +1,7 @@
 """`swarmctl swarm upgrade`: upgrades every host over ssh, takes them back, or lets the feature level rise."""
 
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
@@ -161,19 +161,22 @@ class ManagerCalls:
                 errors.append(error)
         raise errors[0]
 
-    def problems(self, except_nodes: Collection[str] = ()) -> list[str]:
-        """The swarm's problems as sentences, except those of `except_nodes`.
-
-        An interrupted run may have just restarted the managers, so it waits a little until they know the state."""
+    def problems(self) -> list[plan.Problem]:
+        """The swarm's problems. If the managers have just restarted, it waits a little until they know the state."""
         for _ in range(START_POLLS):
-            status = session(self.context).overview().call(lambda stub: stub.GetStatus, GetStatusRequest())
+            with closing(new_session(self.context)) as client:
+                status = client.overview().call(lambda stub: stub.GetStatus, GetStatusRequest())
             if all(one.note or one.kind != "just-started" for one in status.findings):
                 break
             time.sleep(1.0)
         return [
-            f"{one.type} {one.name} {one.problem}" if one.name else one.problem
+            plan.Problem(
+                text=f"{one.type} {one.name} {one.problem}" if one.name else one.problem,
+                kind=one.kind,
+                node=one.name if one.type in ("node", "manager") else "",
+            )
             for one in status.findings
-            if not one.note and not (one.type == "node" and one.name in except_nodes)
+            if not one.note
         ]
 
     def changes(self) -> list[str]:
@@ -196,7 +199,8 @@ class _Command:
 
     def upgrade(self, packages: Packages) -> None:
         swarm, servers, version = self.swarm, self.reached.servers, packages.exact_version()
-        problems = self.managers.problems([node.name for node in swarm.nodes if node.is_too_old])
+        too_old = {node.name for node in swarm.nodes if node.is_too_old}
+        problems = [one for one in self.managers.problems() if one.node not in too_old]
         planned = plan.plan_upgrade(
             swarm, self.reached.hosts, version, problems, parallelism=self.parallelism, force=self.options.force
         )
@@ -231,6 +235,9 @@ class _Command:
         planned = plan.plan_rollback(self.swarm, hosts, parallelism=self.parallelism, force=self.options.force)
         if self._show(planned):
             self._run(planned, self.swarm.unfinished, lambda server, step: host.go_back(server, step.directory))
+        if planned.failure:
+            raise FailedPrecondition(f"the rollback cannot be completed, because {planned.failure}")
+        if not self.options.dry_run:
             output.line(f"Rolled back the upgrade to {self.swarm.unfinished}.")
 
     def _show(self, planned: plan.UpgradePlan, changes: Sequence[str] = ()) -> bool:

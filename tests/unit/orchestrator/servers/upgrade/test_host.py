@@ -56,3 +56,11 @@ def test_a_package_has_the_version_of_its_directory_and_early_releases_have_no_l
     previous = install(layout.PREVIOUS, tmp_path / "opt" / "pip", printing(version="0.1.0"))
     seen = with_installed(ThisMachine(tmp_path), InspectedHost("n1", ""))
     assert (seen.current, seen.previous) == (Installed(current, "27.1.1+ab", 10), Installed(previous, "0.1.0", 0))
+
+
+def test_a_version_whose_python_is_gone_is_broken_and_a_missing_one_is_not(tmp_path: Path) -> None:
+    assert with_installed(ThisMachine(tmp_path), InspectedHost("n1", "")).broken == ""
+    previous = install(layout.PREVIOUS, tmp_path / "27.1.1+py311.ab", "")
+    Path(previous, "bin/python").unlink()
+    seen = with_installed(ThisMachine(tmp_path), InspectedHost("n1", ""))
+    assert (seen.previous, seen.broken) == (None, previous)

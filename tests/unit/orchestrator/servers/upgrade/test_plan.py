@@ -10,6 +10,7 @@ from orchestrator.servers.upgrade.plan import (
     InspectedHost,
     Installed,
     ListedSwarm,
+    Problem,
     UpgradePlan,
     check_may_finish,
     plan_rollback,
@@ -28,7 +29,7 @@ def upgrade(
     parallelism: int = 1,
     force: bool = False,
 ) -> UpgradePlan:
-    return plan_upgrade(swarm, hosts, NEW.version, problems, parallelism=parallelism, force=force)
+    return plan_upgrade(swarm, hosts, NEW.version, list(map(Problem, problems)), parallelism=parallelism, force=force)
 
 
 def rollback(swarm: ListedSwarm, hosts: Mapping[str, InspectedHost]) -> UpgradePlan:
@@ -139,6 +140,16 @@ def test_a_host_that_joined_with_the_new_version_stays_and_does_not_let_the_leve
     swarm, hosts = state("m1 w1", upgraded=["m1", "w1"])
     plan = rollback(swarm, {**hosts, "m1": replace(hosts["m1"], previous=None)})
     assert order(plan) == "w1" and plan.holds_level and plan.notes == ["No earlier version to go back to: m1."]
+    assert plan.failure.startswith("no manager has an earlier version")
+    plan = rollback(swarm, {**hosts, "w1": replace(hosts["w1"], previous=None)})
+    assert (order(plan), plan.holds_level, plan.failure) == ("m1", False, "")
+
+
+def test_a_host_whose_earlier_version_does_not_start_fails_the_rollback_and_keeps_it_open() -> None:
+    swarm, hosts = state("m1 w1 w2", upgraded=["m1", "w1", "w2"])
+    plan = rollback(swarm, {**hosts, "w1": replace(hosts["w1"], previous=None, broken=OLD.directory)})
+    assert (order(plan), plan.holds_level) == ("m1 w2", True)
+    assert f"does not start on w1 ({OLD.directory})" in plan.failure
 
 
 def test_finishing_needs_every_manager_and_every_worker_that_is_up() -> None:
