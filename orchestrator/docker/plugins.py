@@ -7,6 +7,7 @@ from google.protobuf.message import Message
 from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import is_capability
 from swarm.specs.images.plugins import configured, environment
+from swarm.text.escaping import visible
 from swarm.v1.plugins_pb2 import Plugin, PluginConfig
 
 from orchestrator.docker.loose import Loose, parse
@@ -35,7 +36,8 @@ def read_config(image: str, resolved: str) -> PluginConfig:
             raise InvalidArgument(f"{image} is an ordinary image, not a plugin; check its name")
         json_format.ParseDict(_fields(found["Plugin"], config.DESCRIPTOR), config)
     except (ValueError, TypeError, RecursionError, json_format.Error) as error:
-        raise InvalidArgument(f"the configuration of the plugin {image} is malformed: {error!s:.200}") from error
+        reason = visible(str(error))  # it may quote a lone surrogate, which gRPC cannot send
+        raise InvalidArgument(f"the configuration of the plugin {image} is malformed: {reason:.200}") from error
     if VOLUME_DRIVER not in map(str.lower, config.interface.types):
         first = next(iter(config.interface.types), "")
         kind = _KINDS.get(first.lower().removeprefix("docker.").partition("/")[0], "an unknown kind of plugin")
@@ -46,12 +48,16 @@ def read_config(image: str, resolved: str) -> PluginConfig:
 
 
 def _fields(value: Any, descriptor: Any) -> Any:
-    """Keeps the keys that are fields of the message, and gives them our spelling."""
-    if descriptor is not None and isinstance(value, list):
+    """Keeps the keys that are fields of the message, and gives them our spelling. Raises TypeError."""
+    if descriptor is None or value is None:
+        return value
+    if isinstance(value, list):
         return [_fields(each, descriptor) for each in value]
-    if descriptor is not None and isinstance(value, Loose):
-        return {field.name: _fields(value.get(field.json_name), field.message_type) for field in descriptor.fields}
-    return value
+    if not isinstance(
+        value, Loose
+    ):  # protobuf would look up a string's characters as names, and crash on a lone surrogate
+        raise TypeError(f"{descriptor.name} must be an object")
+    return {field.name: _fields(value.get(field.json_name), field.message_type) for field in descriptor.fields}
 
 
 def _problem(config: PluginConfig) -> str:

@@ -3,13 +3,12 @@
 import io
 import json
 from collections.abc import Iterator
-from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.images.plugins import configured
@@ -160,7 +159,16 @@ VALUES = st.recursive(
 
 
 @given(st.sampled_from(list(CONFIG)), VALUES)
+@example("interface", "\ud800")
+@example("interface", ["\ud800"])
+@example("mounts", [["\ud800"]])
+@example("linux", {"devices": ["\ud800"]})
+@example("linux", {"allowAllDevices": "\ud800"})
+@example("entrypoint", "\ud800")
 def test_any_configuration_is_read_or_refused(key: str, value: object) -> None:
-    with suppress(InvalidArgument):
+    try:
         config = read_config("store", json.dumps({"Plugin": {**CONFIG, key: value}}))
+    except InvalidArgument as error:
+        assert str(error).encode()  # gRPC can send it
+    else:
         json.dumps(shown_plugin(plugins.Plugin(spec=plugins.PluginSpec(config=config))))
