@@ -1,10 +1,10 @@
 """What `swarm init --ssh` and `node add` decide before they log in. tests/cluster/servers/test_setup.py has the rest."""
 
 from contextlib import nullcontext
-from dataclasses import asdict, fields, replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, get_type_hints
 from unittest.mock import Mock
 
 import pytest
@@ -67,11 +67,8 @@ def test_every_setting_reaches_the_first_manager(monkeypatch: pytest.MonkeyPatch
     parsed: list[InitFlags] = []
     monkeypatch.setattr(over_ssh, "init", lambda _, options: parsed.append(options))
     for truth in (True, False):
-        samples = {"list": ["a=$(b) 'c'", "--d"], "bool": truth, "str": "-x y"}
-        kinds = {
-            field.name: next(kind for kind in samples if f"[{kind}" in field.type[:15]) for field in fields(SwarmFlags)
-        }
-        values = {name: samples[kind] for name, kind in kinds.items()}
+        samples = {list[str] | None: ["a=$(b) 'c'", "--d"], bool | None: truth, str | None: "-x y"}
+        values = {name: samples[kind | None] for name, kind in get_type_hints(SwarmFlags).items()}
         flags = SwarmFlags(**values | {"acme_ca": certificate_pem("ca.test").decode()})
         assert main.run(["swarm", "init", "--ssh", "a", *flags.words()]) == 0
         assert asdict(flags).items() <= asdict(parsed[-1]).items()
