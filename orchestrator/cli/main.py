@@ -19,7 +19,7 @@ from typing import Annotated, Any
 import typer
 
 from orchestrator.cli import completion
-from orchestrator.cli.startup import shells, streams
+from orchestrator.cli.startup import shells, streams, values
 from orchestrator.cli.startup.lazy import (
     CONTEXT_SETTINGS,
     REST_IS_COMMAND,
@@ -34,6 +34,7 @@ from orchestrator.wording.words import visible
 
 # Keeps gRPC from writing its own messages to stderr. gRPC reads this variable when it is imported.
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+values.set_up()
 
 EXIT_INTERNAL, EXIT_USAGE, EXIT_INTERRUPTED = 1, 2, 130
 

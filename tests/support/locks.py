@@ -16,8 +16,7 @@ from tests import ROOT
 RUNTIME = ROOT / "orchestrator/servers/package/runtime.lock"
 BUILD = ROOT / "orchestrator/servers/package/build.lock"
 TOOLS = ROOT / "tests/tools.lock"
-PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
-OLDEST_PYTHON = "3.11.2"  # Debian 12's
+PYTHON = "3.15"
 # For `pip install --editable`, and for dependencies that come as source archives.
 BUILDERS = ("editables", "pip", "setuptools>=70.1")
 UV = (sys.executable, "-m", "uv", "--quiet", "--no-python-downloads")
@@ -35,7 +34,7 @@ def requirements() -> dict[Path, list[str]]:
 
 
 def heading(lines: list[str]) -> str:
-    digest = hashlib.sha256(repr((OLDEST_PYTHON, sorted(lines))).encode()).hexdigest()[:16]
+    digest = hashlib.sha256(repr((PYTHON, sorted(lines))).encode()).hexdigest()[:16]
     return f"# Written by `./dev lock` from the requirements {digest} of pyproject.toml. Do not edit.\n"
 
 
@@ -47,7 +46,7 @@ def main() -> None:
             draft.write_text(path.read_text() if path.exists() else "")
             command = [
                 *UV, "pip", "compile", "-", "--universal", "--generate-hashes", "--no-header", "--no-annotate",
-                f"--python={sys.executable}", f"--python-version={OLDEST_PYTHON}",
+                f"--python={sys.executable}", f"--python-version={PYTHON}",
                 *(f"--constraints={scratch}/{earlier.name}" for earlier in texts), f"--output-file={draft}", *sys.argv[1:],
             ]  # fmt: skip
             if subprocess.run(command, input="\n".join(lines), text=True, cwd=ROOT, check=False).returncode:

@@ -18,9 +18,8 @@ def test_no_lock_is_stale_or_names_an_index() -> None:
 
 
 @pytest.mark.parametrize("architecture", ["amd64", "arm64"])
-@pytest.mark.parametrize("python", locks.PYTHONS)
-def test_each_requirement_has_one_fitting_version_with_hashes(python: str, architecture: str) -> None:
-    target = PackageTarget(python, architecture)
+def test_each_requirement_has_one_fitting_version_with_hashes(architecture: str) -> None:
+    target = PackageTarget(locks.PYTHON, architecture)
     found: dict[str, Pin] = {}
     for path, lines in locks.requirements().items():
         for pin in pins(path, target):

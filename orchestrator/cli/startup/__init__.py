@@ -1,1 +1,1 @@
-"""What `main` sets up before a command runs: late imports, the standard streams and shell completion."""
+"""What `main` sets up before a command runs: late imports, the conversion of values, streams and shell completion."""

@@ -95,13 +95,14 @@ def walk(command: Any, parent: typer.Context | None = None) -> Iterator[typer.Co
 
 
 def _customize(command: Any) -> Any:
-    """Changes typer's `{SERVICE…}` to `SERVICE…` in usage lines, and marks optional arguments as `[NODE]…`. Also
-    completes the words that a metavar lists."""
+    """Changes typer's `{SERVICE…}` to `SERVICE…` in usage lines, and marks optional arguments as `[NODE]…`. Keeps
+    Python's types out of the help, and completes the words that a metavar lists."""
     for parameter in command.params:
         if parameter.param_type_name == "argument" and parameter.metavar:
             word = parameter.metavar
             shown = word if parameter.required or word.startswith("[") else f"[{word}]"
             parameter.get_usage_pieces = lambda _, shown=shown: [shown]
+            parameter.display_type_rich = lambda **_: None
         _complete_words(parameter)
     if not isinstance(command, TyperGroup):
         command.format_options = format_options
