@@ -1,7 +1,7 @@
 """What users do in the swarm before it is frozen. Each release does as much of it as it can, with its own client.
 
 The hosts are the manager m1 and the workers w1, w2 and w3. In the end, w2 is down and w3 has left the swarm.
-Level 9 has the defaults of level 7, like a swarm that was upgraded. Levels 6, 7, 9 and 10 have a team.
+Level 9 has the defaults of level 7, like a swarm that was upgraded. From level 6 on there is a team, except at level 8.
 """
 
 import io
@@ -67,9 +67,13 @@ class Story:
             self._plugin()
         if self.level >= 7:
             self._sources()
+        if self.level >= 11:
+            self._data_without_named_volumes()
         self._lose_nodes()
         if self.level >= 4:
             self._copies_and_backups()
+        if self.level >= 11:
+            self._pattern()
 
     def run(self, line: str, stdin: str = "") -> str:
         return self.program.swarmctl(self.lab.name, *shlex.split(line), stdin=stdin)
@@ -190,6 +194,8 @@ class Story:
             self.run("user token --team blue blue-ci")
             self.run(f"service create {QUICK} --name blue-api --constraint node.hostname==w1 tiny")
         self.run("user invite --admin bob")
+        if self.level >= 11:
+            self.run("user invite --viewer eve")
         self.run("provider create --issuer https://login.example.test --client-id swarm company")
 
     def _signed_image(self) -> None:
@@ -233,6 +239,19 @@ class Story:
             self.run("source sync --detach site")
             self._wait_for("updating", "stack history site")
 
+    def _data_without_named_volumes(self) -> None:
+        """`anonymous` has inherited an anonymous volume. `bound` and the removed `gone` have written to host directories."""
+        on_w1 = f"service create {QUICK} --constraint node.hostname==w1"
+        writer = "tiny /bin/sh -c 'echo row >> /data/rows; exec sleep 1000000'"
+        self.run(f"{on_w1} --name anonymous --mount type=volume,target=/data {writer}")
+        self.run("service update --quiet --env-add 'SLOT={{printf \"%s\" .Task.Slot}}' anonymous")
+        self._wait_for('"inherited"', "service ps --format full anonymous")
+        for name in ("bound", "gone"):
+            (self.directory / name).mkdir()
+            self.run(f"{on_w1} --name {name} --mount type=bind,source={self.directory / name},target=/data {writer}")
+            self._wait_for('"changed_directories"', f"service ps --format full {name}")
+        self.run("service rm gone")
+
     def _lose_nodes(self) -> None:
         self.run("--node w3 swarm leave")
         self.run(f"lab kill --name {self.lab.name} w2")
@@ -255,3 +274,11 @@ class Story:
         self.run("volume backups --now orders")
         self.run(f"swarm update {plan}")
         eventually(lambda: any(self.directory.glob("backups/swarm/snapshots/*")), timeout=120)
+
+    def _pattern(self) -> None:
+        """The managers declare `account-ann`, because it matches the pattern."""
+        self.run("volume create --copies 1 --every 24h 'account-*'")
+        on_m1 = "--constraint node.hostname!=w1 --mount source=account-ann,target=/data"
+        self.run(f"service create {QUICK} --name account {on_m1} tiny")
+        self.run("service update --quiet --constraint-rm node.hostname!=w1 account")
+        eventually((self.lab.host("w1").state_directory / "volumes/.copies/account-ann/complete").exists, timeout=120)

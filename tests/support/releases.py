@@ -24,6 +24,7 @@ RELEASES = {
     8: "8dc9aaf7",
     9: "f6f859d3",
     10: "454cc5a9",
+    11: "8acb78fb",
 }
 # What the released managers log when they refuse a newer feature level, and after they have lost their leader.
 # The released resolver logs the last two when it is stopped.

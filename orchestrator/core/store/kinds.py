@@ -105,7 +105,7 @@ VOLUME = declare(
         named_by=lambda task: [mount.declared for mount in task.container.mounts if mount.HasField("declared")],
     )
 )
-VOLUME_PATTERN = declare(Kind("volume-pattern", types.VolumePattern, since=11))
+VOLUME_PATTERN = declare(Kind("volume-pattern", types.VolumePattern))
 
 SECRET = declare(
     Kind(

@@ -20,8 +20,8 @@ from swarm.specs.template_levels import FULL_TEMPLATES, field_with_full_template
 from swarm.v1 import types_pb2
 from swarm.v1.options_pb2 import known_since
 
-OLDEST = 10  # of the previous release, which is the only one that may run beside this one
-SUPPORTED = 11  # the highest level that this program reads and writes
+OLDEST = 11  # of the previous release, which is the only one that may run beside this one
+SUPPORTED = 12  # the highest level that this program reads and writes
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
 UPGRADE_LABEL = "swarm.upgrade"  # the version that the swarm is upgraded to; the level does not rise while it is set

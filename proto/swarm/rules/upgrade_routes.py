@@ -8,7 +8,7 @@ from swarm.basics.errors import FailedPrecondition
 from swarm.rules.feature_levels import OLDEST
 from swarm.v1.types_pb2 import NodeDescription
 
-PREVIOUS_RELEASE = "27.104.202229 (commit 454cc5a9)"  # its feature level is `OLDEST`
+PREVIOUS_RELEASE = "27.108.183135 (commit 8acb78fb)"  # its feature level is `OLDEST`
 # The manager outlives swarmd, and holds a lock on its pid file until it has exited.
 _PID_FILE = "/run/swarm/manager.pid"
 STOP_DAEMONS = (

@@ -38,6 +38,7 @@ RELEASED_KINDS = {
         "verified_image": "VerifiedImage",
     },
     7: {"source": "Source"},
+    11: {"volume-pattern": "VolumePattern"},
 }
 ENVELOPES = (
     store_pb2.Command,
