@@ -9,6 +9,7 @@
     listed.json   what the release's own client listed
 
 `monitoring-10.yaml.xz` is the stack that `monitoring enable` deployed at level 10.
+`locks-11` has the libraries of level 11. All releases up to that one run with these, on the system's Python.
 
 `story` says what is in the swarm. All keys and passwords belong to a lab that existed for a minute, and protect nothing.
 Never make an archive again after its release: it stands for data that users have.

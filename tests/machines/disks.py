@@ -61,7 +61,14 @@ mmdebstrap --quiet --mode=root --variant=minbase --include=ca-certificates --dpk
 cd "srv/container/$clone"
 git ls-files -z --cached --others --exclude-standard | xargs -0 rm -f
 """
-SETUP_FILES = ("dev", ".python-version", "pyproject.toml", "tests/*.lock", "orchestrator/servers/package/*.lock")
+SETUP_FILES = (
+    "dev",
+    ".python-version",
+    "pyproject.toml",
+    "tests/*.lock",
+    "orchestrator/servers/package/*.lock",
+    "orchestrator/servers/package/interpreter.py",
+)
 
 FLATTEN = """
 mkdir ../root

@@ -4,24 +4,26 @@ Emulating another processor is slow. So this machine unpacks the packages and co
 runs a single script in place of systemd. Installing with apt is tested on amd64 only.
 """
 
+import sys
 from pathlib import Path
 
 from orchestrator.servers import package
 from orchestrator.servers.installation import layout
+from orchestrator.servers.package import interpreter
 from tests.support.servers import images
 from tests.support.servers.host import execute
 
 PACKAGES = (
-    "base-files base-passwd dash coreutils util-linux mount grep sed tar libc-bin kmod netbase busybox-static python3.11"
+    "base-files base-passwd dash coreutils util-linux mount grep sed tar libc-bin kmod netbase busybox-static "
+    f"{' '.join(interpreter.HOST_PACKAGES)}"
     " libstdc++6 crun conmon buildah nftables iproute2 tini procps rsync linux-image-cloud-arm64"
 )
 
-# The initrd only loads the drivers of the disk. Byte code does not depend on the processor.
+# The initrd only loads the drivers of the disk.
 SYSTEM = r"""
 mmdebstrap --quiet --mode=root --variant=extract --architectures=arm64 --include="$1" --aptopt='Acquire::Retries "3"' \
     bookworm . "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian bookworm main"
 for name in passwd group; do cp usr/share/base-passwd/$name.master etc/$name; done
-/usr/bin/python3 -m compileall -q usr/lib/python3.11
 kernel=$(ls lib/modules)
 depmod --basedir . $kernel
 mv boot/vmlinuz-$kernel boot/vmlinuz
@@ -40,11 +42,12 @@ chmod +x ../initrd/init
 (cd ../initrd && find . | busybox cpio -o -H newc) >boot/initrd.img
 """
 
+# Byte code does not depend on the processor.
 DISK = f"""
 cd "$1" && mkdir root
 dpkg-deb --extract "$2" ours
 mv init ours
-/usr/bin/python3 -m compileall -q -x '/pygments/lexers/[a-z]' ours{layout.PACKAGED}/lib
+{sys.executable} -m compileall -q -x '/pygments/lexers/[a-z]' ours{layout.PACKAGED}/lib
 version=$(cat ours{layout.PACKAGED_VERSION})
 mv ours{layout.PACKAGED} ours{layout.ROOT}/$version
 ln -s $version ours{layout.CURRENT}
@@ -82,7 +85,7 @@ for _ in $(seq 60); do ! timeout 20 busybox wget -q -O - http://192.168.77.101:8
 
 def test_a_container_runs_and_a_service_serves_its_page(tmp_path: Path) -> None:
     system = images.layer("bookworm-arm64", SYSTEM, PACKAGES)
-    ours = package.build(package.PackageTarget("3.11", "arm64"))
+    ours = package.build(package.PackageTarget("arm64"))
     (tmp_path / "init").write_text(INIT)
     make_disk = [*images.ISOLATED, "sh", "-ec", DISK, "sh", str(tmp_path), str(ours), str(system)]
     execute(make_disk, "making the disk", timeout=images.BUILD_TIMEOUT)

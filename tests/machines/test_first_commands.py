@@ -1,4 +1,4 @@
-"""The README's commands on the other systems. They need no emulation, but the images of the stand-ins for Ubuntu."""
+"""The README's commands on systems without Python 3.15. They need no emulation, but the images of the stand-ins for Ubuntu."""
 
 import pytest
 
@@ -8,11 +8,12 @@ from tests.support.servers import servers, workstations
 @pytest.mark.parametrize(
     ("system", "as_root"),
     [
+        ("bookworm", "sudo {}"),
         ("trixie", "sudo su - -c 'cd /home/ann/swarmctl && {}'"),
-        ("noble", "sudo env PYTHON=python3.12 {}"),  # its python3 is that of Debian 13
+        ("noble", "sudo {}"),
         ("resolute", "sudo {}"),
     ],
-    ids=["debian-13", "ubuntu-24.04", "ubuntu-26.04"],
+    ids=["debian-12", "debian-13", "ubuntu-24.04", "ubuntu-26.04"],
 )
 def test_the_quickstart_and_the_quick_tests_pass(system: str, as_root: str) -> None:
     with servers([system], image=workstations.workstation) as site:
@@ -23,6 +24,11 @@ def test_the_quickstart_and_the_quick_tests_pass(system: str, as_root: str) -> N
             return workstations.as_ann(machine, f"cd swarmctl; {as_root.format(command)}")
 
         assert run("./dev quickstart").count("was answered by") == 3
+        run(".venv/bin/swarmctl service rm web")
+        assert "converged" in run(".venv/bin/swarmctl service create --replicas 3 web")
+        assert machine.run("readlink -f /home/ann/swarmctl/.venv/bin/python").stdout.startswith(
+            "/home/ann/swarmctl/.python/"
+        )
         run(".venv/bin/swarmctl lab down")
         assert run("./dev test --quick").splitlines()[-1].startswith("Passed")
         assert not machine.run("find /home/ann ! -user ann").stdout

@@ -1,16 +1,15 @@
 """Setup over ssh on the stand-ins for Ubuntu.
 
 They need no emulation. They are here because their images need what the other tests must not depend on: Debian sid, which
-changes daily, and a Python 3.12.
+changes daily.
 """
 
 import re
 
 import pytest
 
-from orchestrator.servers import package
 from tests.cluster.servers.test_setup import PASSWORD, on_terminal, refusal
-from tests.support.servers import Site, servers
+from tests.support.servers import Site, images, servers
 from tests.support.servers.site import WEB
 from tests.support.waiting import eventually
 
@@ -30,11 +29,6 @@ services:
     stop_signal: SIGKILL
     ports: ["8081:80"]
 """
-
-
-def bring_package(site: Site, python: str) -> None:
-    architecture = site.hosts[0].run("dpkg --print-architecture").stdout.strip()
-    site.laptop.put("ours.deb", package.build(package.PackageTarget(python, architecture)))
 
 
 def set_up_and_serve(site: Site, *typed: tuple[str, str]) -> None:
@@ -77,7 +71,7 @@ def test_ubuntu_24_04() -> None:
     with servers(["noble"]) as site:
         [host] = site.hosts
         host.run("systemctl is-active systemd-resolved; grep 127.0.0.53 /etc/resolv.conf")
-        bring_package(site, "3.12")
+        site.laptop.put("ours.deb", images.package_file())
         set_up_and_serve(site)
         assert host.run("dpkg --search /usr/bin/runc").stdout.startswith("containerd.io:")
 
@@ -96,7 +90,7 @@ def test_ubuntu_26_04(system: str) -> None:
         [host] = site.hosts
         host.run("sudo --version 2>&1 | grep sudo-rs && test /usr/bin/df -ef /usr/bin/coreutils")
         host.install("busybox-static")
-        bring_package(site, "3.14")
+        site.laptop.put("ours.deb", images.package_file())
         host.run("rm /etc/sudoers.d/ann; gpasswd --delete ann sudo; chpasswd", stdin=f"ann:{PASSWORD}\n")
         assert "ann may not run commands with sudo" in refusal(site.laptop, *INIT)
         host.run("gpasswd --add ann sudo")

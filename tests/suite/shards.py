@@ -28,7 +28,10 @@ SHARDS = (
         "cluster/servers/test_setup.py cluster/servers/test_journey.py cluster/servers/test_refusals.py",
     ),
     Shard("first-hour", "cluster/servers/test_first_hour.py"),
-    Shard("servers-package", "cluster/servers/test_package.py cluster/servers/test_firewalls.py"),
+    Shard(
+        "servers-package",
+        "cluster/servers/test_package.py cluster/servers/test_python.py cluster/servers/test_firewalls.py",
+    ),
     Shard("servers-upgrade", "cluster/servers/test_upgrade.py"),
     Shard(
         "servers-live", "cluster/servers/test_going_live.py cluster/servers/test_site.py cluster/servers/test_floating*"

@@ -18,7 +18,8 @@ from tests.support import python_lock
 RUNTIME = ROOT / "orchestrator/servers/package/runtime.lock"
 BUILD = ROOT / "orchestrator/servers/package/build.lock"
 TOOLS = ROOT / "tests/tools.lock"
-PYTHON = "3.15"
+RELEASED = ROOT / "tests/frozen/locks-11"  # build.lock and runtime.lock of the last release for a system's own Python
+PYTHON = interpreter.VERSION
 # For `pip install --editable`, and for dependencies that come as source archives.
 BUILDERS = ("editables", "pip", "setuptools>=70.1")
 UV = (sys.executable, "-m", "uv", "--quiet", "--no-python-downloads")

@@ -61,8 +61,8 @@ PINNED = {
     "mysql84": ("conda-forge", "mysql-server==8.4.2"),
     "postgres18": ("conda-forge", "postgresql==18.6"),
     "nomad": ("conda-forge", "nomad==1.11.3"),
-    # The system's Python with the libraries of these locks, as on a server.
-    "server": ("locks", f"{locks.BUILD.name} {locks.RUNTIME.name}"),
+    # The system's Python with the libraries of these locks, as on a server of an earlier release.
+    "server": ("locks", "build.lock runtime.lock"),
 }
 
 
@@ -93,7 +93,7 @@ def _place(group: str) -> Path:
     source, packages = PINNED[group]
     python = sys.implementation.cache_tag if source == "pypi" else ""
     if source == "locks":
-        packages = "".join(locks.RUNTIME.with_name(name).read_text() for name in packages.split())
+        packages = "".join((locks.RELEASED / name).read_text() for name in packages.split())
     return CACHE / f"{group}-{hashlib.sha256(f'{source} {packages} {python}'.encode()).hexdigest()[:12]}"
 
 
@@ -133,7 +133,7 @@ def _from_locks(names: list[str], root: Path) -> None:
     """Makes an environment of the system's Python. Its `swarmctl` runs the version that PYTHONPATH names."""
     python, swarmctl = root / "bin/python", root / "bin/swarmctl"
     _run("/usr/bin/python3", "-m", "venv", root)
-    for lock in map(locks.RUNTIME.with_name, names):
+    for lock in map(locks.RELEASED.joinpath, names):
         _run(python, "-m", "pip", "install", "--no-deps", "--no-build-isolation", "-r", lock)
     swarmctl.write_text(f"#!{python}\nfrom orchestrator.swarmctl import main\nmain()\n")
     swarmctl.chmod(0o755)

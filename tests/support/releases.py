@@ -77,7 +77,7 @@ def source(level: int, directory: Path, *paths: str) -> Path:
 class Program:
     """One version of the program: this one, or a release.
 
-    A release runs on the system's Python with today's libraries, because it needs calls that portable Pythons lack.
+    A release runs on the system's Python with the libraries of `locks.RELEASED`, as it did on servers.
     """
 
     def __init__(self, root: Path = ROOT) -> None:

@@ -159,7 +159,7 @@ class Rollout:
                 raise error_with(f"stopped at new problems, and later hosts are unchanged; {AFTER_NEW_PROBLEMS}", found)
             if found:
                 quiet_from = self.now()
-            for name in {each.node for each in found if each.node} - told:
+            for name in {one.node for one in found if one.node} - told:
                 self.say(name, "has a new problem; waiting to see whether it lasts…")
                 told.add(name)
             self.sleep(WATCH_INTERVAL)

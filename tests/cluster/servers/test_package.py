@@ -7,7 +7,7 @@ import pytest
 from swarm.version import VERSION
 
 from orchestrator.servers import package
-from tests.support.servers import Host, Site, servers
+from tests.support.servers import Host, Site, images, servers
 from tests.support.servers.site import WEB
 from tests.support.waiting import eventually
 
@@ -35,9 +35,7 @@ def site() -> Iterator[Site]:
 
 
 def bring(host: Host, **options: str) -> Path:
-    path = package.build(
-        package.PackageTarget(host.python, host.run("dpkg --print-architecture").stdout.strip()), **options
-    )
+    path = package.build(images.target(), **options)
     host.put("/root/ours.deb", path)
     return path
 
@@ -130,8 +128,12 @@ def test_the_package_adopts_a_pip_installation_and_keeps_its_containers(site: Si
 
 def test_a_pip_installation_is_removed_although_swarmd_is_dead_and_volumes_stay(site: Site) -> None:
     host = site.hosts[1]
-    bring(host)  # its files stand for `pip install .`, which would build for long
-    host.run(f"dpkg-deb -x ours.deb x; cp -a x{ROOT}/package/lib /opt/swarmctl; rm -r x")
+    bring(host)  # its files stand for `pip install .` with our Python, which would build for long
+    host.run(f"""
+        dpkg-deb -x ours.deb x; cd x{ROOT}/package
+        cp -a --parents --remove-destination lib pyvenv.cfg bin/python* /opt/swarmctl
+        ln -sf python /opt/swarmctl/bin/python3; cd; rm -r x
+    """)
     for _ in range(2):
         assert host.swarmctl("system", "install", timeout=600).stdout == "swarmd runs from /opt/swarmctl\n"
     host.run("getent group swarm docker; test ! -e /etc/systemd/system/swarmd.service")

@@ -64,7 +64,7 @@ print(MessageToJson(managers.call(lambda stub: stub.GetCluster, GetClusterReques
 BUSYBOX = (
     "mkdir -p base/bin; cp /bin/busybox base/bin/httpd; tar -c -C base . | swarmctl image import --quiet - busybox"
 )
-PACKAGES = ["--package", "3.11.deb", "--package", "3.13.deb"]  # test_journey.py lets the laptop build them
+PACKAGES = ["--package", "ours.deb"]  # test_journey.py lets the laptop build it
 INIT = ["swarm", "init", "--ssh", "root@server1", "--ssh", "inner", "--name", "shop", "--label-add", LABEL, *PACKAGES]
 SUDO = ("Password for sudo on inner", f"{PASSWORD}\n")
 
@@ -102,8 +102,7 @@ def test_from_bare_servers_to_a_site() -> None:
         laptop.put("/usr/local/sbin/swarmctl", client, 0o755, user="root")
         laptop.put("/usr/local/sbin/ssh", RECORDER, 0o755, user="root")
         laptop.put(".ssh/config", SSH_CONFIG)
-        for host in (first, inner):
-            laptop.put(f"{host.python}.deb", images.package_file(host.suite))
+        laptop.put("ours.deb", images.package_file())
         laptop.run("ssh-keygen -q -R server2")
         for host in site.hosts:
             host.put("/usr/local/sbin/swarmctl", RECORDER, 0o755)

@@ -169,9 +169,8 @@ def test_a_swarm_that_pip_installed_is_upgraded_taken_back_and_upgraded_under_lo
         site.each(lambda host: check_code(host, RELEASE))
         assert cluster(site) == settings
 
-        files = laptop.run("ls $HOME/.cache/swarmctl/*.deb").stdout.split()
-        assert "no --package is for Python" in upgrade(site, f"--package={files[0]}", code=10)
-        upgrade(site, *(f"--package={file}" for file in files))
+        (file,) = laptop.run("ls $HOME/.cache/swarmctl/*.deb").stdout.split()  # for both systems
+        upgrade(site, f"--package={file}")
         site.each(lambda host: check_code(host, PACKAGE))
         assert level(site) == OLDEST
         upgrade(site, "--finish")
@@ -218,6 +217,27 @@ def test_the_package_of_the_previous_release_is_upgraded_taken_back_and_finished
         assert containers(site) == started
 
 
+@pytest.mark.logs_error(*KNOWN_ERRORS, "No module named '_sqlite3'")
+def test_a_version_that_breaks_the_network_reaches_one_host_and_the_way_back_needs_its_python(tmp_path: Path) -> None:
+    released = Program.of(OLDEST, tmp_path).package()
+    with servers(["bookworm"] * 2, image=images.without_python, firewall=None) as site:
+        form_released_swarm(site, released)
+        manager, worker = site.hosts
+        before = current(manager)
+        site.each(lambda host: host.put("/etc/dpkg/dpkg.cfg.d/broken", "path-exclude=/usr/lib/swarmctl/*/_sqlite3.*\n"))
+
+        for _ in range(2):
+            assert f"node {manager.name} had to restart the loop" in upgrade(site, code=10)
+            assert current(manager) != current(worker) == before
+
+        manager.run("apt-get autoremove --yes; test -e /usr/bin/python3.11")
+        manager.run("apt-get remove --yes python3.11-minimal")
+        assert f"does not start on {manager.name} ({before})" in upgrade(site, "--rollback", code=10)
+        manager.install("python3.11")
+        assert "Rolled back" in upgrade(site, "--rollback")
+        check_code(manager, before)
+
+
 def commands_of_the_guide() -> list[str]:
     """The blocks of the route on which all daemons stop."""
     guide = (ROOT / "docs/guides/upgrading.md").read_text()
@@ -245,7 +265,7 @@ def check_refusals(site: Site, install: str) -> None:
 @pytest.mark.logs_error(*KNOWN_ERRORS)
 def test_an_older_swarm_is_refused_until_its_daemons_have_stopped(tmp_path: Path) -> None:
     """The second worker misses the upgrade, and gets it later from the laptop."""
-    released, ours = Program.of(OLDEST - 1, tmp_path).package(), images.package_file("bookworm")
+    released, ours = Program.of(OLDEST - 1, tmp_path).package(), images.package_file()
     prepare, stop, install, end = commands_of_the_guide()
     with servers(["bookworm"] * 3) as site:
         form_released_swarm(site, released)
@@ -299,7 +319,7 @@ def test_a_change_of_the_lock_alone_is_rolled_out_and_taken_back(tmp_path: Path)
         check_code(host, after)
         assert "No host needs a change" in upgrade(site, "--dry-run")
         # The server can pass the library on, although its own index lacks it.
-        host.run(f"{after}/bin/python -m orchestrator.servers.package --debian 12", timeout=TIMEOUT)
+        host.run(f"{after}/bin/python -m orchestrator.servers.package", timeout=TIMEOUT)
         assert "/added.py" in host.run(f"dpkg-deb --contents dist/swarmctl_{Path(after).name}_*.deb").stdout
 
         upgrade(site, "--rollback")

@@ -88,10 +88,6 @@ class Host:
     def __repr__(self) -> str:
         return f"<{self.name} ({self.suite})>"
 
-    @property
-    def python(self) -> str:
-        return images.PYTHONS[self.suite]
-
     def make_disk(self, image: list[Path]) -> None:
         arguments = [str(self._root.parent), ":".join(map(str, image)), self.name]
         execute([*self._in_site, "sh", "-ec", MAKE_DISK, "sh", *arguments], f"making the disk of {self.name}")
@@ -157,7 +153,7 @@ class Host:
         home = "/root" if user == "root" else f"/home/{user}"
         return [
             "nsenter", f"--target={self.systemd}", "--all",
-            "env", "-i", f"PATH={PATH}", f"HOME={home}", f"USER={user}", "LANG=C.UTF-8", "COLUMNS=250",
+            "env", "-i", f"PATH={PATH}", f"HOME={home}", f"USER={user}", "LANG=C.UTF-8", "COLUMNS=250", images.MIRROR,
             "sh", "-c", 'echo 0 >/sys/fs/cgroup/init.scope/cgroup.procs && cd && exec "$@"', "sh",
             "setpriv", f"--bounding-set={DROPPED}", f"--reuid={user}", f"--regid={user}", "--init-groups",
             "sh", "-ec", script,

@@ -13,16 +13,20 @@ import shutil
 import subprocess
 import sys
 import time
+from dataclasses import dataclass
 from pathlib import Path
 
 from orchestrator.servers import package
-from orchestrator.servers.package.wheels import SOURCE_ONLY, Pin, fetch, pins
+from orchestrator.servers.package import interpreter
+from orchestrator.servers.package.wheels import SOURCE_ONLY, fetch, pins
 from tests.support import locks
+from tests.support.releases import RELEASES
 
 PROJECT = Path(__file__).parents[3]
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "swarmctl-tests" / "servers"
 NOTHING = Path(os.devnull)
-PYTHONS = {"bookworm": "3.11", "trixie": "3.13"}
+PYTHONS = {"bookworm": "3.11", "trixie": "3.13"}  # the systems' own, on which earlier releases run
+MIRROR = f"{interpreter.MIRROR_VARIABLE}=file:///srv"  # makes `wheels()` stand in for conda-forge
 ISOLATED = ("setpriv", "--pdeathsig=KILL", "unshare", "--mount", "--pid", "--kill-child", "--mount-proc")
 BUILD_TIMEOUT = 1800
 INSTALLED_LIFETIME = 3 * 3600  # seconds after the last use
@@ -74,15 +78,31 @@ shift
 for directory in "$@"; do cp "$directory"/*.whl srv/wheels; done
 """
 
-RELEASE_PYTHONS = ("3.11", "3.13")  # of the servers that install a release from its source
+LAPTOP = """
+apt-get -qq install --no-install-recommends busybox-static git
+env {mirror} python3 -I /srv/interpreter/interpreter.py /opt/python
+/opt/python/bin/python -m compileall -qq /opt/python/lib
+/opt/python/bin/python -m venv /opt/client
+/opt/client/bin/pip install -q {wanted}
+"""
+# $1 is the platform, $2 only names the recipe, and the other arguments are the archives.
+CONDA = r"""
+mkdir -p "srv/conda-forge/$1" srv/interpreter
+cp "$PROJECT"/orchestrator/servers/package/interpreter.py "$PROJECT"/orchestrator/servers/package/python.lock srv/interpreter
+directory=srv/conda-forge/$1
+shift 2
+install -m 644 "$@" "$directory"
+"""
+WITHOUT_PYTHON = "apt-get -qq purge --autoremove ufw 'python3*' 'libpython3*'; test ! -e /usr/bin/python3"
+
 UNPACK_RELEASE = """
+import sys
 from pathlib import Path
-from tests.support.releases import RELEASES, source
-source(max(RELEASES), Path("srv/release"))
+from tests.support.releases import source
+source(int(sys.argv[1]), Path("srv/release"))
 """
 INSTALL_RELEASE = r"""
 cd /srv/release
-sed -i 's/grpcio-tools==[0-9.]*/grpcio-tools/' pyproject.toml  # /srv/wheels has only today's version
 python3 -m venv /opt/swarmctl
 /opt/swarmctl/bin/pip install -q .
 ln -s /opt/swarmctl/bin/swarmctl /usr/local/bin/
@@ -109,10 +129,22 @@ systemctl enable swarmd
 """
 
 
+@dataclass(frozen=True)
+class _SystemTarget(package.PackageTarget):
+    """A server on which an earlier release runs."""
+
+    python: str
+
+
 def bare(suite: str) -> list[Path]:
     """A server as a provider delivers it. apt can install our dependencies, firewalld and Docker."""
     script = f"SUITE={suite} SYSTEM='{SYSTEM}' MORE='{DEPENDENCIES} {OPTIONAL}'\n{BARE}"
     return [layer(f"{suite}-bare", script)]
+
+
+def without_python(suite: str) -> list[Path]:
+    """A bare server that has no Python at all, and so no ufw."""
+    return on_top(f"{suite}-without-python", bare(suite), WITHOUT_PYTHON)
 
 
 def prepared(suite: str) -> list[Path]:
@@ -131,52 +163,53 @@ def with_package(suite: str, image: list[Path]) -> list[Path]:
         with contextlib.suppress(FileNotFoundError):
             if old.stat().st_mtime < time.time() - INSTALLED_LIFETIME:
                 shutil.rmtree(old.rename(old.with_suffix(".partial")))
-    file = package_file(suite)
+    file = package_file()
     script = f"cat >/tmp/{file.name}; dpkg --install /tmp/{file.name}; rm /tmp/{file.name}"
     return on_top(f"{suite}-installed", image, script, stdin=file)
 
 
-def package_file(suite: str) -> Path:
+def package_file() -> Path:
     """The package of this checkout, for this machine's processor."""
-    return package.build(target_for(PYTHONS[suite]))
+    return package.build(target())
 
 
-def target_for(python: str) -> package.PackageTarget:
-    return package.PackageTarget(python, subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip())
+def target() -> package.PackageTarget:
+    return package.PackageTarget(subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip())
 
 
 def released(suite: str) -> list[Path]:
     """A server with the last release, installed with pip and started by a hand-written unit."""
-    source = layer("release", 'PYTHONPATH="$PROJECT" "$PYTHON" -c "$1"', UNPACK_RELEASE)
-    return on_top(f"{suite}-released", [source, *wheels(), *prepared(suite)], INSTALL_RELEASE)
+    source = layer("release", 'PYTHONPATH="$PROJECT" "$PYTHON" -c "$1" "$2"', UNPACK_RELEASE, str(max(RELEASES)))
+    its_wheels = _wheels(locks.RELEASED, _SystemTarget(target().architecture, PYTHONS[suite]))
+    return on_top(f"{suite}-released", [source, its_wheels, *prepared(suite)], INSTALL_RELEASE)
 
 
 def laptop() -> list[Path]:
-    """Debian 12 with the client's dependencies in the virtual environment /opt/client."""
-    wanted = " ".join(f"{pin.name}=={pin.version}" for pin in pins(locks.RUNTIME, target_for("3.11")))
-    script = (
-        "apt-get -qq install --no-install-recommends python3-venv busybox-static git; python3 -m venv /opt/client; "
-        f"/opt/client/bin/pip install -q {wanted}"
-    )
-    return on_top("laptop", wheels() + bare("bookworm"), script)
+    """Debian 12 with the locked Python, and the client's dependencies in the virtual environment /opt/client."""
+    wanted = " ".join(f"{pin.name}=={pin.version}" for pin in pins(locks.RUNTIME, target()))
+    return on_top("laptop", wheels() + bare("bookworm"), LAPTOP.format(mirror=MIRROR, wanted=wanted))
 
 
 def wheels() -> list[Path]:
-    """A layer with /srv/wheels, which stands in for PyPI: the locked files, for every supported Python."""
-    return [_wheels()]
+    """Layers with the locked files: /srv/wheels stands in for PyPI, and /srv/conda-forge for that channel."""
+    return [_wheels(locks.RUNTIME.parent, target()), _conda_forge()]
 
 
 @functools.cache
-def _wheels() -> Path:
-    directories: list[Path] = []
-    sources: set[Pin] = set()
-    for target in map(target_for, locks.PYTHONS):
-        runtime = pins(locks.RUNTIME, target)
-        sources |= {pin for pin in runtime if pin.name in SOURCE_ONLY}
-        directories.append(fetch(runtime, target))
-        if target.python in RELEASE_PYTHONS:
-            directories.append(fetch([pin for pin in pins(locks.BUILD, target) if pin not in runtime], target))
-    return layer("wheels", WHEELS, "\n".join(sorted(map(str, sources))), *map(str, directories))
+def _wheels(directory: Path, target: package.PackageTarget) -> Path:
+    """A layer with the files of the two locks in this directory."""
+    runtime = pins(directory / "runtime.lock", target)
+    builders = [pin for pin in pins(directory / "build.lock", target) if pin not in runtime]
+    sources = "\n".join(str(pin) for pin in runtime if pin.name in SOURCE_ONLY)
+    return layer("wheels", WHEELS, sources, str(fetch(runtime, target)), str(fetch(builders, target)))
+
+
+@functools.cache
+def _conda_forge() -> Path:
+    machine = target().machine
+    archives = [str(interpreter.fetch(each)) for each in interpreter.archives(machine)]
+    recipe = hashlib.sha256(Path(interpreter.__file__).read_bytes()).hexdigest()
+    return layer("conda-forge", CONDA, interpreter.PLATFORMS[machine], recipe, *archives)
 
 
 def on_top(name: str, image: list[Path], script: str, stdin: Path = NOTHING) -> list[Path]:

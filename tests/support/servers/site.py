@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+from orchestrator.servers.package.contents import SITE_PACKAGES
 from tests.support import daemon_logs
 from tests.support.servers import images, stand_ins
 from tests.support.servers.host import BOOT_TIMEOUT, DISK, Host, descendant
@@ -185,12 +186,13 @@ def enable_firewall(host: Host, firewall: str | None) -> None:
 
 def _install_client(laptop: Host) -> None:
     """Puts this checkout into /opt/client, where pip would put it. Building a wheel would take longer than a boot."""
-    packages = f"/opt/client/lib/python{laptop.python}/site-packages"
+    packages = f"/opt/client/{SITE_PACKAGES}"
     for source in ("proto/swarm", "orchestrator", "agent"):
         laptop.put(f"{packages}/{Path(source).name}", images.PROJECT / source, user="root")
     script = "#!/opt/client/bin/python\nfrom orchestrator.swarmctl import main\nmain()\n"
     laptop.put("/usr/local/bin/swarmctl", script, 0o755, user="root")
-    laptop.run(f"rm /etc/sudoers.d/ann; python3 -m compileall -q {packages}/swarm {packages}/orchestrator", user="root")
+    compile_ = f"/opt/client/bin/python -m compileall -q {packages}/swarm {packages}/orchestrator"
+    laptop.run(f"rm /etc/sudoers.d/ann; {compile_}", user="root")
 
 
 def _exchange_keys(site: Site) -> None:

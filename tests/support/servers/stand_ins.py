@@ -1,26 +1,14 @@
-"""Debian images that stand in for Ubuntu's releases: they have its name, its Python, and the programs that set it apart.
+"""Debian images that stand in for Ubuntu's releases: they have its name, and the programs that set it apart.
 
 They have neither Ubuntu's own builds nor its kernel, so they say nothing about its AppArmor.
 """
 
-import os
-import shutil
-import subprocess
 from pathlib import Path
 
 from tests.support.servers import images
 
 NAME = r"""
 printf 'PRETTY_NAME="Ubuntu %s LTS"\nID=ubuntu\nID_LIKE=debian\nVERSION_ID="%s"\n' $RELEASE $RELEASE >/usr/lib/os-release
-"""
-
-# Fills /srv/python with the files of a package, from the installation in $1.
-PYTHON = """
-mkdir -p srv/python/usr/bin srv/python/usr/lib
-cp "$1/bin/python3.12" srv/python/usr/bin
-tar -c -C "$1/lib" --exclude=test --exclude=site-packages --exclude='*.a' --exclude='*.opt-?.pyc' python3.12 |
-    tar -x --no-same-owner -C srv/python/usr/lib
-find "$1/lib" -maxdepth 1 -name 'libpython3.12.so*' -exec cp -a -t srv/python/usr/lib {} +
 """
 
 # Like Docker CE's package, this containerd.io brings its own runc and conflicts with the system's.
@@ -32,7 +20,6 @@ wrap() {
     dpkg --install /tmp/wrapped.deb
     rm /tmp/wrapped.deb
 }
-wrap python3.12 /srv/python
 install -D "$(command -v runc)" /srv/containerd/usr/bin/runc
 wrap containerd.io /srv/containerd 'Provides: runc\nConflicts: runc\nReplaces: runc\n'
 echo 'deb http://deb.debian.org/debian trixie main' >/etc/apt/sources.list.d/debian.list
@@ -77,15 +64,14 @@ def jammy() -> list[Path]:
 
 
 def noble() -> list[Path]:
-    """Ubuntu 24.04 with Docker CE's runc: Debian 13 with Python 3.12, needrestart and systemd-resolved."""
-    python = images.layer("python312", PYTHON, _python_312())
-    return images.on_top("noble", [python, *images.prepared("trixie")], f"RELEASE=24.04{NOBLE}{NAME}")
+    """Ubuntu 24.04 with Docker CE's runc: Debian 13 with needrestart and systemd-resolved."""
+    return images.on_top("noble", images.prepared("trixie"), f"RELEASE=24.04{NOBLE}{NAME}")
 
 
 def resolute() -> list[Path]:
     """Ubuntu 26.04, without our dependencies: Debian sid of the day of the build, with sudo-rs and Rust's coreutils."""
     system = f"{images.SYSTEM} mount passwd sudo-rs rust-coreutils"
-    settings = f"SUITE=sid SYSTEM='{system}' MORE='{images.DEPENDENCIES} python3.14'"
+    settings = f"SUITE=sid SYSTEM='{system}' MORE='{images.DEPENDENCIES}'"
     sid = images.layer("sid-bare", f"{settings}{SID}{images.BARE}")
     return images.on_top("resolute", [sid], f"RELEASE=26.04{RESOLUTE}{NAME}")
 
@@ -96,13 +82,3 @@ def resolute_older() -> list[Path]:
 
 
 IMAGES = {"jammy": jammy, "noble": noble, "resolute": resolute, "resolute-older": resolute_older}
-
-
-def _python_312() -> str:
-    """The directory of a Python 3.12 on this machine. No release of Debian has that version."""
-    pyenv = Path(os.environ.get("PYENV_ROOT") or Path.home() / ".pyenv")
-    program = max(pyenv.glob("versions/3.12.*/bin/python3.12"), default=None) or shutil.which("python3.12")
-    assert program, (
-        "the stand-in for Ubuntu 24.04 needs Python 3.12; run `pyenv install 3.12`, or put python3.12 in PATH"
-    )
-    return subprocess.check_output([program, "-c", "import sys; print(sys.base_prefix)"], text=True).strip()

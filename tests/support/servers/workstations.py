@@ -25,27 +25,29 @@ for name in *%3a*; do [ ! -e "$name" ] || mv "$name" "${name%%%3a*}${name#*%3a}"
 apt-ftparchive packages . >Packages
 rm /etc/apt/sources.list.d/debian.list
 apt-get -qq update
+echo "$MIRROR" >>/etc/environment
+echo "Defaults env_file=/etc/environment" >/etc/sudoers.d/mirror
 chmod 750 /home/ann  # as on Ubuntu
 """
-# The image of each system, its Debian release, and its Python.
+# The image of each system and its Debian release.
 SYSTEMS = {
-    "bookworm": (lambda: images.bare("bookworm"), "bookworm", "3.11"),
-    "trixie": (lambda: images.bare("trixie"), "trixie", "3.13"),
-    "noble": (stand_ins.noble, "trixie", "3.12"),
-    "resolute": (stand_ins.resolute, "sid", "3.14"),
+    "bookworm": (lambda: images.bare("bookworm"), "bookworm"),
+    "trixie": (lambda: images.bare("trixie"), "trixie"),
+    "noble": (stand_ins.noble, "trixie"),
+    "resolute": (stand_ins.resolute, "sid"),
 }
 
 
 def workstation(system: str) -> list[Path]:
     """One of SYSTEMS with Git and systemd-resolved."""
-    base, suite, python = SYSTEMS[system]
-    settings = f"SUITE={suite} MORE='{images.DEPENDENCIES}'"
-    return [_tools(python), *images.on_top(f"{system}-workstation", base(), f"{settings}{DOWNLOAD}")]
+    base, suite = SYSTEMS[system]
+    settings = f"SUITE={suite} MORE='{images.DEPENDENCIES}' MIRROR={images.MIRROR}"
+    return [_tools(), *images.on_top(f"{system}-workstation", base(), f"{settings}{DOWNLOAD}")]
 
 
 def clone(machine: Host) -> None:
     """Gives ann a clone of this checkout in `swarmctl`, with its uncommitted changes."""
-    machine.run("rm /srv/wheels/pysyncobj-*.whl")  # we built it; PyPI and the lock have only its source
+    machine.run("rm /srv/wheels/pysyncobj-*.whl", user="root")  # we built it; PyPI and the lock have only its source
     bundle = subprocess.check_output([*GIT, "bundle", "create", "--quiet", "-", "HEAD"], cwd=ROOT)
     machine.put("bundle", bundle, user="ann")
     as_ann(machine, "git clone --quiet --no-checkout bundle swarmctl; rm bundle; git -C swarmctl reset --quiet")
@@ -58,9 +60,9 @@ def as_ann(machine: Host, script: str) -> str:
     return machine.run(f"PATH=/usr/local/bin:/usr/bin:/bin; exec 2>&1; {script}", user="ann", timeout=TIMEOUT).stdout
 
 
-def _tools(python: str) -> Path:
+def _tools() -> Path:
     """A layer that adds the tools for builds and tests to /srv/wheels."""
-    target = images.target_for(python)
+    target = images.target()
     wanted = {pin.name: pin for lock in (locks.BUILD, locks.TOOLS) for pin in pins(lock, target)}
     wheels = fetch([pin for name, pin in wanted.items() if name not in SOURCE_ONLY], target)
     return images.layer("tools", 'mkdir -p srv/wheels; cp "$1"/*.whl srv/wheels', str(wheels))

@@ -9,6 +9,7 @@ from orchestrator.servers.setup.checks import manager_warnings
 PRINTED = r"""time 1000
 system debian 13
 hostname shop-1
+glibc glibc 2.41
 architecture arm64
 systemd /run/systemd/system
 disk Filesystem 1024-blocks Used Available Capacity Mounted on
@@ -31,7 +32,7 @@ info  "nodes": [{"state": "inactive", "version": "26.1.1", "node_id": "", "role"
 
 def test_the_facts_of_a_cloud_server() -> None:
     host = parse_facts(PRINTED, 999.0, 1003.0)
-    assert (host.hostname, host.python, host.architecture, host.systemd) == ("shop-1", "3.13", "arm64", True)
+    assert (host.hostname, host.glibc, host.architecture, host.systemd) == ("shop-1", "2.41", "arm64", True)
     assert host.free_bytes == 2000 * 1024
     assert host.ports == {"4789/udp": "the kernel", "2377/tcp": "dockerd", "22/tcp": "sshd"}
     assert host.addresses == [

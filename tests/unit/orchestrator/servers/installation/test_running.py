@@ -69,11 +69,16 @@ def test_a_broken_installation_can_be_replaced(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("action", "swarm", "code"), [("upgrade", 9, 1), ("upgrade", 10, 0), ("abort-upgrade", 9, 0)])
-def test_the_package_refuses_before_it_is_unpacked(tmp_path: Path, action: str, swarm: int, code: int) -> None:
-    script = scripts(Package("1+py311.0", PackageTarget("3.11", "amd64")))["preinst"].decode()
+@pytest.mark.parametrize("python", ["installed", "system"])
+def test_the_package_refuses_before_it_is_unpacked(
+    tmp_path: Path, action: str, swarm: int, code: int, python: str
+) -> None:
+    if python == "installed":
+        (tmp_path / "python").symlink_to(sys.executable)
+    script = scripts(Package("1+py311.0", PackageTarget("amd64")))["preinst"].decode()
     for path, here in {
         "/usr/lib/swarmctl/current/bin/swarmctl": installed(tmp_path, OLDEST, MANAGER, swarm),
-        "/usr/bin/python3.11": sys.executable,
+        "/usr/bin/python3": sys.executable if python == "system" else tmp_path / "missing",
         "/run/swarmctl-": f"{tmp_path}/swarmctl-",
     }.items():
         script = script.replace(path, str(here))

@@ -8,9 +8,9 @@ from pathlib import Path, PurePosixPath
 import pytest
 from swarm.basics.errors import InvalidArgument
 
-from orchestrator.servers.package import Package, PackageTarget, build, contents, deb, describe
+from orchestrator.servers.package import Package, PackageTarget, build, contents, deb, describe, elf
 
-TARGET = PackageTarget("3.11", "amd64")
+TARGET = PackageTarget("amd64")
 FIELDS = {"Package": "swarmctl", "Version": "26.101.5+py313.0123abcd", "Architecture": "arm64", "Description": "a\n b"}
 
 
@@ -28,7 +28,7 @@ def dpkg_deb(*words: str | Path) -> str:
 def test_dpkg_and_we_read_what_we_write(tmp_path: Path) -> None:
     path = tmp_path / "a.deb"
     path.write_bytes(small_package())
-    assert describe(path) == Package(FIELDS["Version"], PackageTarget("3.13", "arm64"))
+    assert describe(path) == Package(FIELDS["Version"], PackageTarget("arm64"))
     assert describe(path).release == "26.101.5"
     assert dpkg_deb("--field", path, "Version").strip() == FIELDS["Version"]
     dpkg_deb("--extract", path, tmp_path / "root")
@@ -46,10 +46,16 @@ def test_other_files_and_incomplete_ones_are_refused(tmp_path: Path, seed: int) 
             describe(path)
 
 
-@pytest.mark.parametrize(("python", "architecture"), [("3.9", "amd64"), ("3", "amd64"), ("3.11", "armhf")])
-def test_a_host_without_a_package_is_refused(python: str, architecture: str) -> None:
-    with pytest.raises(InvalidArgument, match="there is no package for"):
-        PackageTarget(python, architecture)
+def test_a_host_without_a_package_is_refused() -> None:
+    with pytest.raises(InvalidArgument, match="there is no package for the processor armhf"):
+        PackageTarget("armhf")
+
+
+def test_a_binary_runs_without_its_debugging_sections(tmp_path: Path) -> None:
+    program = tmp_path / "echo"
+    program.write_bytes(elf.without_debugging(Path("/bin/echo").read_bytes()))
+    program.chmod(0o755)
+    assert subprocess.check_output([program, "runs"]) == b"runs\n"
 
 
 @pytest.mark.slow
@@ -58,7 +64,7 @@ def test_a_package_has_its_manual_and_is_built_again_only_after_a_change(
 ) -> None:
     code = {"agent/a.py": b"1"}
     monkeypatch.setattr(contents, "own_files", lambda: code)
-    monkeypatch.setattr(contents, "dependencies", lambda _: {"h11-1.dist-info/LICENSE.txt": b""})
+    monkeypatch.setattr(contents, "runtime", lambda *_: {"h11-1.dist-info/LICENSE.txt": b""})
     path = build(TARGET, tmp_path)
     inode = path.stat().st_ino
     assert build(TARGET, tmp_path).stat().st_ino == inode

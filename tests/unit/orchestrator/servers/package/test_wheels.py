@@ -10,7 +10,7 @@ from orchestrator.servers.package import PackageTarget, contents, wheels
 from orchestrator.servers.package.choice import Packages
 from tests.support.wheels import write_wheel
 
-TARGET = PackageTarget("3.14", "arm64")
+TARGET = PackageTarget("arm64")
 pytestmark = pytest.mark.slow
 
 
@@ -26,9 +26,9 @@ def lock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def test_a_server_gets_the_locked_version_and_not_that_of_the_client(tmp_path: Path, lock: Path) -> None:
     files = {"h11.py": "locked", "h11-0.1.data/platlib/more.py": "more", "h11-0.1.data/scripts/command": ""}
-    wheel, line = write_wheel(tmp_path, "h11", "0.1", files, "cp314-cp314-manylinux_2_28_aarch64")
+    wheel, line = write_wheel(tmp_path, "h11", "0.1", files, "cp315-cp315-manylinux_2_28_aarch64")
     write_wheel(tmp_path, "h11", "0.2", {"h11.py": "newer"})
-    lock.write_text(f"{line}\nold==1 ; python_full_version < '3.14'\nmac==1 ; sys_platform == 'darwin'\n")
+    lock.write_text(f"{line}\nold==1 ; python_full_version < '3.15'\nmac==1 ; sys_platform == 'darwin'\n")
     found = contents.dependencies(TARGET)
     assert {name: found[name] for name in found if "dist-info" not in name} == {"h11.py": b"locked", "more.py": b"more"}
 
@@ -51,10 +51,10 @@ def test_a_wheel_with_another_hash_is_refused(tmp_path: Path, lock: Path) -> Non
 def test_a_dry_run_names_a_dependency_whose_wheels_do_not_fit(tmp_path: Path, lock: Path) -> None:
     for tag in (
         "cp313-cp313-manylinux2014_aarch64",
-        "cp314-cp314-manylinux2014_x86_64",
-        "cp314-cp314-manylinux_2_39_aarch64",
-        "cp314-cp314-macosx_11_0_arm64",
+        "cp315-cp315-manylinux2014_x86_64",
+        "cp315-cp315-manylinux_2_39_aarch64",
+        "cp315-cp315-macosx_11_0_arm64",
     ):
         lock.write_text(write_wheel(tmp_path, "h11", "0.1", {}, tag)[1])
-    with pytest.raises(FailedPrecondition, match=r"3\.14 on arm64 cannot be built: pip found no wheel of h11==0\.1"):
+    with pytest.raises(FailedPrecondition, match=r"for arm64 cannot be built: pip found no wheel of h11==0\.1"):
         Packages([]).check([TARGET])

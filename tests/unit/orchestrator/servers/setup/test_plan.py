@@ -28,7 +28,7 @@ def host(name: str, addresses: str = "eth0=10.0.0.2/24", **changes: Any) -> Fact
     """The interface eth0 has the default route."""
     parsed = [(word.split("=")[0], ip_interface(word.split("=")[1])) for word in addresses.split()]
     own = [Address(one.ip, interface, (one.network,), interface == "eth0") for interface, one in parsed]
-    return replace(Facts(name, name, "debian 12", "6.1.0-9", "amd64", "3.11", True, 1 << 34, 0, {}, own, []), **changes)
+    return replace(Facts(name, name, "debian 12", "6.1.0-9", "amd64", True, 1 << 34, 0, {}, own, []), **changes)
 
 
 def wish(text: str) -> Wish:
