@@ -24,7 +24,7 @@ def install(
 ) -> None:
     """Run this version's swarmd as a systemd service of this host, and create the groups swarm and docker.
 
-    Run it after each `pip install`; the Debian package does so itself. Containers keep running.
+    The Debian package runs this itself. Containers keep running.
     """
     _only_here(context)
     started = asyncio.run(installing.install(use or installing.own_directory(), restart=not no_restart))
