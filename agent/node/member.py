@@ -203,7 +203,6 @@ class JoinedNode:
         self.is_shutdown_confirmed = False  # the managers have stored `is_shutting_down`, and replace the tasks
         self._port_conflicts = PortConflicts(parts, self.session.reopen)
         self._host_problems = HostProblems()
-        self.defaults_level = 0  # only passed on to clients of level 10
         self._restart: asyncio.Event | None = None  # while one is announced; it is set when a manager confirms it
         self._routing = Routing()
         self._own_addresses = parts.addresses and AddressWatch(
@@ -532,7 +531,6 @@ class JoinedNode:
         await self.change_record(self.record.with_settings(settings))
         await self._parts.images.verifier.use(settings.trust)
         self._parts.images.logins.use(settings.logins)
-        self.defaults_level = settings.defaults_level
         self.plugins.use(settings.plugins)
         self._discarder.use(settings.node.discarded)
         self.role.settings(settings)

@@ -151,7 +151,7 @@ class Membership:
         record, manager, refused = member.record, member.role.manager, member.role.renewal.failed
         state.node_id, state.cluster_id, state.address = record.node_id, record.cluster_id, record.address
         state.managers.extend(record.managers)
-        state.default_registry, state.defaults_level = record.default_registry, member.defaults_level
+        state.default_registry = record.default_registry
         state.tasks, state.has_session = len(member.tasks), bool(member.session.connected_to)
         state.certificate_expired = member.role.has_expired
         state.message = (

@@ -83,9 +83,7 @@ class ImagePeersService:
                 async with asyncio.timeout(UPLOAD_TIMEOUT), storage.prune_lock.shared():
                     chain, stored = _chain(layers, wanted.digest, wanted.machine), layers.sizes_by_digest()
                     sizes = {layer: stored[layer] for layer in chain.layers if layer in stored}
-                    offer = FetchImageResponse(
-                        documents=chain.documents, layer_sizes=sizes, offers_files=True, can_skip=True
-                    )
+                    offer = FetchImageResponse(documents=chain.documents, layer_sizes=sizes)
                     if storage.private.admits(wanted.repository, wanted.team):
                         offer.is_for_team = bool(lookup.in_repository(layers, wanted.repository, wanted.digest))
                     await send(offer)

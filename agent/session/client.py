@@ -328,7 +328,6 @@ class SessionClient:
                 sent_at = self.clock.wall()
                 first = dispatcher.AgentMessage(hello=self.handler.hello())
                 first.hello.description.CopyFrom(fit_description(first.hello.description))
-                first.hello.takes_reads = True
                 self._sent_volume_report = self._volume_report
                 first.hello.volume_report.CopyFrom(self._volume_report)
                 await call.write(first)

@@ -1,6 +1,6 @@
-"""Reads assignments in the form that releases up to level 10 send and store. Pure.
+"""Reads assignments in the form that releases up to level 10 left in a node's file. Pure.
 
-Those releases hide from early agents what they would expose. Ports with a `host_ip` and encrypted networks are in separate
+Those releases hid from early agents what they would have exposed. Ports with a `host_ip` and encrypted networks are in separate
 fields of `AssignedObject`. A route with a login has an entry in `allow` that is no subnet, and that would close the route.
 """
 

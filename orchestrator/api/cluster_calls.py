@@ -92,8 +92,6 @@ class ClusterCalls(Calls):
                 raise InvalidArgument("data_path_port: only `swarm init` chooses it; it cannot change")
             before = require_cluster(snapshot).spec
             check_cleanup_change(before, request.spec)
-            if request.version == cluster.meta.version:  # otherwise it is a conflict, and the client reads again
-                _check_defaults_level(before, request.spec)
             cluster.spec.CopyFrom(_with_kept_settings(before, request.spec))
             check_encryption_change(snapshot, before, cluster.spec)
             for named in remember_names(cluster, snapshot.nodes):
@@ -238,18 +236,11 @@ def _unlock_key(snapshot: Snapshot) -> control_pb2.UnlockKeyResponse:
     return control_pb2.UnlockKeyResponse(unlock_key=unlock_key.text_of(require_cluster(snapshot).unlock_key))
 
 
-def _check_defaults_level(stored: types_pb2.ClusterSpec, asked: types_pb2.ClusterSpec) -> None:
-    """Raises InvalidArgument if a client of the previous release asks for earlier defaults."""
-    if asked.HasField("defaults_level") and asked.defaults_level < stored.defaults_level:
-        raise InvalidArgument("defaults_level: all swarms have the same defaults; leave out --defaults-level")
-
-
 def _with_kept_settings(stored: types_pb2.ClusterSpec, asked: types_pb2.ClusterSpec) -> types_pb2.ClusterSpec:
-    """The spec to store. `defaults_level` is no setting, so it always keeps its value."""
+    """The spec to store."""
     spec = deepcopy(asked)
-    spec.ClearField("defaults_level")
     given = {field.name for field, _ in spec.ListFields()}
     for field, value in stored.ListFields():
-        if field.name in (*_KEPT_IF_UNSET, "defaults_level") and field.name not in given:
+        if field.name in _KEPT_IF_UNSET and field.name not in given:
             spec.MergeFrom(types_pb2.ClusterSpec(**{field.name: value}))
     return spec

@@ -32,7 +32,6 @@ def watched_progress(
     """The progress of what the request asks about: a canary, one change, or the service."""
     if request.canary:
         return measure_canary(snapshot, service, now)
-    # Clients of the first release do not send `before`. They determine by themselves how earlier updates ended.
     before = request.before if request.HasField("before") else service.update_status
     if request.version:
         return measure_own(snapshot, change_at(service, request.version, request.revision_id), before, now)

@@ -25,7 +25,7 @@ from swarm.host.readiness import announce_ready
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Peer, TlsMaterial
 from swarm.rpc.servers import RpcServer
-from swarm.v1 import control_pb2, types_pb2
+from swarm.v1 import control_pb2
 from swarm.v1.control_pb2_grpc import ManagerLockServicer, add_ManagerLockServicer_to_server
 
 from orchestrator.core.identity import unlock_key
@@ -116,8 +116,6 @@ class AutoLock:
                 raise_if_cancelled()
                 failure = error
                 continue
-            if response.role != types_pb2.NODE_ROLE_WORKER:
-                raise FailedPrecondition("the leader runs a version without autolock; upgrade it first")
             return TlsMaterial(made.key_pem, response.certificate_pem, response.ca_pem)
         raise failure
 

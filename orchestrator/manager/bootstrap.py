@@ -25,7 +25,7 @@ from orchestrator.core.identity.authority import RootAuthority
 from orchestrator.core.identity.membership import bootstrap_objects
 from orchestrator.core.store import Change, Store, Transactions
 from orchestrator.core.store.changes import from_action, to_action
-from orchestrator.manager.migration.settings import ALL_DEFAULTS, add_defaults
+from orchestrator.manager.migration.settings import add_defaults
 from orchestrator.manager.options import InitOptions, ManagerPaths
 
 log = logging.getLogger(__name__)
@@ -74,7 +74,6 @@ def with_defaults(given: types_pb2.ClusterSpec) -> types_pb2.ClusterSpec:
     """The spec of a new swarm."""
     spec = types_pb2.ClusterSpec()
     spec.CopyFrom(given)
-    spec.defaults_level = ALL_DEFAULTS
     add_defaults(spec, has_teams=False)
     return spec
 

@@ -2,6 +2,9 @@
 
 As their leader it would migrate the state, and they would all stop. As their follower it would refuse their agents.
 
+The same holds for managers of the previous release whose swarm is still below `OLDEST`. The migration would finish their
+upgrade, and take its way back.
+
 A manager that does not answer is no obstacle, because the operator may have stopped it for the upgrade. If it starts after the
 migration, its log is too short to win an election. It stops at the first entry of a newer level (`levels.NewerVersion`).
 """
@@ -10,10 +13,15 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 
-from swarm.basics.errors import FailedPrecondition, SwarmError
+import grpc
+from swarm.basics.errors import FailedPrecondition, SwarmError, from_rpc
 from swarm.concurrency.cancellation import raise_if_cancelled
-from swarm.rules.feature_levels import OLDEST
+from swarm.identity.peers import Role, TlsMaterial
+from swarm.rpc.channels import open_channel
+from swarm.rules.feature_levels import OLDEST, SUPPORTED
 from swarm.rules.upgrade_routes import ROUTES
+from swarm.v1.control_pb2 import GetClusterRequest
+from swarm.v1.control_pb2_grpc import ControlStub
 from swarm.v1.store_pb2 import Command
 
 from orchestrator.core.store import Store
@@ -25,14 +33,25 @@ class OldManagerRuns(FailedPrecondition):
     """Another manager of the swarm runs a version that must not mix with this one."""
 
 
+async def swarm_level(address: str, tls: TlsMaterial, timeout: float) -> int:
+    """The feature level of the swarm, as the manager at `address` reports it. Raises SwarmError."""
+    async with open_channel(address, tls, Role.MANAGER.value) as channel:
+        try:
+            return (await ControlStub(channel).GetCluster(GetClusterRequest(), timeout=timeout)).cluster.feature_level
+        except grpc.aio.AioRpcError as error:
+            raise from_rpc(error, address) from error
+
+
 @dataclass(eq=False)
 class OldManagers:
     """Looks for managers of a version that must not mix with this one.
 
-    `ask` returns the level that the manager at an address supports, or raises SwarmError."""
+    `ask` returns the level that the manager at an address supports, and `ask_swarm` that of its swarm. Both raise
+    SwarmError."""
 
     store: Store
     ask: Callable[[str], Awaitable[int]]
+    ask_swarm: Callable[[str], Awaitable[int]]
     _has_newer_log: bool = False
 
     async def check_at_start(self, commands: Iterable[bytes], addresses: Sequence[str]) -> None:
@@ -55,14 +74,17 @@ class OldManagers:
         return not self._has_newer_log and (cluster is None or cluster.feature_level < OLDEST)
 
     async def _check(self, addresses: Sequence[str]) -> None:
-        levels = await asyncio.gather(*map(self._level_at, addresses))
-        for address, level in zip(addresses, levels, strict=True):
-            if level is not None and level < OLDEST and self._is_old_swarm():
-                raise OldManagerRuns(f"the manager at {address} runs a version of feature level {level}. {ROUTES}")
+        for obstacle in await asyncio.gather(*map(self._obstacle_at, addresses)):
+            if obstacle and self._is_old_swarm():
+                raise OldManagerRuns(f"{obstacle}. {ROUTES}")
 
-    async def _level_at(self, address: str) -> int | None:
+    async def _obstacle_at(self, address: str) -> str:
         try:
-            return await self.ask(address)
+            supported = await self.ask(address)
+            if supported < OLDEST:
+                return f"the manager at {address} runs a version of feature level {supported}"
+            if supported < SUPPORTED and (level := await self.ask_swarm(address)) < OLDEST:
+                return f"the manager at {address} runs the previous release, and the swarm is at feature level {level}"
         except SwarmError:
             raise_if_cancelled()
-            return None
+        return ""

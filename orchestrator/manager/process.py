@@ -112,7 +112,7 @@ from orchestrator.manager.judge import Judge
 from orchestrator.manager.keys import ManagerKeys
 from orchestrator.manager.leadership import LeaderWork
 from orchestrator.manager.migration.steps import Migration
-from orchestrator.manager.old_managers import OldManagerRuns, OldManagers
+from orchestrator.manager.old_managers import OldManagerRuns, OldManagers, swarm_level
 from orchestrator.manager.options import RunOptions
 from orchestrator.manager.problems import publish_problems
 from orchestrator.manager.roles import RoleKeeper
@@ -156,7 +156,11 @@ class Manager:
         self._migration = Migration(self.store, transactions(), self._clock, id_source())
         self._transactions = transactions(is_migrated=self._migration.is_done)
         self._joining = Joining(self.consensus, options.join, self._tls, self._rng, file=options.paths.addresses)
-        self._old_managers = OldManagers(self.store, lambda at: supported_level(at, self._tls(), ASK_TIMEOUT))
+        self._old_managers = OldManagers(
+            self.store,
+            lambda at: supported_level(at, self._tls(), ASK_TIMEOUT),
+            lambda at: swarm_level(at, self._tls(), ASK_TIMEOUT),
+        )
         self._channels = PeerChannels(self._tls, is_barred=self._is_barred)
         self._clocks = ClockAgreement(self.consensus, self._ask_time, self._clock, self._node_id)
         self._images = AgentImages(options.agent_socket)

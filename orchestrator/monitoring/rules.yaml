@@ -8,8 +8,7 @@ groups:
       - record: service:swarm_container_memory_bytes:sum
         expr: sum by (service, stack) (swarm_container_memory_bytes)
       - record: service:swarm_service_tasks_missing:max
-        expr: > # older managers have only the desired number
-          max by (service, stack) ((swarm_service_tasks_expected or swarm_service_tasks_desired) - swarm_service_tasks_healthy)
+        expr: max by (service, stack) (swarm_service_tasks_expected - swarm_service_tasks_healthy)
       - record: instance:swarm_disk_free:ratio
         expr: swarm_disk_free_bytes / swarm_disk_size_bytes
 

@@ -19,9 +19,7 @@ from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.core.queries.scraping import scraping_of
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.states import is_live
-from orchestrator.core.store.tables import node_name
 
-AGENT_LEVEL = 11  # the feature level of the agents that can scrape
 # Concurrent scrapes. Exporters that hang leave connections for other services, and for the metrics of nodes.
 MAX_PER_SERVICE, MAX_TOGETHER = 32, 160
 MAX_REASON = 300  # characters
@@ -45,8 +43,6 @@ class TaskRelay:
         if task is None or request is None:
             return plain("404 Not Found", f"no such target; {TASK_TARGETS} lists the tasks and their ports")
         node = snapshot.nodes[task.node_id]
-        if node.description.feature_level < AGENT_LEVEL:
-            return _failure(f'the agent of node "{node_name(node)}" is too old to scrape tasks, so upgrade it')
         try:
             with self._slots.hold(task.service_id):
                 response = await call_agent(

@@ -4,7 +4,6 @@ A swarm of the previous release upgrades host by host, and can go back. An older
 tests/cluster/servers has the command `swarm upgrade` and the package.
 """
 
-import asyncio
 import json
 import shlex
 import shutil
@@ -22,7 +21,6 @@ from swarm.v1 import control_pb2, types_pb2
 from swarm.version import VERSION
 
 from orchestrator.core.images.garbage import KEPT_EXPENDABLE
-from orchestrator.lab import hosts
 from orchestrator.lab.quickstart import BUSYBOX
 from tests.cluster.encryption.wire import capture
 from tests.support.lab import HEARTBEAT, TestLab, isolate
@@ -113,11 +111,10 @@ def isolated_lab(program: Program) -> Iterator[TestLab]:
 def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
     previous: Program, previous_lab: TestLab, tmp_path: Path
 ) -> None:
-    lab, run = previous_lab, client(previous, previous_lab)
-    run("swarm update --defaults-level 9")
+    lab = previous_lab
     fill(previous, lab, tmp_path)
     kept, containers = contents(lab), lab.containers()
-    assert "Steps for your data" in lab.swarmctl("swarm", "upgrade", "--dry-run")
+    assert "Dry run: nothing was changed" in lab.swarmctl("swarm", "upgrade", "--dry-run")
     assert "`swarmctl lab start HOST`" in lab.run("swarm", "upgrade").stderr
     leader = lab.leader()
     others = [name for name in names_of(lab) if name != leader]
@@ -136,11 +133,9 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
         lab.swarmctl("swarm", "update", "--label-add", f"swarm.upgrade={VERSION}")  # as `swarm upgrade` does
         for name in (*others[:2], leader):
             change(NEW, name)
-        check_defaults_for_level_10(previous, lab)
         change(NEW, "w1")
         for name in (*others, leader):
             change(previous, name)
-        check_defaults_for_level_10(previous, lab)
         change(NEW, *names_of(lab))
         assert f"feature level {SUPPORTED}" in lab.swarmctl("swarm", "upgrade", "--finish")
     assert lab.containers() == containers, [lab.tasks(name) for name in lab.services()]
@@ -158,14 +153,6 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
     check_certificate(lab, tmp_path / "ann")
     check_images(lab, tmp_path)
     check_previous_manager_stops(previous, lab)
-
-
-def check_defaults_for_level_10(previous: Program, lab: TestLab) -> None:
-    """Agents and clients of that level read their defaults from the swarm, also after this client has changed it."""
-    lab.swarmctl("swarm", "update", "--task-history-limit", "7")
-    assert lab.nodes()["w1"]["description"]["engine_version"] == version_of(previous)
-    eventually(lambda: asyncio.run(hosts.daemon_state(lab.host("w1"))).defaults_level == 10)
-    assert "on --defaults-level 10" in " ".join(client(previous, lab)("swarm recommended").split())
 
 
 def check_previous_manager_stops(previous: Program, lab: TestLab) -> None:
@@ -219,6 +206,8 @@ def through_the_previous_release(lab: TestLab, previous: Program) -> None:
         client(previous, lab)(label)
         for name in (*(host.name for host in lab.layout.managers if host.name != leader), leader, "w1"):
             switch(lab, version, name)
+        if version is previous:
+            check_refusals(previous, lab, f"the swarm is at feature level {OLDEST - 1}")
         run("swarm upgrade --finish")
 
 
@@ -367,9 +356,8 @@ def test_an_older_release_does_not_mix_with_this_version(too_old: Program, old_l
     run("exec db sh -c 'echo kept > /data/rows'")
     kept, containers = contents(lab), lab.containers()
 
-    _, said = lab.refused("network", "create", "--driver", "overlay", "early")
-    assert "feature level 9" in said and "swarm upgrade --finish" in said
-    check_new_manager_exits(too_old, lab)
+    check_refusals(too_old, lab, f"runs a version of feature level {OLDEST - 1}")
+    assert CLEANUP_LABEL not in cluster(lab).spec.labels
     assert (contents(lab), lab.containers()) == (kept, containers)
 
     worker = lab.nodes()["w1"]["id"]
@@ -390,17 +378,22 @@ def test_an_older_release_does_not_mix_with_this_version(too_old: Program, old_l
     eventually(lambda: lab.swarmctl("status"))
 
 
-def check_new_manager_exits(too_old: Program, lab: TestLab) -> None:
-    """It exits before it has changed its files, so the host can go back."""
+def check_refusals(running: Program, lab: TestLab, reason: str) -> None:
+    """This client changes nothing in a swarm below `OLDEST`.
+
+    This manager logs the `reason`, and exits before it has changed its files. So its host can go back."""
+    for line in ("network create --driver overlay early", "swarm upgrade --dry-run", "monitoring enable"):
+        _, said = lab.refused(*line.split())
+        assert f"the swarm is at feature level {OLDEST - 1}" in said and "swarm upgrade --finish" in said
+    assert not cluster(lab).HasField("monitoring")
     leader = lab.leader()
     host = next(host for host in lab.layout.managers if host.name != leader)
     log = host.state_directory / "logs/manager.log"
     restart(lab, NEW, host.name)
-    eventually(lambda: "runs a version of feature level 9" in log.read_text())
-    assert cluster(lab).feature_level == 9
-    assert CLEANUP_LABEL not in cluster(lab).spec.labels
-    switch(lab, too_old, host.name)
-    client(too_old, lab)(f"node lead {host.name}")
+    eventually(lambda: reason in log.read_text())
+    assert cluster(lab).feature_level == OLDEST - 1
+    switch(lab, running, host.name)
+    client(running, lab)(f"node lead {host.name}")
     assert lab.leader() == host.name
 
 

@@ -63,7 +63,8 @@ async def test_it_runs_once_and_the_previous_release_can_read_it(swarm: Upgraded
     after = await swarm.migrate()
     assert after.cluster.feature_level == OLDEST
     assert {Command.FromString(entry).schema for entry in swarm.log.entries} <= {OLDEST}
-    assert delays_cleanup(after.cluster) == (swarm.before.cluster.spec.defaults_level < 9)
+    before = swarm.before.cluster
+    assert delays_cleanup(after.cluster) == (before.feature_level < 11 and before.spec.defaults_level < 9)
     assert (await swarm.migrate()).index == after.index
 
 

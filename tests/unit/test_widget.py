@@ -110,7 +110,7 @@ async def test_widgets_wait_until_every_manager_can_read_them() -> None:
     bench = await Bench().start(WIDGET.since - 1)
     before = bench.store.snapshot().index
     with pytest.raises(
-        FailedPrecondition, match=r"a widget cannot be written yet: it needs feature level 11.*--finish"
+        FailedPrecondition, match=rf"a widget cannot be written yet: it needs feature level {SUPPORTED}.*--finish"
     ):
         await bench.commit([Create(wheel())])
     assert bench.store.snapshot().index == before, "nothing reached the log"

@@ -12,6 +12,7 @@ Only `swarmd` starts it, with pairs of an option and its value:
     --run-dir DIR           for its socket, its pid file and its state
     --resolv-conf FILE      names the upstream servers
     --ready-fd NUMBER       gets a line when the resolver answers; optional
+    --sockets NUMBERS       the listening sockets of its predecessor, so that no query is refused; optional
 """
 
 import asyncio
@@ -24,7 +25,7 @@ import os
 import random
 import signal
 import socket
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -67,6 +68,7 @@ from agent.network.dns.upstream import (
 from agent.network.kernel.namespaces import NamespaceThreads
 
 BACKLOG = 100
+_SO_NETNS_COOKIE = 71  # socket(7)
 
 log = logging.getLogger("swarm.resolver")
 
@@ -158,19 +160,32 @@ class Container:
             self._streams -= 1
 
 
-def _listen(threads: NamespaceThreads, namespace: Path) -> tuple[socket.socket, socket.socket]:
-    with threads.inside(namespace):
-        datagrams = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        stream = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
-        try:
-            stream.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            datagrams.bind((RESOLVER_ADDRESS, RESOLVER_PORT))
-            stream.bind((RESOLVER_ADDRESS, RESOLVER_PORT))
-            stream.listen(BACKLOG)
-        except OSError:
-            datagrams.close()
-            stream.close()
-            raise
+type _Place = tuple[bytes, int]  # the network namespace and the type of a socket
+
+
+def _place(sock: socket.socket) -> _Place:
+    return sock.getsockopt(socket.SOL_SOCKET, _SO_NETNS_COOKIE, 8), sock.type
+
+
+def _listen(
+    threads: NamespaceThreads, namespace: Path, inherited: dict[_Place, socket.socket]
+) -> tuple[socket.socket, socket.socket]:
+    """The UDP and the TCP socket of a container. Takes them out of `inherited` if they are there."""
+
+    def bound(kind: socket.SocketKind) -> socket.socket:
+        sock = opened.enter_context(socket.socket(socket.AF_INET, kind))
+        if inherited and (found := inherited.pop(_place(sock), None)):
+            sock.close()
+            return opened.enter_context(found)
+        if kind == socket.SOCK_STREAM:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sock.bind((RESOLVER_ADDRESS, RESOLVER_PORT))
+        return sock
+
+    with threads.inside(namespace), contextlib.ExitStack() as opened:
+        datagrams, stream = bound(socket.SOCK_DGRAM), bound(socket.SOCK_STREAM)
+        stream.listen(BACKLOG)
+        opened.pop_all()
         return datagrams, stream
 
 
@@ -184,13 +199,22 @@ def _open_inside(
 class Resolver:
     """The known networks and containers, and the connection with the agent. It answers on the running asyncio loop."""
 
-    def __init__(self, run_dir: Path, resolv_conf: Path, rng: random.Random, limits: Limits = Limits()) -> None:
+    def __init__(
+        self,
+        run_dir: Path,
+        resolv_conf: Path,
+        rng: random.Random,
+        limits: Limits = Limits(),
+        *,
+        inherited: Iterable[socket.socket] = (),
+    ) -> None:
         self.limits = limits
         self.clients = Clients(limits.accept_delay)
         self.stopping = asyncio.Event()  # the process should exit
         self.outstanding = 0  # UDP queries that wait for `upstream`
         self._run_dir = run_dir
         self._rng = rng
+        self._inherited = {_place(sock): sock for sock in inherited}
         self._threads = NamespaceThreads(1)
         self._host = HostResolvers(resolv_conf)
         self._networks: dict[str, NetworkNames] = {}
@@ -287,7 +311,7 @@ class Resolver:
             current.close()
             del self._containers[container_id]
         if description is not None:
-            sockets = self._threads.call(_listen, self._threads, Path(description["namespace"]))
+            sockets = self._threads.call(_listen, self._threads, Path(description["namespace"]), self._inherited)
             self._containers[container_id] = Container(self, description, *sockets)
 
     # ----------------------------------------------------------------------------------------------------- persistence
@@ -352,7 +376,7 @@ def _network_names(record: Message) -> NetworkNames:
     return NetworkNames(record["name"], subnet, record["names"], record["reverse"], large, sampled)
 
 
-async def serve(run_dir: Path, resolv_conf: Path, ready_fd: int | None = None) -> int:
+async def serve(run_dir: Path, resolv_conf: Path, ready_fd: int | None, inherited: Iterable[socket.socket]) -> int:
     """Runs the resolver until SIGTERM or SIGINT. A second process for the same run directory exits at once."""
     run_dir.mkdir(parents=True, exist_ok=True)
     with (run_dir / PID).open("a+") as pid_file:
@@ -364,7 +388,7 @@ async def serve(run_dir: Path, resolv_conf: Path, ready_fd: int | None = None) -
         pid_file.truncate(0)
         pid_file.write(f"{os.getpid()}\n")
         pid_file.flush()
-        resolver = Resolver(run_dir, resolv_conf, random.Random())
+        resolver = Resolver(run_dir, resolv_conf, random.Random(), inherited=inherited)
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, resolver.stopping.set)
         resolver.restore()

@@ -107,8 +107,8 @@ async def _succeed_resolver(start: tuple[str, ...], run: Path, log_path: Path, o
                 listening.append(sock.fileno())
             if _is_listening(sock) or sock.family == socket.AF_UNIX:
                 lasting.add(name)
-        command = [*start, str(Path(__file__).with_name("launcher.py")), " ".join(map(str, listening)), RESOLVER]
-        command += ["--run-dir", str(run), "--resolv-conf", resolv_conf]
+        command = [*start, "-m", RESOLVER, "--run-dir", str(run), "--resolv-conf", resolv_conf]
+        command += ["--sockets", " ".join(map(str, listening))]
         (run / protocol.PID).unlink(missing_ok=True)
         try:
             (await processes.start(command, log_path, timeout=START_TIMEOUT, pass_fds=listening)).close()

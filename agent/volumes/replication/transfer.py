@@ -296,7 +296,7 @@ async def receive(
             huge = await rsync.has_huge_file(target)  # before the response, upon which the sender may freeze containers
             spares = copies.spares(start.volume)
             comparison = copies.comparison(start.volume)
-            yield CopyTransfer(start=start, partial=True, patch_base=spares.moment, comparison=comparison)
+            yield CopyTransfer(start=start, patch_base=spares.moment, comparison=comparison)
             listing = _Listing(requests)
             receiving = contextlib.AsyncExitStack()
             try:

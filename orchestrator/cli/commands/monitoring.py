@@ -21,6 +21,7 @@ from swarm.basics.errors import (
 from swarm.basics.names import MONITORING_PORT, MONITORING_STACK, is_domain
 from swarm.identity.authorization import is_team_member
 from swarm.network.addresses import join_address, split_address, with_default_port
+from swarm.rules.upgrade_routes import check_swarm
 from swarm.specs.https.routes import parse_route, show_route
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -105,6 +106,7 @@ def enable(context: typer.Context, *, options: EnableFlags) -> None:
     managers = session(context).control()
     deployed = _deployed(managers)
     stack, cluster = stack_of_text(options.compose_file(deployed)), _cluster(managers)
+    check_swarm(cluster.feature_level)
     _check_no_own_files(managers, deployed, [spec.name for spec in stack.services])
     if not cluster.spec.console.domain and any(route.login for spec in stack.services for route in spec.routes):
         raise FailedPrecondition(
@@ -282,7 +284,6 @@ def _cluster(managers: Managers) -> types.Cluster:
 
 def _set_monitoring(context: typer.Context, *, enabled: bool, scrapes_tasks: bool = False) -> SetMonitoringResponse:
     request = SetMonitoringRequest(enabled=enabled, scrapes_tasks=scrapes_tasks)
-    session(context).control().check_level(request)
     return session(context).overview().call(lambda stub: stub.SetMonitoring, request)
 
 

@@ -167,7 +167,7 @@ class EnrolmentService(EnrolmentServicer):
         self, request: enrolment_pb2.JoinRequest, node_id: str, role: types_pb2.NodeRole.ValueType
     ) -> types_pb2.Node:
         """The node for this request, which may have been created by an earlier attempt."""
-        address = request.address or request.own_address
+        address = request.address
 
         def decide(snapshot: Snapshot) -> Sequence[Change]:
             check_join(snapshot, request, role)
@@ -293,7 +293,7 @@ def _check_request(request: enrolment_pb2.JoinRequest) -> None:
         raise InvalidArgument(
             f"hostname: {request.hostname[:MAX_HOSTNAME]!r} must be 1 to {MAX_HOSTNAME} printable characters; rename the host"
         )
-    host, _ = split_advertised(request.address or request.own_address)
+    host, _ = split_advertised(request.address)
     if not is_node_address(host):
         raise InvalidArgument(
             f"address: {host[:MAX_HOSTNAME]!r} is no IP address that other nodes could reach; correct --advertise-addr"

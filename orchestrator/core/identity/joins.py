@@ -17,7 +17,7 @@ from orchestrator.core.store.tables import node_name
 
 def check_join(snapshot: Snapshot, request: JoinRequest, role: types.NodeRole.ValueType) -> None:
     """Raises FailedPrecondition or InvalidArgument if other nodes could not work with the host."""
-    address = request.address or request.own_address
+    address = request.address
     if request.behind_nat:
         _check_behind_nat(snapshot, request.hostname, split_advertised(address)[0], role)
         return

@@ -46,7 +46,6 @@ async def new_authority(
         raise InvalidArgument(
             f"the CA certificate and its key are larger than {MAX_CA_BYTES} bytes; give only the CA's own certificate and key"
         )
-    private_key_pem = private_key_pem.decode(errors="replace").encode()  # the previous release reads it as text
     state = await asyncio.get_running_loop().run_in_executor(
         _SIGNER, lambda: successor(_authority(cluster), certificate_pem, private_key_pem, now).state()
     )

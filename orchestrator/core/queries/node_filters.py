@@ -5,14 +5,13 @@ sentence that `service ps` shows.
 """
 
 import enum
-from collections.abc import Hashable, Iterator, Sequence
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field, replace
 
 from swarm.basics.names import DISK_FULL, some_of
 from swarm.rules.feature_levels import Need, needed_level
 from swarm.specs.containers.cdi import show_shared
 from swarm.specs.containers.devices import show_resource
-from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.images.platforms import runs_on, show_platform, show_platforms
 from swarm.specs.networking.ports import port_key
 from swarm.specs.scheduling.constraints import Constraint, parse_constraint
@@ -32,7 +31,7 @@ from orchestrator.core.queries.mesh_keys import KeyNeed, key_for_tasks
 from orchestrator.core.queries.plugins import driver_on, plugins_of
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.tallies import NodeTally
-from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 
 
@@ -175,7 +174,6 @@ def demand_of(spec: TaskSpec, key: KeyNeed | None = None) -> Demand:
 def whole_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
     """The demand of a task spec, including what the tasks' networks, volumes and team require."""
     demand = replace(demand_of(spec, key_for_tasks(snapshot, service_id, spec)), plugins=plugins_of(snapshot, spec))
-    demand = replace(demand, version=max((demand.version, *_needs_of_templates(snapshot, spec))))
     service = snapshot.services.get(service_id)
     if service and has_low_priority(snapshot, service.spec.name):  # see `yielding`
         demand = replace(
@@ -185,17 +183,6 @@ def whole_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
     if team is None:
         return demand
     return replace(demand, constraints=[*demand.constraints, *map(parse_constraint, team.spec.constraints)])
-
-
-def _needs_of_templates(snapshot: Snapshot, spec: TaskSpec) -> Iterator[Need]:
-    secrets, configs = snapshot.table(kinds.SECRET), snapshot.table(kinds.CONFIG)
-    for container in containers_of(spec):
-        for file in (
-            *(secrets.get(used.id) for used in (*container.secrets, *container.secret_variables)),
-            *(configs.get(used.id) for used in container.configs),
-        ):
-            if file is not None and file.spec.template_driver:
-                yield Need(needed_level(file.spec).level, f'the template of "{file.spec.name}"')
 
 
 def explain_one(reason: Reason, refusals: Refusals, demand: Demand) -> str:

@@ -261,7 +261,7 @@ class Replication(Elections):
         self._heard_leader(node)
         if self.current_from is None and not message.presence_only:
             self.current_from = message.commit_index
-        response = pb.AppendResponse(term=self.term, sequence=message.sequence, knows_pauses=True)
+        response = pb.AppendResponse(term=self.term, sequence=message.sequence)
         if (installing := self.installing()) is not None:
             response.installing, response.match_index = True, installing
         elif not message.presence_only:

@@ -13,12 +13,11 @@ from swarm.specs.scheduling.modes import mode_name, most_replicas
 from swarm.specs.storage.volumes import is_single_writer
 from swarm.specs.storage.writers import holds_data
 from swarm.specs.templates import in_slot
-from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, NODE_ROLE_WORKER, NODE_STATE_DOWN, Service, ServiceSpec
+from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, NODE_ROLE_WORKER, Service, ServiceSpec
 
 from orchestrator.core.queries.pods import pod_of
 from orchestrator.core.services.databases import is_database
 from orchestrator.core.store import Snapshot
-from orchestrator.core.store.levels import level_of
 from orchestrator.core.store.states import has_run, is_confirmed_stopped
 from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.remedies import volume_named
@@ -28,7 +27,6 @@ from orchestrator.core.volumes.slots import local_volumes
 from orchestrator.validation.services import starts_first
 
 MIN_MANAGERS = 3
-LEASES_SINCE = 11  # the feature level; older managers would replace such a task, and older agents never give up a lease
 
 
 def is_sole_writer(snapshot: Snapshot, service: Service) -> bool:
@@ -50,17 +48,12 @@ def runs_once(snapshot: Snapshot, service: Service) -> bool:
 
 
 def needs_lease(snapshot: Snapshot, service: Service) -> bool:
-    """Whether tasks that have a lease keep it."""
+    """Whether new tasks get a lease, and those that have one keep it."""
     managers = sum(node.spec.desired_role != NODE_ROLE_WORKER for node in snapshot.nodes.managers())
     if is_singleton(service.spec):
         return True
     may_fail_over = managers >= MIN_MANAGERS and is_sole_writer(snapshot, service) and _has_choice(snapshot, service)
     return may_fail_over and not _is_bound_by_directory(snapshot, service)
-
-
-def starts_with_lease(snapshot: Snapshot, service: Service) -> bool:
-    """Whether new tasks get a lease."""
-    return is_singleton(service.spec) or (needs_lease(snapshot, service) and _is_upgraded(snapshot))
 
 
 def order_warnings(snapshot: Snapshot, service: Service, before: ServiceSpec) -> Iterator[str]:
@@ -126,8 +119,3 @@ def _has_network_directory(snapshot: Snapshot, service: Service) -> bool:
         for mount in service.spec.task.container.mounts
         if not mount.read_only
     )
-
-
-def _is_upgraded(snapshot: Snapshot) -> bool:
-    levels = (node.description.feature_level for node in snapshot.nodes if node.status.state != NODE_STATE_DOWN)
-    return min((level_of(snapshot.cluster), *levels)) >= LEASES_SINCE

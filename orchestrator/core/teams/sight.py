@@ -39,7 +39,7 @@ _MIN_ID = 6  # characters; a shorter name may begin an id by chance
 _PUBLIC_FIELDS = {
     Cluster: """id meta feature_level ca.certificate_pem spec.name spec.default_registry spec.safe_updates
         spec.task_history_limit spec.encryption.enabled spec.proxy.constraints spec.proxy.access_log spec.acme.directory
-        spec.console.domain spec.team_limits spec.patch_layers spec.defaults_level spec.proxy.addresses""",
+        spec.console.domain spec.team_limits spec.patch_layers spec.proxy.addresses""",
     Node: """id meta spec status role manager behind_nat description.hostname description.address description.os
         description.architecture description.resources description.engine_version description.engine_labels
         description.feature_level""",

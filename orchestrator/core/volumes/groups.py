@@ -28,8 +28,6 @@ from orchestrator.core.volumes.homes import is_gone
 from orchestrator.core.volumes.slot_data import in_place_of
 from orchestrator.core.volumes.users import Owner, User, Users
 
-NAMESAKES_SINCE = 11  # the feature level that `Volume.namesake` needs
-
 type Cause = control.StayCause.ValueType
 MOVES = control.STAY_CAUSE_UNSPECIFIED
 
@@ -111,7 +109,7 @@ def _member(snapshot: Snapshot, users: Users, node: Node, name: str) -> GroupedV
     )
     if cause := _cause_in_mounts(snapshot, users, volume, name, node):
         return GroupedVolume(name, here, cause, is_namesake)
-    if not is_home and (volume.home.node_id or (is_namesake and not _may_move_alone(snapshot, volume, here))):
+    if not is_home and (volume.home.node_id or (is_namesake and not _may_move_alone(volume, here))):
         return GroupedVolume(name, here, control.STAY_CAUSE_SHARED_NAME, is_namesake)
     return GroupedVolume(name, here, _cause_in_use(snapshot, here, volume, name, node), is_namesake)
 
@@ -198,9 +196,8 @@ def _has_namesakes(snapshot: Snapshot, name: str, node: Node) -> bool:
     )
 
 
-def _may_move_alone(snapshot: Snapshot, declared: Volume, here: Collection[User]) -> bool:
-    is_known = snapshot.cluster is not None and snapshot.cluster.feature_level >= NAMESAKES_SINCE
-    return is_known and not has_primary(declared) and len({user.owner for user in here}) <= 1
+def _may_move_alone(declared: Volume, here: Collection[User]) -> bool:
+    return not has_primary(declared) and len({user.owner for user in here}) <= 1
 
 
 def _has_directory(snapshot: Snapshot, user: User, node: Node) -> bool:

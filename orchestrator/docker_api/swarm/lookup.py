@@ -206,9 +206,7 @@ async def tasks(managers: RemoteManagers, filters: Filters) -> AsyncIterator[Tas
 async def _services_of(
     managers: RemoteManagers, page: control.ListTasksResponse, labels: list[str]
 ) -> dict[str, types.Service]:
-    """The services of a page of tasks, by id.
-
-    The page may have tasks of services without the `labels`, which this leaves out."""
+    """The services of a page of tasks, by id."""
     if page.HasField("related"):
         return {each.id: each for each in page.related.services if not each.removing}
     return {each.summary.service.id: each.summary.service for each in await services(managers, {"label": labels})}

@@ -34,7 +34,7 @@ def majority_clocks(ahead: Mapping[str, float], voters: int) -> list[str]:
 
 
 async def ask_time(channel: grpc.aio.Channel) -> float:
-    """Asks another manager for its wall-clock time. Raises SwarmError, also if the manager is too old for the question."""
+    """Asks another manager for its wall-clock time. Raises SwarmError."""
     try:
         return seconds_of((await ManagerStateStub(channel).GetTime(ManagerTimeRequest(), timeout=ASK_TIMEOUT)).now)
     except grpc.aio.AioRpcError as error:

@@ -13,8 +13,6 @@ from orchestrator.servers.upgrade.host import TIMEOUT
 
 ENCRYPTED = ".snapshot.enc"
 _CIPHER = "openssl enc -aes-256-cbc -pbkdf2"
-# Images would make the upgrade slow, and a lost one would stop it. The previous release has no such flag, and saves none.
-_NO_IMAGES = "$({swarmctl} swarm snapshot save --help </dev/null | grep -o -m 1 -e --no-images || true)"
 
 
 def save(server: Server, label: str, unlock_key: str) -> Path:
@@ -23,7 +21,8 @@ def save(server: Server, label: str, unlock_key: str) -> Path:
     Earlier encrypted snapshots are removed, because their key may have been rotated for a reason."""
     server.run(f"install -d -m 700 {layout.SNAPSHOTS}")
     path = layout.SNAPSHOTS / f"before-{label}{ENCRYPTED if unlock_key else '.snapshot'}"
-    command = f"{hosts.SWARMCTL} swarm snapshot save {_NO_IMAGES.format(swarmctl=hosts.SWARMCTL)}"
+    # Images would make the upgrade slow, and a lost one would stop it.
+    command = f"{hosts.SWARMCTL} swarm snapshot save --no-images"
     if not unlock_key:
         server.run(f"{command} {path}", timeout=TIMEOUT)
         return path

@@ -16,7 +16,6 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from swarm.basics.errors import FailedPrecondition
 from swarm.basics.packing import unpacked
-from swarm.specs.template_levels import FULL_TEMPLATES, field_with_full_template
 from swarm.v1 import types_pb2
 from swarm.v1.options_pb2 import known_since
 
@@ -60,15 +59,11 @@ class Need(NamedTuple):
 
 
 def needed_level(message: Message) -> Need:
-    """The lowest level at which managers and nodes know all fields and templates in `message`."""
+    """The lowest level at which managers and nodes know all fields in `message`."""
     if isinstance(message, any_pb2.Any) and message.type_url.endswith("Spec"):  # of a generic object
         with suppress(DecodeError):  # the call's handler refuses it
             message = unpacked(message) or message
     need = Need()
-    if isinstance(message, types_pb2.ContainerSpec | types_pb2.FileSpec) and (
-        name := field_with_full_template(message)
-    ):
-        need = Need(FULL_TEMPLATES, f"{name} with a template of more than single placeholders")
     for field, value in message.ListFields():
         found = Need(_since(message.DESCRIPTOR, field.name), field.name)
         for part in _parts(field, value):

@@ -17,7 +17,6 @@ from typing import Any
 from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import MAX_HOST_NAME, OWN_PLACEHOLDERS, is_host_name, is_volume_name, task_name
 from swarm.specs.syntax.checks import in_field
-from swarm.specs.template_levels import is_plain, trims
 from swarm.text.go_templates.evaluation import Dialect, Template
 from swarm.text.go_templates.functions import Functions
 from swarm.text.go_templates.limits import Budget, TemplateError
@@ -36,7 +35,12 @@ MAX_STEPS = 20_000
 MAX_CHARACTERS = 16 << 20
 MAX_NAME_STEPS = 2_000  # the managers evaluate the names of every task
 MAX_NAME_CHARACTERS = 1 << 20
-_ACTION = re.compile(r"\{\{-?\s*(.*?)\s*-?\}\}", re.DOTALL)  # in a text for which `is_plain` holds
+_PLACEHOLDER = re.compile(
+    r"""\{\{-?\s*+(?:(?:\.\w+)+(?<!\.Service\.Labels)|(?:index\s+\.Service\.Labels|secret|config|env)\s+"(?:(?!\}\})[^"\\])*"
+    |"(?:(?!\}\})[^"\\])*"|`(?:(?!\}\})[^`])*`)\s*+-?\}\}""",
+    re.VERBOSE,
+)
+_ACTION = re.compile(r"\{\{-?\s*(.*?)\s*-?\}\}", re.DOTALL)  # in a text for which `_is_plain` holds
 _OF_SERVICE = re.compile(
     rf"{STRING}|index\s+\$?\.Service\.Labels\s+(?P<key>{STRING})"
     r"|(?<![\w)])\$?(?P<path>\.Service\.(?:ID|Name|Labels\.(?P<name>\w+))|\.Task\.Slot)\b"
@@ -148,6 +152,22 @@ def _evaluated(text: str, values: Values, budget: Budget, subject: str, function
         raise InvalidArgument(f"{place}: {problem}") from None
 
 
+def _is_plain(text: str) -> bool:
+    """Whether each action is a single placeholder, or a quoted text."""
+    position, last = 0, text.rfind("}}")
+    while 0 <= (position := text.find("{{", position)) < last:
+        found = _PLACEHOLDER.match(text, position)
+        if found is None:
+            return False
+        position = found.end()
+    return True
+
+
+def _trims(text: str) -> bool:
+    """Whether `{{-` or `-}}` removes white space."""
+    return re.search(r"\s\{\{-|-\}\}\s", text) is not None
+
+
 def expanded(text: str, values: Values) -> str:
     """Fills in the single placeholders of a mount's source or a log tag. The text between them is never trimmed.
 
@@ -155,7 +175,7 @@ def expanded(text: str, values: Values) -> str:
     if "{{" not in text:
         return text
     subject = repr(text[:80])
-    if not is_plain(text):
+    if not _is_plain(text):
         raise InvalidArgument(f"{subject} may have only single placeholders, such as {{{{.Task.Slot}}}}")
 
     def value(found: re.Match[str]) -> str:
@@ -197,7 +217,7 @@ def as_first_replica(text: str, service: types.Service) -> str:
             return "{{.Node.ID}}"
         return _literal(expanded(found[0], values)) if ".Service." in found[1] else found[0]
 
-    if is_plain(text) and not trims(text):
+    if _is_plain(text) and not _trims(text):
         return _ACTION.sub(placeholder, text)
     filled, position = "", 0
     for part in (each for each in parts_of(text, Budget()) if isinstance(each, Action)):

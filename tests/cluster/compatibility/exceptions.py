@@ -15,36 +15,8 @@ class Change(NamedTuple):
 
 EXCEPTIONS = (
     Change(
-        changelog="a script gives `--defaults-level`",
-        pattern=r"swarm (init|update) .*--defaults-level",
-    ),
-    Change(
-        changelog="a script reads `manager` from `swarmctl version --format json`",
-        pattern=r"swarmctl version --format (json|full) → no field \.manager$",
-    ),
-    Change(
-        changelog="a Compose file has a near miss of one of the swarm's keys",
-        pattern=r"0 became 2: .*x-[\w-]+: this would have no effect \(if the key is your own",
-    ),
-    Change(
-        changelog="Kubernetes files have a misspelt field",
-        pattern=r"0 became 2: .*: this field would have no effect; do you mean",
-    ),
-    Change(
-        changelog="a script reads names or `profiles` from `stack config`",
-        pattern=r"stack config .* → no field \.(name|(networks|volumes|secrets|configs)\..+\.name|services\..+\.profiles)$",
-    ),
-    Change(
-        changelog="a new service mounts a path of the project, and a constraint names its node",
-        pattern=r"became 2: .*bind\.x-on-node",
-    ),
-    Change(
-        changelog="a script reads a top-level `x-` key from `stack config`",
-        pattern=r"stack config .* → no field \.x-(checks|context|domains|release-defaults)$",
-    ),
-    Change(  # the stand-in for the manual's image `api` listens on another port
-        changelog="the port of a domain is still closed at the start timeout",
-        pattern=r"port=8080,strip-path api → 0 became 7: .*port 8080 is closed",
+        changelog="a script reads `defaults_level`",
+        pattern=r"swarmctl (system )?info .*→ no field \.nodes.*\.defaults_level$",
     ),
 )
 

@@ -22,9 +22,9 @@ class ThisHost:
 
 @pytest.fixture
 def server(tmp_path, monkeypatch):
-    """It has the previous release, which knows no --no-images."""
-    saves = f'echo {KEY} >"$4"; ln -sf "$4" {tmp_path}/written'
-    (tmp_path / "swarmctl").write_text(f'[ "$4" = --help ] && echo --images && exit; [ $# = 4 ] || exit 2; {saves}')
+    """Its `swarmctl` saves only snapshots without images."""
+    saves = f'echo {KEY} >"$5"; ln -sf "$5" {tmp_path}/written'
+    (tmp_path / "swarmctl").write_text(f'[ "$# $4" = "5 --no-images" ] || exit 2; {saves}')
     monkeypatch.setattr(hosts, "SWARMCTL", f"sh {tmp_path}/swarmctl")
     monkeypatch.setattr(layout, "SNAPSHOTS", tmp_path / "backups")
     return ThisHost()
@@ -40,15 +40,6 @@ def test_only_the_unlock_key_opens_it_and_earlier_readable_ones_are_found(server
     assert main.run(["swarm", "snapshot", "restore", str(last)]) == 2
     advised = capsys.readouterr().err.splitlines()[-1].replace("-out /run/swarm.snapshot", "-pass stdin")
     assert server.run(advised, stdin=KEY.encode()).out.strip() == KEY
-
-
-@pytest.mark.parametrize("key", ["", KEY])
-def test_it_has_no_images(server, tmp_path, capsys, key):
-    assert main.run(["swarm", "snapshot", "save", "--help"]) == 0
-    (tmp_path / "help").write_text(capsys.readouterr().out)
-    script = f'[ "$4" = --help ] && exec cat {tmp_path}/help; [ "$# $4" = "5 --no-images" ] && echo state >"$5"'
-    (tmp_path / "swarmctl").write_text(script)
-    assert snapshots.save(server, "1", key).exists()
 
 
 def test_a_failure_keeps_the_earlier_snapshot(server, tmp_path):

@@ -3,7 +3,7 @@
 import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.names import DISK_FULL
-from swarm.rules.feature_levels import CLEANUP_DELAY, OLDEST
+from swarm.rules.feature_levels import CLEANUP_DELAY
 from swarm.v1.types_pb2 import ClusterSpec
 
 from orchestrator.core.store import Update, copy_of, kinds
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 
 def drop_defaults(world: World) -> None:
     cluster = copy_of(world.snapshot.cluster)
-    cluster.feature_level = OLDEST
+    cluster.feature_level = 10
     for field, _ in with_defaults(ClusterSpec()).ListFields():
         cluster.spec.ClearField(field.name)
     world._api([Update(cluster)])

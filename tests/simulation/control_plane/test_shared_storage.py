@@ -4,10 +4,10 @@ import random
 
 import pytest
 from swarm.basics.names import DATABASE_LABEL, SINGLE_WRITER_LABEL
-from swarm.rules.feature_levels import OLDEST
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.stall_reason import stall_reason
+from orchestrator.core.services import roles
 from orchestrator.core.store import Update, copy_of
 from tests.simulation.control_plane.leasing import LeasingWorld
 from tests.simulation.control_plane.world import service_spec
@@ -185,15 +185,11 @@ def test_a_lease_that_is_no_longer_needed_stops_killing(change: str) -> None:
     assert task.id in world.containers() and not world.killed
 
 
-def test_an_upgrade_restarts_nothing_and_the_next_task_gets_the_lease() -> None:
+def test_an_upgrade_restarts_nothing_and_the_next_task_gets_the_lease(monkeypatch: pytest.MonkeyPatch) -> None:
     world = StorageWorld()
-    node = copy_of(world.snapshot.nodes["n6"])
-    level, node.description.feature_level = node.description.feature_level, OLDEST
-    world._api([Update(node)])
-    task = world.start(writer())
-    node = copy_of(world.snapshot.nodes["n6"])
-    node.description.feature_level = level
-    world._api([Update(node)])
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(roles, "needs_lease", lambda *_: False)
+        task = world.start(writer())
     world.elect()
     world.run(30)
     assert [(each.id, each.lease) for each in world.serving(task.service_id)] == [(task.id, 0)]

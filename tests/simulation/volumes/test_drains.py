@@ -7,11 +7,9 @@ from contextlib import suppress
 import pytest
 from swarm.basics.errors import FailedPrecondition, NotFound
 from swarm.rules import reports
-from swarm.rules.feature_levels import OLDEST
 from swarm.v1.types_pb2 import AVAILABILITY_ACTIVE, AVAILABILITY_DRAIN, AVAILABILITY_PAUSE
 
 from orchestrator.core.controllers.volumes.evictions import MAX_IDLE_MOVES
-from orchestrator.core.store import Update, copy_of
 from tests.simulation.volumes.many import ManyVolumes
 
 
@@ -136,20 +134,6 @@ def test_a_replica_waits_while_every_other_node_has_its_volume_name() -> None:
     world = ManyVolumes(nodes=2)
     db = world.start("db", "data", replicas=2, per_node=1)
     assert world.drain("n1").keys() == {"data"} and list(world.places(db).values()) == ["n2"]
-
-
-def test_a_replica_with_a_shared_name_waits_until_the_upgrade_is_finished() -> None:
-    world = ManyVolumes()
-    db = world.start("db", "data", replicas=2, per_node=1)
-    cluster, source = copy_of(world.snapshot.cluster), world.places(db)[1]
-    level, cluster.feature_level = cluster.feature_level, OLDEST
-    world.commit("api", [Update(cluster)])
-    assert world.drain(source) == {"data": "SHARED_NAME"} and not world.declared()
-    cluster = copy_of(world.snapshot.cluster)
-    cluster.feature_level = level
-    world.commit("api", [Update(cluster)])
-    world.run(60)
-    assert len(world.places(db)) == 2
 
 
 def test_a_volume_follows_a_constraint_there_and_back() -> None:

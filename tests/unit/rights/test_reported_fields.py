@@ -18,7 +18,7 @@ from tests.unit.rights.world import METHODS
 
 # Only the node's own session, certificate or state depends on it.
 OWN = """
-    SessionHello: boot_id boot_counter seen_epoch seen_index cluster_id takes_reads
+    SessionHello: boot_id boot_counter seen_epoch seen_index cluster_id
     Holdings: sections
     Interest: services
     StatusBatch: sequence
@@ -155,7 +155,7 @@ SHARED = {
     """,
     "occupy ports and addresses": """
         NodeDescription: address data_path_address host_networks
-        JoinRequest: address own_address data_path_address local_address behind_nat
+        JoinRequest: address data_path_address local_address behind_nat
         MeshPeer: local_address
         MeshStatus: path_mtu
         PortConflict: protocol port program

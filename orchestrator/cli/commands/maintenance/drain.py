@@ -52,10 +52,9 @@ def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
     request = control.GetRequest(reference=resolve_self(managers, node))
     if options.dry_run:
         print_forecast(session(context).overview(), ForecastRequest(drain=request.reference))
-        with suppress(PermissionDenied, FailedPrecondition):  # viewers, and the previous release, get only the forecast
+        with suppress(PermissionDenied):  # viewers get only the forecast
             _preview(managers, request, node)
         return
-    managers.call(lambda stub: stub.ListDepartures, request)  # the previous release refuses this, before any change
     drained = change_node(managers, node, lambda spec: setattr(spec, "availability", types.AVAILABILITY_DRAIN))
     watch = _Watch(managers, drained, node, options.quiet or options.detach)
     watch.await_beginning()

@@ -17,7 +17,7 @@ from swarm.basics.errors import (
     SwarmError,
     Unavailable,
 )
-from swarm.rules.feature_levels import SUPPORTED, UPGRADE_LABEL
+from swarm.rules.feature_levels import UPGRADE_LABEL
 from swarm.specs.syntax import quantities
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -28,7 +28,6 @@ from orchestrator.cli.flags.swarm_settings import edit_cluster
 from orchestrator.cli.formatting import output
 from orchestrator.cli.images.publishing import cluster_of
 from orchestrator.cli.invocation import new_session, session
-from orchestrator.cli.objects.inventory import read_inventory
 from orchestrator.cli.progress.hosts import HostProgress
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client import contexts
@@ -39,7 +38,6 @@ from orchestrator.servers.hosts import install
 from orchestrator.servers.package.choice import Packages
 from orchestrator.servers.remote import Server, each, fail
 from orchestrator.servers.upgrade import host, plan, settings, snapshots
-from orchestrator.servers.upgrade.changes import coming_changes
 from orchestrator.servers.upgrade.rollout import POLL_INTERVAL, Reached, Rollout, reach
 from orchestrator.wording.objects import name_of
 
@@ -99,7 +97,7 @@ def upgrade(context: typer.Context, *, options: UpgradeFlags) -> None:
         _finish(managers, swarm, timeout, dry_run=options.dry_run)
         return
     if target.find().lab:
-        _in_lab(managers, swarm, options)
+        _in_lab(swarm, options)
         return
     if options.rollback:
         plan.check_may_roll_back(swarm)
@@ -176,10 +174,6 @@ class ManagerCalls:
             if not one.note and not (one.type == "node" and one.name in except_nodes)
         ]
 
-    def changes(self) -> list[str]:
-        """What the new version will change for this swarm."""
-        return coming_changes(read_inventory(session(self.context).control()))
-
     def unlock_key(self) -> str:
         client = session(self.context).control()
         return client.call(lambda stub: stub.GetUnlockKey, control.GetUnlockKeyRequest()).unlock_key
@@ -207,9 +201,7 @@ class _Command:
         fail(failures, "nothing was changed, because these hosts cannot be upgraded:")
         if self.options.dry_run:
             packages.check(targets.values())
-        # After an interruption, the changes may have begun already.
-        is_first_run = planned.holds_level and not swarm.unfinished and swarm.level < SUPPORTED
-        if not self._show(planned, self.managers.changes() if is_first_run else ()):
+        if not self._show(planned):
             return
         by_target = {}
         for needed in set(targets.values()):
@@ -233,7 +225,7 @@ class _Command:
             self._run(planned, self.swarm.unfinished, lambda server, step: host.go_back(server, step.directory))
             output.line(f"Rolled back the upgrade to {self.swarm.unfinished}.")
 
-    def _show(self, planned: plan.UpgradePlan, changes: Sequence[str] = ()) -> bool:
+    def _show(self, planned: plan.UpgradePlan) -> bool:
         """Prints the plan. Returns whether to carry it out."""
         for number, batch in enumerate(planned.batches, start=1):
             for step in batch:
@@ -243,7 +235,6 @@ class _Command:
                 output.line(f"{number}. {node.name} ({role}, {server.name}): {running} → {step.version}")
         for note in planned.notes:
             output.line(note)
-        _show_changes(changes)
         if self.options.dry_run:
             output.line("Dry run: nothing was changed." if planned.batches else "No host needs a change.")
         return not self.options.dry_run
@@ -274,20 +265,12 @@ class _Command:
             rollout.run(planned, version)
 
 
-def _show_changes(changes: Sequence[str]) -> None:
-    if changes:
-        output.line("What changes for this swarm:")
-    for change in changes:
-        output.line(f"* {change}")
-
-
-def _in_lab(managers: ManagerCalls, swarm: plan.ListedSwarm, options: UpgradeFlags) -> None:
-    """Handles an upgrade of a lab: a dry run names the changes, and any other run raises FailedPrecondition."""
+def _in_lab(swarm: plan.ListedSwarm, options: UpgradeFlags) -> None:
+    """Handles an upgrade of a lab: a dry run checks the levels, and any other run raises FailedPrecondition."""
     way = "run `swarmctl lab kill HOST` and `swarmctl lab start HOST` for one host at a time, which restarts its tasks"
     if options.rollback or not options.dry_run:
         raise FailedPrecondition(f"a lab has no ssh, and each host runs the swarmctl that started it; {way}")
     plan.check_levels(swarm)
-    _show_changes(managers.changes() if not swarm.unfinished and swarm.level < SUPPORTED else ())
     output.line(f"Dry run: nothing was changed. To give a lab this version, {way}.")
 
 

@@ -1,6 +1,6 @@
 """Decides what each session of this manager gets of the large groups of endpoints (`networks`).
 
-A session gets the whole group if its agent wants it or is too old to say so. Otherwise it gets a *sample*: its node's
+A session gets the whole group if its agent wants it. Otherwise it gets a *sample*: its node's
 own endpoints and a few random serving ones of other nodes. So virtual IPs and published ports work before the agent
 asks. If one of these ceases to serve, the same message brings another. A change therefore reaches only a few sessions.
 

@@ -147,7 +147,7 @@ class RelayClient:
         """Runs one stream until it breaks. Raises Unavailable."""
         queue: asyncio.Queue[dispatcher.RelayUp] = asyncio.Queue()
         self._queue, self._responded = queue, asyncio.Event()
-        self._send(dispatcher.RelayUp(hello=dispatcher.RelayHello(manager_id=self._hub.node_id, takes_more=True)))
+        self._send(dispatcher.RelayUp(hello=dispatcher.RelayHello(manager_id=self._hub.node_id)))
         for session in self._hub.sessions():
             self._send(self._session_message(session, resumed=True))
             self._programmed[session.node_id] = session.programmed(self._hub.mirrors.index)

@@ -105,7 +105,6 @@ class RelayServicer(DispatcherRelayServicer):
         reader = asyncio.create_task(self._read(leader, connection, requests))
         try:
             while (message := await connection.queue.get()) is not None and self._leader() is leader:
-                message.takes_more = True
                 message.more.extend(connection.waiting())
                 yield message
             raise NotLeader("this relay ended; open another one")

@@ -45,7 +45,6 @@ class SettingsSource:
         if cluster is not None:
             common.ca_pem = cluster.ca.certificate_pem
             common.default_registry = cluster.spec.default_registry
-            common.defaults_level = cluster.spec.defaults_level
             common.firewall.CopyFrom(firewall_settings(cluster))
             common.firewall.has_users = has_users(snapshot)
         for rule in sorted(snapshot.table(kinds.TRUST_RULE), key=lambda rule: rule.id):

@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from swarm.basics.errors import ResourceExhausted
-from swarm.rules.old_causes import add_task_cause
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -69,9 +68,7 @@ class StatusQueue:
                 f"{len(self._pending)} task statuses wait to be committed; this manager takes more when they are"
             )
         for update in updates:
-            status = bounded(update.status)
-            add_task_cause(status)  # agents of level 10 report their old task records as they are
-            self._merge(update.task_id, node_id, status)
+            self._merge(update.task_id, node_id, bounded(update.status))
         self._sequences[reporter] = max(sequence, self._sequences.get(reporter, 0))
 
     def _merge(self, task_id: str, node_id: str, status: types.TaskStatus) -> None:

@@ -46,7 +46,7 @@ def samples(at: int) -> Iterator[tuple[str, float]]:
         yield ended(M2, "blog_web", 2), 2 + 11 * (at > BURST)
     if at > BURST - 60:
         yield ended(M2, "shop_web", 2), 3 + 17 * (at > BURST)
-    # Managers of the previous release have no terms, and have each counted the same failures.
+    # Managers up to level 10 had no terms, and each counted the same failures.
     yield ended(M1 if at < ELECTION else M2, "shop.db", ""), 40 + (at > 650)
 
     # The only task of shop.db commits 4 times a second. Its successor is found late.

@@ -17,7 +17,6 @@ from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.monitoring.scrapes import MAX_SAMPLES
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
-from swarm.rules.feature_levels import OLDEST, SUPPORTED
 from swarm.v1 import types_pb2 as types
 from swarm.v1.monitoring_pb2_grpc import add_NodeUsageServicer_to_server
 
@@ -38,7 +37,7 @@ from tests.support.waiting import until
 from tests.unit.orchestrator.core.dispatcher.worlds import World, node, service, task
 
 pytestmark = pytest.mark.root
-PORTS = {"web": "1, 2", "liar": "3", "huge": "4", "html": "5", "closed": "6", "hangs": "7", "old": "1", "twice": "8"}
+PORTS = {"web": "1, 2", "liar": "3", "huge": "4", "html": "5", "closed": "6", "hangs": "7", "twice": "8"}
 LIES = b"""swarm_raft_is_leader 0
 service:swarm_busy:info 1
 ALERTS{alertname="QuorumLost"} 1
@@ -66,13 +65,10 @@ class Swarm:
 
 @pytest.fixture
 async def swarm(tmp_path: Path) -> AsyncIterator[Swarm]:
-    world, new, old = World(), node(1), node(2)
-    new.description.feature_level, old.description.feature_level = SUPPORTED, OLDEST
-    await world.commit(
-        *set_monitoring(await world.initialize(0), enabled=True, now=1e9 + 7e8), Create(new), Create(old)
-    )
+    world = World()
+    await world.commit(*set_monitoring(await world.initialize(0), enabled=True, now=1e9 + 7e8), Create(node(1)))
     for name, ports in PORTS.items():
-        labelled, running = service(name), task(name, "n2" if name == "old" else "n1")
+        labelled, running = service(name), task(name, "n1")
         labelled.spec.labels[PORT_LABEL] = ports
         running.service_id = running.service_name = name
         await world.commit(Create(labelled), Create(running))
@@ -169,5 +165,4 @@ async def test_prometheus_stores_what_tasks_may_write_and_findings_explain_the_r
     assert reasons == {
         "huge": "the page has more than 50,000 samples",
         "hangs": "no complete response within 2 s",
-        "old": 'the agent of node "host2" is too old to scrape tasks, so upgrade it',
     }

@@ -74,7 +74,6 @@ async def test_what_managers_would_refuse_is_not_asked() -> None:
 
 
 async def test_without_an_answer_the_container_does_not_wait_for_ever() -> None:
-    """Older managers do not answer."""
     asking = SwarmAttachments(dict, timeout=0.01)
     asking.begin(lambda: None, Membership(SwarmAttachments(dict)).holds)
     with pytest.raises(Unavailable, match="no address within"):

@@ -15,7 +15,6 @@ from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rules.feature_levels import CLEANUP_DELAY
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
-from swarm.v1.dispatcher_pb2 import SessionSettings
 from swarm.v1.node_pb2 import ArchivedLog
 
 from agent.host.disk import check_room
@@ -29,7 +28,6 @@ from agent.node.cleanup_delay import CleanupDelay, note_first_start
 from agent.node.host_problems import disk_problems
 from agent.node.options import Options
 from tests.support.clock import ManualClock
-from tests.unit.agent.nodes import Node
 
 pytestmark = pytest.mark.virtual_time
 
@@ -200,11 +198,3 @@ async def test_the_log_of_a_running_daemon_is_rotated(host: Host, monkeypatch: p
     os.utime(older, (host.clock.wall() - KEPT_LOGS.age - 1,) * 2)
     await asyncio.sleep(PERIOD)
     assert not older.exists()
-
-
-async def test_a_member_passes_the_defaults_level_on_to_clients_of_level_10(tmp_path: Path) -> None:
-    node = Node(tmp_path)
-    member, _ = node.begin()
-    await member.settings(SessionSettings(defaults_level=10))
-    assert node.membership.local_state().defaults_level == 10
-    await node.close()

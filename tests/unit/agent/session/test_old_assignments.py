@@ -1,4 +1,4 @@
-"""Assignments in the form that managers of level 10 send, and that lies on the disks of nodes."""
+"""Assignments in the form that releases up to level 10 left on the disks of nodes."""
 
 from swarm.v1.dispatcher_pb2 import AssignedObject
 from swarm.v1.proxy_pb2 import RoutedService

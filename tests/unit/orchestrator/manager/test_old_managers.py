@@ -8,7 +8,7 @@ import pytest
 from swarm.basics.errors import FailedPrecondition, Unavailable
 from swarm.identity.peers import TlsFiles
 from swarm.rpc.servers import RpcServer
-from swarm.rules.feature_levels import OLDEST
+from swarm.rules.feature_levels import OLDEST, SUPPORTED
 from swarm.v1 import raft_pb2, raft_pb2_grpc
 from swarm.v1.store_pb2 import Command
 
@@ -20,9 +20,9 @@ from tests.unit.orchestrator.manager.processes import Host
 class Others:
     """The other managers, with the levels of those that answer."""
 
-    def __init__(self, **levels: int) -> None:
+    def __init__(self, swarm_level: int = OLDEST, **levels: int) -> None:
         self.levels, self.asked = levels, list[str]()
-        self.guard = OldManagers(Store(), self._ask)
+        self.guard = OldManagers(Store(), self._ask, lambda _: asyncio.sleep(0, swarm_level))
 
     async def _ask(self, address: str) -> int:
         self.asked.append(address)
@@ -38,14 +38,20 @@ class Others:
 
 @pytest.mark.parametrize("log", [(9, 1), ()])
 async def test_an_old_manager_that_answers_stops_the_start(log: tuple[int, ...]) -> None:
-    with pytest.raises(OldManagerRuns, match=r"the manager at m3 runs a version of feature level 9\..*454cc5a9"):
+    with pytest.raises(OldManagerRuns, match=r"the manager at m3 runs a version of feature level 9\..*8acb78fb"):
         await Others(m2=OLDEST, m3=9).start(*log)
 
 
 async def test_stopped_and_upgraded_managers_are_no_obstacle() -> None:
-    others = Others(m2=OLDEST)
+    others = Others(swarm_level=9, m2=SUPPORTED)
     await others.start(9)
     assert others.asked == ["m2", "m3"]
+
+
+async def test_the_previous_release_is_an_obstacle_until_its_upgrade_is_finished() -> None:
+    with pytest.raises(OldManagerRuns, match=rf"the swarm is at feature level {OLDEST - 1}\..*swarm upgrade --finish"):
+        await Others(swarm_level=OLDEST - 1, m2=OLDEST).start(OLDEST - 1)
+    await Others(swarm_level=OLDEST, m2=OLDEST).start(OLDEST - 1)  # only this manager's log is behind
 
 
 async def test_an_ordinary_start_asks_nobody() -> None:

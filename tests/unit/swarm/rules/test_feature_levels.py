@@ -71,5 +71,7 @@ def test_a_message_needs_the_level_of_its_newest_field() -> None:
     request = control_pb2.CreateObjectRequest(spec=packed(WidgetSpec(name="wheel", finish="matt")))
     assert needed_level(request) == Need(SUPPORTED, "spec.finish")
     check_managers(request, SUPPORTED)
-    with pytest.raises(FailedPrecondition, match=rf"^spec.finish cannot be used yet: it needs feature level {SUPPORTED},"):
+    with pytest.raises(
+        FailedPrecondition, match=rf"^spec.finish cannot be used yet: it needs feature level {SUPPORTED},"
+    ):
         check_managers(request, OLDEST)

@@ -1,8 +1,7 @@
 """Placeholders: what each stands for, what is refused, and that what comes out can lead nowhere else."""
 
 import pytest
-from swarm.basics.errors import FailedPrecondition, InvalidArgument
-from swarm.rules.feature_levels import check_managers, needed_level
+from swarm.basics.errors import InvalidArgument
 from swarm.specs.templates import (
     PLACEHOLDERS,
     SAMPLE,
@@ -50,7 +49,6 @@ def file(text: str, values: Values = VALUES) -> str:
 )
 def test_each_placeholder_stands_for_something_of_the_task(text: str, filled: str) -> None:
     assert expanded(text, VALUES) == variable(text) == file(text) == filled
-    assert needed_level(types.ContainerSpec(env=[text])).level == 0
 
 
 @pytest.mark.parametrize(
@@ -66,22 +64,9 @@ def test_each_placeholder_stands_for_something_of_the_task(text: str, filled: st
         ("{{slice .Node.Hostname 0 4}}", "host"),
     ],
 )
-def test_variables_and_files_are_go_templates_once_the_swarm_is_upgraded(text: str, filled: str) -> None:
+def test_variables_and_files_are_go_templates(text: str, filled: str) -> None:
     assert variable(text) == file(text) == filled
     variable(text, SAMPLE)
-    for spec in (
-        types.ContainerSpec(env=[text]),
-        types.ContainerSpec(hostname=text),
-        types.ContainerSpec(args=[text], templated_command=True),
-        types.FileSpec(data=text.encode(), template_driver="golang"),
-    ):
-        with pytest.raises(
-            FailedPrecondition, match="with a template of more than single placeholders cannot be used yet"
-        ):
-            check_managers(spec, 10)
-        check_managers(spec, 11)
-    check_managers(types.ContainerSpec(args=[text]), 10)
-    check_managers(types.FileSpec(data=text.encode()), 10)
 
 
 def test_white_space_is_trimmed_but_no_mount_gets_another_directory() -> None:

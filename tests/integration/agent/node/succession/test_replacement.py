@@ -11,6 +11,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -27,6 +28,13 @@ from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
 TIMEOUT = 60.0  # seconds until a test gives up
+# Runs in the release.
+REPLACE_OUTDATED = """
+import asyncio, pathlib, sys
+from agent.node.succession.replacement import replace_outdated
+
+asyncio.run(replace_outdated(*map(pathlib.Path, sys.argv[1:])))
+"""
 
 
 def processes_of(run: Path) -> set[int]:
@@ -49,15 +57,6 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 async def start(run: Path, *words: str) -> int:
     with await processes.start(words, run.with_name("log"), timeout=TIMEOUT) as process:
         return process.pid
-
-
-def interpreter_of_release(directory: Path) -> str:
-    release = Program.of(max(RELEASES), directory)
-    root = release.root
-    python = root / "python"
-    python.write_text(f'#!/bin/sh\nPYTHONPATH={root}/proto:{root} exec {release.interpreter} "$@"\n')
-    python.chmod(0o755)
-    return str(python)
 
 
 @contextmanager
@@ -99,9 +98,16 @@ def ask(client: socket.socket) -> str:
 async def test_no_query_is_refused_while_the_resolver_is_upgraded_and_taken_back(
     run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    release, done = interpreter_of_release(tmp_path / "release"), threading.Event()
+    release, done = Program.of(max(RELEASES), tmp_path / "release"), threading.Event()
+    release.environment[MARK] = "release"
+    in_release = (
+        "env",
+        f"--chdir={release.root}",
+        f"PYTHONPATH={release.environment['PYTHONPATH']}",
+        release.interpreter,
+    )
     with client_of_container(run) as client:
-        pids = [await start(run, release, "-m", RESOLVER, "--run-dir", str(run), "--resolv-conf", os.devnull)]
+        pids = [await start(run, *in_release, "-m", RESOLVER, "--run-dir", str(run), "--resolv-conf", os.devnull)]
 
         def keep_asking() -> set[str]:
             answers = {ask(client)}
@@ -111,10 +117,10 @@ async def test_no_query_is_refused_while_the_resolver_is_upgraded_and_taken_back
 
         asking = asyncio.create_task(asyncio.to_thread(keep_asking))
         try:
-            for mark, interpreter in (("new", sys.executable), ("release", release)):
-                monkeypatch.setenv(MARK, mark)
-                monkeypatch.setattr(sys, "executable", interpreter)
-                await replace_outdated(run, tmp_path)
+            monkeypatch.setenv(MARK, "new")
+            go_back = partial(asyncio.to_thread, release.python, REPLACE_OUTDATED, str(run), str(tmp_path))
+            for replace in (partial(replace_outdated, run, tmp_path), go_back):
+                await replace()
                 pids.append(processes.read_pid(run / PID))
                 assert processes_of(run) == {pids[-1]}
         finally:

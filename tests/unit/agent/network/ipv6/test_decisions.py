@@ -32,7 +32,7 @@ def test_only_the_host_itself_keeps_a_private_address() -> None:
     assert seen.is_global and not (seen.is_private or seen.is_reserved or seen.is_multicast)
 
 
-def test_a_port_with_an_ipv6_address_is_read_from_the_field_that_level_10_uses() -> None:
+def test_a_port_with_an_ipv6_address_is_read_from_the_field_that_level_10_stored() -> None:
     ports = published("[2001:DB8:0::1]:8080:80")
     assert describe(ports) == "[2001:db8::1]:8080->80/tcp"
     whole = AssignedObject(service=ServiceEndpoint(ports=ports))

@@ -7,10 +7,9 @@ from pathlib import Path
 import pytest
 import yaml
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
-from swarm.rules.feature_levels import OLDEST
 
 from orchestrator.core.identity.monitoring import task_token
-from orchestrator.core.store import Update, copy_of, kinds
+from orchestrator.core.store import kinds
 from tests import ROOT
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.cli.commands.stack.test_releases import SilentAgent, Swarm
@@ -118,17 +117,6 @@ def test_enable_replaces_no_rules_of_the_user(swarm: Swarm, is_older: bool) -> N
     swarm.run("monitoring enable --detach --grafana")
     settings = swarm.api.snapshot.table(kinds.CONFIG).by_name("swarm-monitoring_prometheus").spec.data
     assert b"sample_limit" in settings
-
-
-@pytest.mark.slow
-def test_enable_waits_for_the_end_of_an_upgrade(swarm: Swarm) -> None:
-    """A manager of the previous release serves no metrics of tasks."""
-    cluster = copy_of(swarm.api.snapshot.cluster)
-    cluster.feature_level = OLDEST
-    swarm.served.run(swarm.api.transactions.commit([Update(cluster)]))
-    assert "upgrade --finish" in swarm.run("monitoring enable --detach", FailedPrecondition.exit_code)
-    assert not swarm.api.snapshot.cluster.HasField("monitoring")
-    assert "credentials" in swarm.run("monitoring scrape-config")
 
 
 @pytest.mark.slow

@@ -216,7 +216,7 @@ def join_request(cluster: Cluster, request_id: str) -> enrolment_pb2.JoinRequest
 async def test_a_host_with_a_data_path_address_keeps_its_own_address() -> None:
     async with running() as (cluster, manager):
         request = join_request(cluster, "r1")
-        request.address, request.own_address, request.data_path_address = "", "10.1.0.9", "172.16.0.9"
+        request.address, request.data_path_address = "10.1.0.9", "172.16.0.9"
         joined = await call_join(cluster, manager, request)
         described = cluster.store.snapshot().nodes[joined.node_id].description
         assert (described.address, described.data_path_address) == ("10.1.0.9", "172.16.0.9")
@@ -706,7 +706,7 @@ async def test_a_host_with_an_old_version_cannot_join(level: int) -> None:
     async with running() as (cluster, manager):
         request, before = join_request(cluster, "r1"), len(cluster.store.snapshot().nodes)
         request.feature_level = level
-        with pytest.raises(grpc.aio.AioRpcError, match='host "host" runs a version below feature level 10') as refused:
+        with pytest.raises(grpc.aio.AioRpcError, match=f"runs a version below feature level {OLDEST}") as refused:
             await call_join(cluster, manager, request)
         assert refused.value.code() == grpc.StatusCode.FAILED_PRECONDITION
         assert len(cluster.store.snapshot().nodes) == before

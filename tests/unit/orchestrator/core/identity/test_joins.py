@@ -28,7 +28,7 @@ def swarm(*, encrypted: bool = True) -> Snapshot:
 
 
 def request(address: str = HOME, **fields: object) -> JoinRequest:
-    return JoinRequest(**{"hostname": "h", "own_address": address, "feature_level": SUPPORTED, **fields})
+    return JoinRequest(**{"hostname": "h", "address": address, "feature_level": SUPPORTED, **fields})
 
 
 def joined(snapshot: Snapshot, node_id: str, address: str = HOME, **options: object) -> Snapshot:

@@ -23,8 +23,6 @@ from swarm.v1.types_pb2 import (
     TASK_STATE_RUNNING,
     TASK_STATE_SHUTDOWN,
     Availability,
-    Config,
-    FileSpec,
     Node,
     NodeDescription,
     NodeSpec,
@@ -385,15 +383,6 @@ def test_an_older_node_gets_no_task_whose_settings_it_would_drop(monkeypatch: py
     both = [task(1, strict), task(2, strict)]
     assert places(run(snapshot(older, node("n2"), strict, *both))[0]) == {1: "n2", 2: "n2"}
     assert places(run(snapshot(older, plain, task(1, plain)))[0]) == {1: "n1"}
-
-
-@pytest.mark.parametrize(("text", "place"), [(b"{{.Task.Slot}}", {1: "n1"}), (b"{{if .Task.Slot}}a{{end}}", {})])
-def test_an_older_node_gets_no_config_that_it_cannot_evaluate(text: bytes, place: dict[int, str]) -> None:
-    web, config = revision(), Config(id="c", number=1, spec=FileSpec(name="site", data=text, template_driver="golang"))
-    web.spec.task.container.configs.add(id="c", name="site")
-    snap, _ = run(snapshot(node("n1", level=OLDEST), config, web, task(1, web)))
-    assert places(snap) == place
-    assert place or message(snap).endswith('(it does not know the template of "site")')
 
 
 def test_host_ports_are_used_once_a_node() -> None:

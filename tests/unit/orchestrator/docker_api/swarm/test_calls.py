@@ -61,18 +61,14 @@ def add_stack(served: ServedApi, stack: str, number: int) -> None:
 
 
 class Counted(SwarmClient):
-    """Notes each call with the size of its response. A leader that `is_older` ignores the fields that it does not know."""
+    """Notes each call with the size of its response."""
 
     def __init__(self, served: ServedApi, monkeypatch: pytest.MonkeyPatch) -> None:
         super().__init__(served)
         self.calls: list[tuple[str, int]] = []
-        self.is_older = False
         call = Service._call
 
         async def counted(service: Service, name: str, request: Any, **options: Any) -> Any:
-            for field in ("with_related", "service_labels", "brief"):
-                if self.is_older and field in request.DESCRIPTOR.fields_by_name:
-                    request.ClearField(field)
             response = await call(service, name, request, **options)
             self.calls.append((name, response.ByteSize()))
             return response
@@ -112,13 +108,11 @@ async def test_one_call_brings_earlier_specs_and_networks(client: Counted) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("cause", ["older leader", "too large"])
 async def test_the_answers_are_the_same_if_responses_lack_the_related_objects(
-    client: Counted, monkeypatch: pytest.MonkeyPatch, cause: str
+    client: Counted, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     add_stack(client.served, "blog", 2)
     expected = {path: (await client.cost("GET", path))[0] for path in READS}
-    client.is_older = cause == "older leader"
     monkeypatch.setattr(related, "MAX_BYTES", 0)
 
     assert {path: (await client.cost("GET", path))[0] for path in READS} == expected

@@ -4,10 +4,19 @@ import asyncio
 from itertools import count
 
 import pytest
+from swarm.basics.clock import rfc3339
 from swarm.basics.errors import NotLeader, Unavailable
 from swarm.basics.ids import id_source
 from swarm.concurrency.cancellation import cancel_and_wait
-from swarm.rules.feature_levels import CLEANUP_DELAY, CLEANUP_LABEL, OLDEST, SUPPORTED, UPGRADE_LABEL, delays_cleanup
+from swarm.rules.feature_levels import (
+    CLEANUP_DELAY,
+    CLEANUP_LABEL,
+    OLDEST,
+    SUPPORTED,
+    UPGRADE_LABEL,
+    cleanup_begins_at,
+    delays_cleanup,
+)
 from swarm.v1 import types_pb2 as types
 from swarm.v1.sources_pb2 import Source, SourceDeployment
 from swarm.v1.teams_pb2 import Team
@@ -46,7 +55,7 @@ def rejected_task(id_: str) -> types.Task:
     return types.Task(id=id_, service_id="s", status={"state": "TASK_STATE_REJECTED", "error": "image a was not found"})
 
 
-@pytest.mark.parametrize("level", [0, 6, 9, OLDEST])
+@pytest.mark.parametrize("level", [0, 6, OLDEST - 1, OLDEST])
 async def test_the_level_rises_only_so_far_that_the_previous_release_can_return(level: int) -> None:
     swarm = await migrated(level=level, labels={UPGRADE_LABEL: "1.0"})
     assert swarm.cluster.feature_level == OLDEST and UPGRADE_LABEL in swarm.cluster.spec.labels
@@ -69,22 +78,22 @@ async def test_a_proxy_constraint_means_the_node_that_has_the_name_at_the_upgrad
     assert [list(each.node_ids) for each in swarm.cluster.named_proxies] == [["n1"]]
 
 
-@pytest.mark.parametrize("defaults", [9, 10])
-async def test_a_swarm_that_had_the_limits_of_garbage_keeps_them(defaults: int) -> None:
-    swarm = await migrated(level=OLDEST, defaults_level=defaults)
-    assert not delays_cleanup(swarm.cluster) and swarm.cluster.spec.defaults_level == 10
+@pytest.mark.parametrize(("level", "defaults"), [(9, 9), (10, 10), (11, 7), (11, None)])
+async def test_a_swarm_that_had_the_limits_of_garbage_keeps_them(level: int, defaults: int | None) -> None:
+    assert not delays_cleanup((await migrated(level=level, defaults_level=defaults)).cluster)
 
 
 @pytest.mark.parametrize("defaults", [None, 7, 8])
 async def test_new_limits_of_garbage_begin_after_seven_days(defaults: int | None) -> None:
-    swarm = await migrated(level=OLDEST, defaults_level=defaults)
+    swarm = await migrated(level=10, defaults_level=defaults)
     for days, waits in (6, True), (1, False):
         swarm.clock.advance(days * DAY)
         loop = asyncio.create_task(swarm.migration().end_cleanup_delay())
         await idle()
         await cancel_and_wait(loop)
         assert delays_cleanup(swarm.cluster) == waits
-        assert swarm.cluster.spec.defaults_level == ((defaults or 0) if waits else 10), "level 10 would delete at once"
+    await swarm.migration().run()
+    assert not delays_cleanup(swarm.cluster), "the next leader begins no second delay"
 
 
 @pytest.mark.parametrize(("value", "waits"), [(None, False), ("1970-01-02T00:00:00Z", False), ("soon", True)])
@@ -101,18 +110,15 @@ async def test_a_user_may_end_the_delay(value: str | None, waits: bool) -> None:
     await swarm.commit(Update(cluster))
     await idle()
     await cancel_and_wait(loop)
-    assert (delays_cleanup(swarm.cluster), swarm.cluster.spec.defaults_level) == (waits, 0 if waits else 10)
+    assert delays_cleanup(swarm.cluster) == waits
 
 
-async def test_the_delay_begins_again_only_if_it_ran_out_under_the_previous_release() -> None:
-    swarm = await migrated()
-    first = swarm.cluster.spec.labels[CLEANUP_LABEL]
-    swarm.clock.advance(DAY)
+@pytest.mark.parametrize(("left", "is_kept"), [(DAY, True), (-DAY, False)])
+async def test_a_delay_begins_again_only_if_it_ran_out_at_level_10(left: int, is_kept: bool) -> None:
+    begins_at = int(OldSwarm().clock.wall()) + left
+    swarm = await stored(level=10, labels={CLEANUP_LABEL: rfc3339(begins_at, 0)})
     await swarm.migration().run()
-    assert swarm.cluster.spec.labels[CLEANUP_LABEL] == first
-    swarm.clock.advance(CLEANUP_DELAY)
-    await swarm.migration().run()
-    assert swarm.cluster.spec.labels[CLEANUP_LABEL] > first
+    assert cleanup_begins_at(swarm.cluster) == (begins_at if is_kept else swarm.clock.wall() + CLEANUP_DELAY)
 
 
 async def test_other_writes_wait_for_the_migration() -> None:

@@ -37,7 +37,7 @@ def installed(directory: Path, level: int, daemon: dict[str, Any] | None, swarm:
     ("level", "daemon", "swarm", "reason"),
     [
         (9, MANAGER, 9, "the swarm is at feature level 9"),
-        (10, MANAGER, 9, "the swarm is at feature level 9"),
+        (OLDEST, MANAGER, OLDEST - 1, f"the swarm is at feature level {OLDEST - 1}"),  # its upgrade is not finished
         (0, MANAGER, 0, "a running manager"),
         (0, None, 0, "a running manager"),  # it outlives swarmd
         (9, MANAGER, None, "a running manager"),  # it is locked
@@ -55,9 +55,9 @@ def test_obstacles(tmp_path: Path, level: int, daemon: dict[str, Any] | None, sw
         (9, None, None),  # the daemons are stopped
         (9, {"state": "inactive", "role": None}, None),
         (9, {**WORKER, "message": "node w1 runs a version below feature level 10"}, None),
-        (10, MANAGER, 10),
-        (10, MANAGER, 0),  # without a leader
-        (10, {**WORKER, "has_session": True}, None),
+        (OLDEST, MANAGER, OLDEST),
+        (OLDEST, MANAGER, 0),  # without a leader
+        (OLDEST, {**WORKER, "has_session": True}, None),
     ],
 )
 def test_no_obstacles(tmp_path: Path, level: int, daemon: dict[str, Any] | None, swarm: int | None) -> None:
@@ -68,7 +68,9 @@ def test_a_broken_installation_can_be_replaced(tmp_path: Path) -> None:
     assert obstacle(str(tmp_path / "missing"), str(tmp_path), OLDEST) == ""
 
 
-@pytest.mark.parametrize(("action", "swarm", "code"), [("upgrade", 9, 1), ("upgrade", 10, 0), ("abort-upgrade", 9, 0)])
+@pytest.mark.parametrize(
+    ("action", "swarm", "code"), [("upgrade", 9, 1), ("upgrade", OLDEST, 0), ("abort-upgrade", 9, 0)]
+)
 def test_the_package_refuses_before_it_is_unpacked(tmp_path: Path, action: str, swarm: int, code: int) -> None:
     script = scripts(Package("1+py311.0", PackageTarget("3.11", "amd64")))["preinst"].decode()
     for path, here in {

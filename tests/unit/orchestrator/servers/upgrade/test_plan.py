@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 from swarm.basics.errors import FailedPrecondition
+from swarm.rules.feature_levels import OLDEST, SUPPORTED
 
 from orchestrator.servers.upgrade.plan import (
     InspectedHost,
@@ -121,7 +122,7 @@ def test_an_older_version_and_a_second_upgrade_are_refused() -> None:
 
 def test_there_is_no_way_back_after_the_level_has_risen() -> None:
     swarm, hosts = state("m1", upgraded=["m1"], level=NEW.level)
-    with pytest.raises(FailedPrecondition, match="the feature level has risen to 11, and that version knows only 10"):
+    with pytest.raises(FailedPrecondition, match=f"has risen to {SUPPORTED}, and that version knows only {OLDEST}"):
         rollback(swarm, hosts)
     with pytest.raises(FailedPrecondition, match="no unfinished upgrade"):
         rollback(replace(swarm, unfinished=""), hosts)
@@ -160,11 +161,11 @@ def with_old_node(
 @pytest.mark.parametrize("force", [False, True])
 def test_a_rolling_upgrade_starts_at_the_previous_release(force: bool) -> None:
     with pytest.raises(
-        FailedPrecondition, match=r"swarm is at feature level 9\..*454cc5a9.*stop the daemons on all hosts"
+        FailedPrecondition, match=rf"swarm is at feature level {OLDEST - 1}\..*8acb78fb.*stop the daemons on all hosts"
     ):
-        upgrade(*state(ALL, level=9), force=force)
+        upgrade(*state(ALL, level=OLDEST - 1), force=force)
     for name, down in (("m2", []), ("m2", ["m2"]), ("w2", [])):
-        with pytest.raises(FailedPrecondition, match=rf"below feature level 10: {name} \(26.1.1\)\..*454cc5a9"):
+        with pytest.raises(FailedPrecondition, match=rf"below feature level {OLDEST}: {name} \(26.1.1\)\..*8acb78fb"):
             upgrade(*with_old_node(name, *state(ALL, down=down)), force=force)
 
 
