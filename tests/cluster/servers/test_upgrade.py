@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.rules.feature_levels import CLEANUP_LABEL, OLDEST, SUPPORTED
+from swarm.rules.feature_levels import OLDEST, SUPPORTED
 from swarm.version import VERSION
 
 from orchestrator.servers.package.building import own_build
@@ -56,14 +56,12 @@ def use_context(site: Site) -> None:
 
 
 def form_released_swarm(site: Site, package: Path) -> None:
-    """Installs the package of a release. Its swarm has the oldest defaults that it offers, and the service `web`."""
+    """Installs the package of a release. Its swarm has the service `web`."""
     site.each(lambda host: host.put("/tmp/released.deb", package))
     site.each(lambda host: host.install("/tmp/released.deb"))
     site.form_swarm()
     use_context(site)
-    first = site.hosts[0]
-    first.swarmctl("swarm", "update", "--defaults-level=7")
-    first.swarmctl(
+    site.hosts[0].swarmctl(
         "service", "create", "--quiet", "--update-monitor=0s", "--publish=8080:80", "--mode=global", "--name=web", "web"
     )
 
@@ -212,7 +210,7 @@ def test_the_package_of_the_previous_release_is_upgraded_taken_back_and_finished
             upgrade(site, "--finish")
 
         assert level(site) == SUPPORTED
-        assert list(cluster(site)["Labels"]) == [CLEANUP_LABEL]
+        assert cluster(site) == settings
         assert requests.answered and not requests.lost
         assert containers(site) == started
 
@@ -254,7 +252,9 @@ def check_refusals(site: Site, install: str) -> None:
 
     before = state()
     for flags in ((), ("--dry-run",), ("--force",)):
-        assert "nothing was changed, because the swarm is at feature level 9" in upgrade(site, *flags, code=10)
+        assert f"nothing was changed, because the swarm is at feature level {OLDEST - 1}" in upgrade(
+            site, *flags, code=10
+        )
     for host in site.hosts:
         refused = host.run(install, stdin="y\n", check=False, timeout=TIMEOUT)
         said = " ".join((refused.stdout + refused.stderr).split())
