@@ -93,7 +93,6 @@ directory=srv/conda-forge/$1
 shift 2
 install -m 644 "$@" "$directory"
 """
-WITHOUT_PYTHON = "apt-get -qq purge --autoremove ufw 'python3*' 'libpython3*'; test ! -e /usr/bin/python3"
 
 UNPACK_RELEASE = """
 import sys
@@ -144,7 +143,8 @@ def bare(suite: str) -> list[Path]:
 
 def without_python(suite: str) -> list[Path]:
     """A bare server that has no Python at all, and so no ufw."""
-    return on_top(f"{suite}-without-python", bare(suite), WITHOUT_PYTHON)
+    script = f"SUITE={suite} SYSTEM='{SYSTEM.replace(' ufw', '')}' MORE='{DEPENDENCIES}'\n{BARE}"
+    return [layer(f"{suite}-without-python", script)]
 
 
 def prepared(suite: str) -> list[Path]:

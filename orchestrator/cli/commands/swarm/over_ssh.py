@@ -271,9 +271,7 @@ class Setup:
         files = {}
         for server, one in self.plans.items():
             if one.installs:
-                self.progress.say(
-                    server.name, f"Preparing the package for {one.facts.system}, {one.facts.architecture}…"
-                )
+                self.progress.say(server.name, f"Preparing the package for {one.facts.architecture}…")
                 files[server] = self.packages.get(one.facts.target)
 
         def work(server: Server) -> None:
