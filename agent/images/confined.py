@@ -10,6 +10,7 @@ import os
 import resource
 import signal
 import stat
+import sys
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -104,11 +105,12 @@ async def read(
 
 
 def enter(values: Values) -> None:
-    """Restricts this process to one directory, and limits its memory and CPU time."""
+    """Restricts this process to one directory, and limits its memory and CPU time. It can import nothing afterwards."""
     seconds, memory = values["cpu_seconds"], values["memory_bytes"]
     resource.setrlimit(resource.RLIMIT_CPU, (seconds, seconds + _CPU_GRACE_SECONDS))
     resource.setrlimit(resource.RLIMIT_AS, (memory, memory))
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    sys.meta_path.clear()  # an import, also a lazy one of the standard library, would run code from the directory
     os.chroot(values["directory"])
     os.chdir("/")
     os.umask(0o022)

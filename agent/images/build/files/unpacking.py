@@ -12,7 +12,6 @@ import os
 import posixpath
 import shutil
 import stat
-import sys
 import tarfile
 import zlib
 from collections.abc import Callable
@@ -78,7 +77,6 @@ def _decompressed(file: IO[bytes]) -> Any:
 def _unpack(values: Values) -> Values:
     with Path(values["archive"]).open("rb") as file, file_errors([]):
         confined.enter(values)
-        sys.meta_path.clear()  # an import would now run the image's code
         try:
             with tarfile.open(fileobj=_decompressed(file), mode="r:", encoding="utf-8", tarinfo=StrictMember) as tar:
                 _extract(tar, values["owner"], mode_change(values["mode"]))

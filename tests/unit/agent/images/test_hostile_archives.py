@@ -1,6 +1,8 @@
 """Archives that are made to do harm are read by a real process: nothing is written outside, and the reading ends."""
 
 import gzip
+import subprocess
+import sys
 import tarfile
 from collections.abc import Callable
 from pathlib import Path
@@ -27,6 +29,23 @@ async def test_nothing_is_written_outside_of_a_context(members: Callable[[str], 
     assert [path.name for path in outside.iterdir()] == ["kept"]
     assert (outside / "kept").read_text() == "as it was"
     assert not {"disk", "memory"} & {path.name for path in (context / "context").iterdir()}
+
+
+def test_no_module_is_imported_from_the_entered_directory(tmp_path: Path) -> None:
+    (tmp_path / "planted.py").write_text("print('ran')")
+    program = f"""
+import sys
+from agent.images import confined
+lazy import planted
+sys.path.append("/")
+confined.enter({{"directory": "{tmp_path}", "cpu_seconds": 60, "memory_bytes": 1 << 30}})
+try:
+    planted.__name__
+except ImportError:
+    print("refused")
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
+    assert done.stdout == "refused\n"
 
 
 def long_name() -> bytes:
