@@ -5,7 +5,7 @@ stacks of all threads, once per stall. Reading the stacks needs Python's global 
 lock, the report comes when the call returns. (`faulthandler` needs no lock, but sometimes crashes a busy process.) A
 process that was stopped with SIGSTOP may also be reported.
 
-On SIGUSR1 a daemon writes what each of its tasks waits for.
+On SIGUSR1 a daemon writes what each of its tasks waits for. Unlike `python -m asyncio ps`, this follows gRPC's coroutines.
 """
 
 import asyncio
