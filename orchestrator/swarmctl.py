@@ -1,7 +1,7 @@
 """The program `swarmctl`, as it is installed: imports it, and begins.
 
 Importing takes longer than some commands. Ctrl-C ends the process meanwhile as it ends any program, without a traceback; once
-all is there, commands end it themselves (and say what continues in the background).
+the command line is loaded, commands end it themselves (and say what continues in the background).
 """
 
 import gc
@@ -23,6 +23,9 @@ def main() -> None:
     handler = signal.getsignal(signal.SIGINT)
     if handler is signal.default_int_handler:  # unless the parent process set it to be ignored
         signal.signal(signal.SIGINT, signal.SIG_DFL)
+    from orchestrator.cli.startup.imports import make_lazy
+
+    make_lazy()
     from orchestrator.cli.main import main as swarmctl
 
     signal.signal(signal.SIGINT, handler)

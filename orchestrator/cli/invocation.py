@@ -6,9 +6,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 from swarm.basics.errors import InvalidArgument, SwarmError
 
-from orchestrator.cli import RARELY_USED, completion
+from orchestrator.cli import completion
 from orchestrator.cli.formatting import output
-from orchestrator.cli.startup.imports import postponed
 from orchestrator.client import labs
 from orchestrator.client.target import Target
 
@@ -80,8 +79,7 @@ def session(context: typer.Context) -> Session:
 
 def new_session(context: typer.Context) -> Session:
     """Opens a session with the command's target. Unlike that of `session`, the caller closes it."""
-    with postponed(*RARELY_USED):
-        from orchestrator.client.session import Session
+    from orchestrator.client.session import Session
 
     target = context.find_root().obj
     endpoints = (target if isinstance(target, Target) else Target()).find()

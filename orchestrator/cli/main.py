@@ -581,8 +581,11 @@ def _fail(sentence: str, exit_code: int) -> int:
 
 def main() -> None:
     """The entry point."""
-    streams.set_up()
-    code = run(sys.argv[1:])
+    try:
+        streams.set_up()
+        code = run(sys.argv[1:])
+    except KeyboardInterrupt:  # during a lazy import, before the command or for its error
+        code = EXIT_INTERRUPTED
     with suppress(BrokenPipeError):
         sys.stdout.flush()
         sys.stderr.flush()

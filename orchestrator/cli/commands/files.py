@@ -11,11 +11,11 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import completion
 from orchestrator.cli.flags.text_files import read_content
-from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting import docker_objects, docker_rows, output
 from orchestrator.cli.formatting.output import InspectOptions
 from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.objects.generic import ChangeFlags, Command, NewFlags, ObjectCommands, change_labels
-from orchestrator.cli.objects.like_docker import docker_objects, docker_rows, inspect_like_docker
+from orchestrator.cli.objects.like_docker import inspect_like_docker
 from orchestrator.cli.objects.task_table import TaskListOptions, print_tasks
 from orchestrator.cli.progress.finish import finish
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds

@@ -19,7 +19,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import completion
 from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
-from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting import docker_objects, docker_rows, output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import InspectOptions, SwarmListOptions
 from orchestrator.cli.formatting.pretty import network_lines
@@ -39,7 +39,7 @@ from orchestrator.cli.invocation import (
     session,
 )
 from orchestrator.cli.objects import bridges
-from orchestrator.cli.objects.like_docker import docker_objects, docker_rows, inspect_like_docker
+from orchestrator.cli.objects.like_docker import inspect_like_docker
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import list_networks

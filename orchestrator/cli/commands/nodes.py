@@ -17,7 +17,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import ForecastRequest
 
 from orchestrator.cli import completion
-from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting import docker_objects, docker_rows, output
 from orchestrator.cli.formatting.forecasts import print_forecast
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import InspectOptions, SwarmListOptions
@@ -35,7 +35,7 @@ from orchestrator.cli.invocation import (
     reading,
     session,
 )
-from orchestrator.cli.objects.like_docker import docker_objects, docker_rows, inspect_like_docker
+from orchestrator.cli.objects.like_docker import inspect_like_docker
 from orchestrator.cli.objects.task_table import TaskListOptions, print_tasks
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes

@@ -11,12 +11,12 @@ from swarm.v1 import plugins_pb2 as plugins
 from swarm.v1.control_pb2 import RemoveRequest
 
 from orchestrator.cli import completion
-from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting import docker_objects, docker_rows, output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import InspectFormat, Managers, for_each, inspect_each, session
-from orchestrator.cli.objects.like_docker import docker_objects, docker_rows, inspect_like_docker
+from orchestrator.cli.objects.like_docker import inspect_like_docker
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.wording import words
 

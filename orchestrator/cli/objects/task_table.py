@@ -15,12 +15,11 @@ from swarm.specs.networking import ports
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting import docker_objects, docker_rows, output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import SwarmListOptions
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import Managers
-from orchestrator.cli.objects.like_docker import docker_objects, docker_rows
 from orchestrator.client.calls import read_ahead, task_pages
 from orchestrator.wording import words
 from orchestrator.wording.objects import problem_of

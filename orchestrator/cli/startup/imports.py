@@ -1,79 +1,77 @@
-"""Keeps libraries from importing modules that a command rarely needs, so that `swarmctl` starts quickly."""
+"""Makes the imports of the program `swarmctl` lazy, so that a command loads only the modules that it uses.
 
-import contextlib
+An import at the top of a module then waits for the first use of its name. So put an import that is needed only for its side
+effect into a function. Child processes do not inherit the mode. Never call `make_lazy` in a process that enters a container or
+untrusted files: it would import from there.
+"""
+
 import sys
-import threading
-from collections.abc import Iterator, Sequence
-from importlib.machinery import ModuleSpec, PathFinder
-from types import ModuleType
-from typing import TYPE_CHECKING, Any, cast
+from collections.abc import Sequence
+from contextlib import suppress
+from importlib import import_module
+from importlib.machinery import ExtensionFileLoader, ModuleSpec, PathFinder
+from types import LazyImportType, ModuleType
+from typing import Any
 
-if TYPE_CHECKING:
-    from importlib.abc import Loader
-
-
-@contextlib.contextmanager
-def postponed(*modules: str) -> Iterator[None]:
-    """Delays the loading of modules that are imported inside the context until something uses their content. Use it for
-    modules that a library imports but that we do not need. It works only for modules that are files, and only for
-    `import x` and `from x import module`.
-
-    Unlike with `importlib.util.LazyLoader`, importing a module again does not load it.
-    """
-    finder = _Finder(frozenset(modules))
-    sys.meta_path.insert(0, finder)
-    try:
-        yield
-    finally:
-        sys.meta_path.remove(finder)
+# Other libraries import as their authors have tested it. Short commands load none of them.
+_LAZY_PACKAGES = {"orchestrator", "swarm", "typer", "grpc", "google", *sys.stdlib_module_names}
+_GRPC_CORE = "grpc._cython.cygrpc"
+_RARELY_USED_BY_GRPC = ("asyncio", "pkgutil", "traceback")
 
 
-def is_loaded(module: str) -> bool:
-    """Whether the module is really loaded, and not just postponed."""
-    return not isinstance(sys.modules.get(module), _Postponed | None)
+def make_lazy() -> None:
+    """Affects the modules that are loaded from now on."""
+    sys.set_lazy_imports_filter(_is_lazy)
+    sys.set_lazy_imports("all")
+    sys.meta_path.insert(0, _GrpcFinder())
 
 
-class _Finder:
-    """Finds the postponed modules in their usual place, but sets a loader that waits for their first use."""
+def load_pending() -> None:
+    """Ends the mode, and loads what the loaded modules have imported lazily.
 
-    def __init__(self, names: frozenset[str]) -> None:
-        self._names = names
+    For a command that serves for long, or removes its own files."""
+    sys.set_lazy_imports("normal")
+    for module in list(sys.modules.values()):
+        for name, value in list(getattr(module, "__dict__", {}).items()):
+            if type(value) is LazyImportType:
+                with suppress(ImportError):  # the module may be for another system
+                    getattr(module, name)
 
-    def find_spec(
-        self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
-    ) -> ModuleSpec | None:
-        found = PathFinder.find_spec(name, path, target) if name in self._names else None
-        if found is not None and found.loader is not None:
-            found.loader = cast("Loader", _Postponing(found.loader))
+
+def _is_lazy(importer: str | None, _imported: str, _names: tuple[str, ...] | None) -> bool:
+    # A module of protobuf messages needs the files that it imports in the descriptor pool, but never uses their names.
+    return importer is not None and importer.partition(".")[0] in _LAZY_PACKAGES and not importer.endswith("_pb2")
+
+
+class _GrpcFinder:
+    """gRPC's core is compiled, and its imports cannot be lazy. So it gets stand-ins for those that we rarely need."""
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        found = PathFinder.find_spec(name, path) if name == _GRPC_CORE else None
+        if found is not None and found.origin is not None:
+            found.loader = _GrpcLoader(name, found.origin)
         return found
 
 
-class _Postponing:
-    """Replaces the module's own loader during the import."""
-
-    def __init__(self, loader: Loader) -> None:
-        self._loader = loader
-
-    def create_module(self, spec: ModuleSpec) -> ModuleType:
-        return _Postponed(spec.name)
-
-    def exec_module(self, module: _Postponed) -> None:
-        module.__dict__["_own_loader"] = self._loader
+class _GrpcLoader(ExtensionFileLoader):
+    def exec_module(self, module: ModuleType) -> None:
+        for name in _RARELY_USED_BY_GRPC:
+            sys.modules.setdefault(name, _StandIn(name))
+        try:
+            super().exec_module(module)
+        finally:
+            _withdraw(*_RARELY_USED_BY_GRPC)
 
 
-class _Postponed(ModuleType):
-    """A module that loads itself at the first read of an attribute that it lacks."""
-
-    _loading = threading.RLock()  # other threads wait; the module may import itself
+class _StandIn(ModuleType):
+    """Imports the module of its name at the first use."""
 
     def __getattr__(self, name: str) -> Any:
-        if name == "__path__" and self.__spec__ is not None and self.__spec__.submodule_search_locations is None:
-            raise AttributeError(name)  # `from module import x` asks whether the module is a package
-        with self._loading:
-            loader = self.__dict__.pop("_own_loader", None)
-            if loader is not None:
-                assert self.__spec__ is not None
-                self.__spec__.loader = self.__loader__ = loader
-                loader.exec_module(self)
-                self.__class__ = ModuleType  # type: ignore[assignment]  # from now on an ordinary module
-        return ModuleType.__getattribute__(self, name)
+        _withdraw(self.__name__)
+        return getattr(import_module(self.__name__), name)
+
+
+def _withdraw(*names: str) -> None:
+    for name in names:
+        if isinstance(sys.modules.get(name), _StandIn):
+            del sys.modules[name]

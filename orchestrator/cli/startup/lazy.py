@@ -16,9 +16,8 @@ from typing import TYPE_CHECKING, Annotated, Any, get_type_hints
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from orchestrator.cli import RARELY_USED, completion
+from orchestrator.cli import completion
 from orchestrator.cli.startup.help import format_options
-from orchestrator.cli.startup.imports import postponed
 
 if TYPE_CHECKING:
     from swarm.specs.syntax.setting import Flag
@@ -65,8 +64,7 @@ def object_group(help_: str, module: str, noun: str, *, prefix: str = "") -> Com
 def load(name: str, entry: CommandEntry) -> Any:
     """Imports a command and prepares it to run."""
     module, _, attribute = entry.target.partition(":")
-    with postponed(*RARELY_USED):
-        found = getattr(importlib.import_module(module, "orchestrator.cli.commands"), attribute)
+    found = getattr(importlib.import_module(module, "orchestrator.cli.commands"), attribute)
     return _build(name, entry, found)
 
 

@@ -12,7 +12,7 @@ from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.cli import completion
 from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
-from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting import docker_rows, output
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import (
@@ -23,7 +23,7 @@ from orchestrator.cli.invocation import (
     filters,
     session,
 )
-from orchestrator.cli.objects.like_docker import docker_rows, inspect_like_docker
+from orchestrator.cli.objects.like_docker import inspect_like_docker
 from orchestrator.cli.progress.all_nodes import with_waiting_line
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.session import Session

@@ -13,11 +13,10 @@ from swarm.v1 import inside_pb2 as inside
 
 from orchestrator.cli import completion
 from orchestrator.cli.container_host import ContainerHost, check_running, container_named
-from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting import docker_rows, output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.records import TemplateRecord
 from orchestrator.cli.invocation import ContainerOrTask, OnNode, session
-from orchestrator.cli.objects.like_docker import docker_rows
 from orchestrator.cli.progress.all_nodes import answers
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.calls import ALL_NODES_TIMEOUT

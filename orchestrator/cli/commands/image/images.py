@@ -23,7 +23,7 @@ from orchestrator.cli import completion
 from orchestrator.cli.commands.image.published import list_published, unpublish
 from orchestrator.cli.container_host import ContainerHost
 from orchestrator.cli.flags.text_files import read_line
-from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting import docker_rows, output
 from orchestrator.cli.formatting.messages import UserKeys, as_json
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.formatting.tables import Cell, text_of
@@ -38,7 +38,7 @@ from orchestrator.cli.images.transfers import (
     write_archive,
 )
 from orchestrator.cli.invocation import InspectFormat, NoConfirmation, for_each, inspect_each, session
-from orchestrator.cli.objects.like_docker import docker_rows, inspect_like_docker
+from orchestrator.cli.objects.like_docker import inspect_like_docker
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.docker.images import EMPTY_CONFIG, listed, short_name
 from orchestrator.docker.info import NEWEST

@@ -6,7 +6,7 @@ import typer
 from swarm.basics.errors import NotFound
 from swarm.v1 import control_pb2 as control
 
-from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting import docker_objects, docker_rows, output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import InspectOptions, SwarmListOptions
 from orchestrator.cli.formatting.rows import service_row
@@ -21,7 +21,7 @@ from orchestrator.cli.invocation import (
     reading,
     session,
 )
-from orchestrator.cli.objects.like_docker import docker_objects, docker_rows, inspect_like_docker
+from orchestrator.cli.objects.like_docker import inspect_like_docker
 from orchestrator.cli.objects.task_table import MAX_ERROR, TaskListOptions, print_tasks
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes

@@ -19,6 +19,7 @@ from swarm.v1 import control_pb2 as control
 from orchestrator.cli.formatting import output
 from orchestrator.cli.interactive.browser import BrowserFlag, has_desktop, private_page
 from orchestrator.cli.invocation import new_session
+from orchestrator.cli.startup.imports import load_pending
 from orchestrator.console.guard import Guard
 from orchestrator.console.site import UserSite
 
@@ -42,6 +43,7 @@ def dashboard(
     with closing(new_session(context)) as session:  # fails now if it cannot work
         session.control(stale=True).call(lambda stub: stub.GetInfo, control.GetInfoRequest())
     gc.enable()  # unlike other commands, this one runs for hours
+    load_pending()
     guard = Guard(lambda: secrets.token_urlsafe(TOKEN_BYTES))
     asyncio.run(_serve(guard, UserSite(lambda: new_session(context)), port, browser))
 

@@ -12,13 +12,12 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import system_pb2 as system
 
 from orchestrator.cli.flags.times import moment
-from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting import docker_rows, output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import LIST_FORMATS, ListOptions
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.images.publishing import lost_by_pruning
 from orchestrator.cli.invocation import NoConfirmation, NodesOrAll, filters, session
-from orchestrator.cli.objects.like_docker import docker_rows
 from orchestrator.cli.objects.volumes import remove_copy, remove_everywhere, unused, unused_copies
 from orchestrator.cli.progress.all_nodes import answers
 from orchestrator.cli.startup.lazy import takes

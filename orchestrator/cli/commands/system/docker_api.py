@@ -16,6 +16,7 @@ from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import new_session
+from orchestrator.cli.startup.imports import load_pending
 from orchestrator.client.target import Endpoint, Target
 from orchestrator.docker_api.apis import LIMITS, api_of_swarm
 from orchestrator.docker_api.remote import RemoteManagers
@@ -36,6 +37,7 @@ def docker_api(
     with closing(new_session(context)) as session:  # fails now if it cannot work
         session.control().call(lambda stub: stub.GetInfo, control.GetInfoRequest())
     gc.enable()  # unlike other commands, this one runs for months
+    load_pending()
     target = context.find_root().obj or Target()
     asyncio.run(_serve(lambda: target.find().control, socket))
 

@@ -11,9 +11,8 @@ from swarm.v1 import overview_pb2 as overview
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.flags.times import moment
-from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting import docker_objects, output
 from orchestrator.cli.invocation import filters, session
-from orchestrator.cli.objects.like_docker import docker_objects
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.wording.objects import short_line
 

@@ -10,6 +10,7 @@ import typer
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 
 from orchestrator.cli.formatting import output
+from orchestrator.cli.startup.imports import load_pending
 from orchestrator.servers.installation import installing, layout
 
 
@@ -65,6 +66,7 @@ def uninstall(
     asyncio.run(uninstalling.remove_daemon(force=force, volumes=volumes, say=output.line))
     if not for_dpkg:
         sys.stdout.flush()
+        load_pending()  # the package has this program's files
         asyncio.run(uninstalling.remove_installation())
         output.line("swarmd is uninstalled.")
         if any(layout.SNAPSHOTS.glob("*")):

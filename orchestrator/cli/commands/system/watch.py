@@ -13,6 +13,7 @@ from swarm.basics.errors import InvalidArgument
 from swarm.host.python import python
 
 from orchestrator.cli.formatting import output
+from orchestrator.cli.startup.imports import load_pending
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 
@@ -36,6 +37,7 @@ def watch(
     from orchestrator.cli.watching.source import SwarmReader
 
     gc.enable()  # this command runs long
+    load_pending()
     target: Target = context.find_root().obj
     use_for_children(target)
     WatchApp(

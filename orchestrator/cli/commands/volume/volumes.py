@@ -18,7 +18,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli import completion
 from orchestrator.cli.commands.volume.copies import CopyFlags, set_copies
 from orchestrator.cli.flags.backups import BackupFlags
-from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting import docker_objects, docker_rows, output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.formatting.tables import Cell
@@ -32,7 +32,7 @@ from orchestrator.cli.invocation import (
     session,
 )
 from orchestrator.cli.objects.generic import NewFlags
-from orchestrator.cli.objects.like_docker import docker_objects, docker_rows, inspect_like_docker
+from orchestrator.cli.objects.like_docker import inspect_like_docker
 from orchestrator.cli.objects.volumes import (
     all_volumes,
     declarations,

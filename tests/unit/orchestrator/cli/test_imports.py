@@ -1,115 +1,132 @@
-"""Commands load only the modules that they use."""
+"""The program imports lazily. Tests that call `run` bypass that mode, so these start it at its entry point."""
 
-import importlib
+import re
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable
 from pathlib import Path
-from types import ModuleType
 
 import pytest
+from swarm.specs.scheduling.modes import set_mode
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.startup.imports import is_loaded, postponed
+from tests import ROOT
+from tests.unit.orchestrator.cli.conftest import Script, Served
 
-
-@pytest.fixture
-def module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
-    """The name of a module that counts how often it is loaded (`loads`)."""
-    name = "a_module_of_this_test"
-    (tmp_path / f"{name}.py").write_text(
-        "import sys\nsys.loads_of_this_test = getattr(sys, 'loads_of_this_test', 0) + 1\nANSWER = 42\n"
-    )
-    monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr(sys, "loads_of_this_test", 0, raising=False)
-    monkeypatch.delitem(sys.modules, name, raising=False)
-    return name
-
-
-def loads() -> int:
-    return int(getattr(sys, "loads_of_this_test", 0))
-
-
-def test_a_postponed_module_is_loaded_once_it_is_used(module: str) -> None:
-    with postponed(module):
-        found = __import__(module)
-    assert loads() == 0
-    assert found.ANSWER == 42
-    assert __import__(module).ANSWER == 42
-    assert loads() == 1
-
-
-def test_other_modules_and_later_imports_are_as_ever(module: str) -> None:
-    with postponed("another"):
-        __import__(module)
-    assert loads() == 1
-    del sys.modules[module]
-    with postponed(module):
-        pass
-    __import__(module)
-    assert loads() == 2
-
-
-def test_a_postponed_module_that_is_not_there_is_missed_at_once() -> None:
-    with postponed("no_such_module"), pytest.raises(ModuleNotFoundError):
-        __import__("no_such_module")
-
-
-def test_a_command_loads_nothing_that_it_does_not_use() -> None:
-    """Each of these costs a command milliseconds before it says a word."""
-    program = """
-import sys
-from orchestrator.cli.startup.imports import is_loaded
-from orchestrator.cli.startup.lazy import CommandEntry, load
-load("create", CommandEntry(".service.create:create", ""))
-from types import SimpleNamespace
-from orchestrator.cli.invocation import new_session
-from orchestrator.client.target import Target
-new_session(SimpleNamespace(find_root=lambda: SimpleNamespace(obj=Target(host="unix:///nowhere/control.sock"))))
-assert is_loaded("google.protobuf") and is_loaded("grpc")
-heavy = ("ssl", "rich", "pydantic", "cryptography", "prometheus_client", "asyncio", "grpc.aio")
-print(*filter(is_loaded, heavy))
+LAZY = "import sys\nfrom orchestrator.cli.startup.imports import load_pending, make_lazy\nmake_lazy()\n"
+# The program ends with `os._exit`.
+LISTING_MODULES = """
+import os, sys
+os._exit = lambda code: print(code, *sys.modules)
+from orchestrator.swarmctl import main
+main()
 """
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
-    assert done.stdout.split() == []
+HEAVY = {"asyncio", "cryptography", "prometheus_client", "pydantic", "rich", "ssl", "orchestrator.docker.parts"}
+
+
+def python(code: str, *words: str) -> str:
+    done = subprocess.run(
+        [sys.executable, "-c", code, *words], capture_output=True, text=True, timeout=600, check=False
+    )
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout
+
+
+def loaded_by(*words: str) -> tuple[str, set[str]]:
+    """The output of a successful command, and the modules that it has loaded."""
+    output, _, last = python(LISTING_MODULES, *words).rstrip().rpartition("\n")
+    code, *modules = last.split()
+    assert code == "0"
+    return output, set(modules)
+
+
+def test_a_short_command_loads_nothing_that_it_does_not_use(script: Script, serve: Callable[..., Served]) -> None:
+    spec = types.ServiceSpec(name="web")
+    set_mode(spec, "replicated")
+    web = control.ServiceSummary(service=types.Service(id="x" * 25, spec=spec))
+    script.answers["ListServices"] = control.ListServicesResponse(services=[web])
+    listing = ("--host", f"unix://{serve(script).control_socket}", "service", "ls")
+    output, modules = loaded_by(*listing)
+    assert "web" in output
+    assert "grpc" in modules and not modules & HEAVY
+    output, modules = loaded_by(*listing, "--format", "{{.Name}}")
+    assert output == "web"
+
+
+@pytest.mark.parametrize("words", [["--help"], ["service", "--help"]])
+def test_the_help_of_a_group_loads_no_command(words: list[str]) -> None:
+    output, modules = loaded_by(*words)
+    assert "inspect" in output
+    assert not modules & {*HEAVY, "grpc", "google.protobuf"}
+
+
+def test_asynchronous_calls_work_after_grpc_was_loaded_without_asyncio(
+    script: Script, serve: Callable[..., Served]
+) -> None:
+    script.answers["ListServices"] = control.ListServicesResponse(services=[control.ServiceSummary(desired=3)])
+    code = f"""
+def main():
+    import grpc
+    assert "asyncio" not in sys.modules
+    import asyncio.subprocess
+    from swarm.v1 import control_pb2, control_pb2_grpc
+
+    async def call():
+        async with grpc.aio.insecure_channel("unix://{serve(script).control_socket}") as channel:
+            return await control_pb2_grpc.ControlStub(channel).ListServices(control_pb2.ListRequest())
+
+    print(asyncio.run(call()).services[0].desired)
+main()
+"""
+    assert python(LAZY + code) == "3\n"
+
+
+def test_a_command_can_outlive_its_files(tmp_path: Path) -> None:
+    code = """
+def main():
+    from pathlib import Path
+    from orchestrator.cli.commands.system import installation
+    load_pending()
+    sys.meta_path.clear()
+    installation.output.line(str(list(Path(sys.argv[1]).glob("*"))))
+main()
+"""
+    assert python(LAZY + code, str(tmp_path)) == "[]\n"
+
+
+def test_child_processes_import_as_usual() -> None:
+    code = "import subprocess\nsubprocess.run([sys.executable, '-c', 'import sys; print(sys.get_lazy_imports())'])"
+    assert python(LAZY + code) == "normal\n"
+
+
+def test_no_module_of_the_client_imports_at_its_top_for_a_side_effect() -> None:
+    """Such an import would never happen."""
+    files = [*(ROOT / "orchestrator").rglob("*.py"), *(ROOT / "proto/swarm").rglob("*.py")]
+    unused = re.compile(r"^(import|from) .*noqa:.*F401", re.MULTILINE)
+    assert [
+        file for file in files if ROOT / "orchestrator/core" not in file.parents and unused.search(file.read_text())
+    ] == []
 
 
 @pytest.mark.slow
-def test_only_a_format_loads_the_translation_for_docker() -> None:
-    program = """
-from orchestrator.cli.startup.imports import is_loaded
-from orchestrator.cli.startup.lazy import CommandEntry, load
-for command in (".service.listing:ls", ".nodes:ls", ".files:secret_ls", ".system.info:info", ".system.events:events"):
-    load("any", CommandEntry(command, ""))
-print(*filter(is_loaded, ("orchestrator.docker.parts", "orchestrator.cli.formatting.records")))
+def test_every_command_loads_in_a_fresh_process() -> None:
+    """The order of imports depends on the command. Afterwards, each name that its modules import must resolve."""
+    code = """
+import os
+from orchestrator.cli.main import COMMANDS, GROUPS, run
+
+lines = {entry.target.partition(":")[0]: [name] for name, entry in COMMANDS.items()}
+for group, made in GROUPS.items():
+    lines |= {entry.target.partition(":")[0]: [group, name] for name, entry in made.commands.items()}
+for words in lines.values():
+    if os.fork() == 0:
+        assert run([*words, "--help"]) == 0
+        for name, module in list(sys.modules.items()):
+            if name.startswith(("orchestrator.", "swarm.")):
+                for key in list(vars(module)):
+                    getattr(module, key)
+        os._exit(0)
+    assert os.wait()[1] == 0, words
 """
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
-    assert done.stdout.split() == []
-
-
-def test_a_postponed_package_loads_whole_from_another_thread_and_with_imports_of_itself(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    package = tmp_path / "a_package_of_this_test"
-    package.mkdir()
-    (package / "__init__.py").write_text("import time\nfrom . import part\ntime.sleep(0.1)\nLAST = part.FIRST + 1\n")
-    (package / "part.py").write_text("import a_package_of_this_test as whole\nFIRST = 1\n")
-    monkeypatch.syspath_prepend(tmp_path)
-    with postponed(package.name):
-        found = importlib.import_module(package.name)
-        again = importlib.import_module(package.name)
-    assert again is found
-    assert not is_loaded(package.name)
-    with ThreadPoolExecutor(4) as threads:
-        assert list(threads.map(lambda _: found.LAST, range(4))) == [2] * 4
-    assert is_loaded(package.name)
-    assert type(found) is ModuleType
-    with pytest.raises(AttributeError, match="nothing"):
-        _ = found.nothing
-    for name in [name for name in sys.modules if name.startswith(package.name)]:
-        del sys.modules[name]
-
-
-def test_a_command_that_needs_tls_starts_in_a_fresh_process() -> None:
-    """The other tests load commands into a process that has imported `ssl` already."""
-    code = "from orchestrator.cli.main import main; main()"
-    subprocess.run([sys.executable, "-c", code, "import", "--help"], capture_output=True, timeout=60, check=True)
+    python(LAZY + code)

@@ -32,7 +32,7 @@ ENTRIES = [
 
 
 def spawn(
-    *words: str, code: str = "from orchestrator.cli.main import main; main()", **more: Any
+    *words: str, code: str = "from orchestrator.swarmctl import main; main()", **more: Any
 ) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [sys.executable, "-c", code, *words], capture_output=True, text=True, timeout=60, check=False, **more
@@ -100,21 +100,6 @@ def test_no_word_of_a_help_is_broken(
     shown = capsys.readouterr().out.split()
     explained = [parameter.help or "" for parameter in load(name, found).params if hasattr(parameter, "help")]
     assert [word for text in explained for word in text.split() if word not in shown] == []
-
-
-def test_help_lists_groups_without_importing_them() -> None:
-    code = (
-        "import sys; from orchestrator.cli import main; main.run(['service', '--help']); "
-        "print([name for name in ('grpc', 'rich', 'google.protobuf', 'asyncio', 'pydantic') if name in sys.modules])"
-    )
-    result = spawn(code=code)
-    assert "rollback" in result.stdout
-    assert result.stdout.splitlines()[-1] == "[]"
-
-
-def test_a_plain_list_does_not_import_rich(script: Script, swarmctl: Run) -> None:
-    code = "import sys, orchestrator.cli.commands.service.listing as _; print('rich' in sys.modules)"
-    assert spawn(code=code).stdout == "False\n"
 
 
 def test_usage_errors_are_exit_code_2_with_a_suggestion(capsys: pytest.CaptureFixture[str]) -> None:
@@ -219,7 +204,7 @@ def test_ctrl_c_while_waiting_leaves_the_service_alone(script: Script, serve: Ca
     # Whatever started the tests may have had this signal ignored.
     code = (
         "import signal; signal.signal(signal.SIGINT, signal.default_int_handler); "
-        "from orchestrator.cli.main import main; main()"
+        "from orchestrator.swarmctl import main; main()"
     )
     with subprocess.Popen(
         [sys.executable, "-c", code, "--host", f"unix://{served.control_socket}", "service", "create", "web"],
@@ -245,7 +230,7 @@ def many_services(count: int) -> control.ListServicesResponse:
 def test_a_reader_that_leaves_is_no_error(script: Script, serve: Callable[..., Served]) -> None:
     served = serve(script)
     script.answers["ListServices"] = many_services(5000)  # more than a pipe holds
-    command = f"'{sys.executable}' -c 'from orchestrator.cli.main import main; main()' service ls | head -1"
+    command = f"'{sys.executable}' -c 'from orchestrator.swarmctl import main; main()' service ls | head -1"
     environment = {**os.environ, "SWARM_HOST": f"unix://{served.control_socket}"}
     result = subprocess.run(
         ["bash", "-o", "pipefail", "-c", command],
