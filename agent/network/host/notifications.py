@@ -111,7 +111,7 @@ def has_unread(*sources: socket.socket) -> bool:
 
 
 def _thread_names() -> set[bytes]:
-    """Returns the kernel's names of this process's threads. Python gives each thread its own since 3.14."""
+    """Returns the kernel's names of this process's threads. Python gives each thread its own."""
     names = set()
     for thread in Path("/proc/self/task").iterdir():
         with contextlib.suppress(OSError):  # it has exited

@@ -2,13 +2,12 @@
 
 A small map is a dict, and its draft is a copy. A large map is a hash trie of `rpds`, which shares its unchanged parts with the
 previous version. Most maps are small even in a large swarm, and a dict is many times faster to read and to iterate.
-The library `immutables` is faster than `rpds`, but has no wheel for Python 3.14.
 
 The order of a map differs between managers, and that of a trie is random. Sort the keys if the order matters.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import islice
+from itertools import batched
 from typing import Any
 
 from rpds import HashTrieMap
@@ -84,7 +83,6 @@ def interruptible[V](items: Iterable[V]) -> Iterator[V]:
 
 
 def _updated[K, V](trie: HashTrieMap[K, V], entries: dict[K, V]) -> HashTrieMap[K, V]:
-    items = iter(entries.items())
-    while batch := dict(islice(items, _BATCH)):
-        trie = trie.update(batch)
+    for batch in batched(entries.items(), _BATCH, strict=False):
+        trie = trie.update(dict(batch))
     return trie

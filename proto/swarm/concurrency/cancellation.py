@@ -1,9 +1,7 @@
-"""Handles cancellations that Python or gRPC loses.
+"""Handles cancellations that gRPC loses.
 
-* Before Python 3.13, a task group loses a cancellation if one of its own tasks fails at the same time. The caller sees
-  only the error.
-* grpc.aio loses a cancellation while it opens a stream, for example to a host that does not answer. The first read then
-  fails as if the call had broken.
+grpc.aio loses a cancellation while it opens a stream, for example to a host that does not answer. The first read then
+fails as if the call had broken.
 
 A loop that retries after errors would then run forever. So each of these loops calls `raise_if_cancelled` after an
 error. `cancel_and_wait` cancels a task again until it is done.

@@ -93,8 +93,7 @@ class Supervisor:
         """Runs the loop once, and returns its error."""
         recovery = asyncio.get_running_loop().call_later(RECOVERED_AFTER, self._forget, name)
         try:
-            # In a task of its own: before Python 3.13, a task group that fails can leave its task marked as cancelled.
-            await asyncio.ensure_future(loop())
+            await loop()
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 – gRPC raises the latter for a closed channel
             raise_if_cancelled()
             return error

@@ -1,6 +1,6 @@
 """Asks whether a path exists, without taking an error of the disk for a no.
 
-From Python 3.14 on, the methods of `Path` say False for every error. Data could then count as gone, and be replaced or removed.
+The methods of `Path` say False for every error. Data could then count as gone, and be replaced or removed.
 These functions raise OSError if the answer is unknown.
 """
 

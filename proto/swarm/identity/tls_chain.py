@@ -3,7 +3,6 @@ digest is in its token."""
 
 import socket
 import ssl
-from collections.abc import Callable
 
 from swarm.basics.errors import InvalidArgument, Unavailable
 from swarm.basics.names import MANAGER_TLS_NAME
@@ -28,7 +27,7 @@ def shown_chain(host: str, port: int) -> list[bytes]:
             socket.create_connection((in_ascii(host), port), timeout=CONNECT_TIMEOUT) as connection,
             context.wrap_socket(connection, server_hostname=MANAGER_TLS_NAME) as encrypted,
         ):
-            return _unverified_chain(encrypted)[:MAX_CHAIN]
+            return encrypted.get_unverified_chain()[:MAX_CHAIN]
     except TimeoutError as error:
         raise Unavailable(f"manager {target} did not answer within {CONNECT_TIMEOUT:g} s") from error
     except ssl.SSLError as error:
@@ -37,12 +36,3 @@ def shown_chain(host: str, port: int) -> list[bytes]:
         raise InvalidArgument(f"{target!r} is not an address: {host!r} is not the name or address of a host") from error
     except OSError as error:
         raise Unavailable(f"manager {target} is not reachable: {error.strerror or error}") from error
-
-
-def _unverified_chain(connection: ssl.SSLSocket) -> list[bytes]:
-    """The public method exists since Python 3.13. Older versions need the private object."""
-    public: Callable[[], list[bytes]] | None = getattr(connection, "get_unverified_chain", None)
-    if public is not None:
-        return list(public())
-    certificates = connection._sslobj.get_unverified_chain() or []  # type: ignore[attr-defined]
-    return [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in certificates]

@@ -101,8 +101,7 @@ class Carrier:
     ) -> T:
         """Calls `work`, and retries it with backoff after the errors in `on`. Raises the last error if all attempts fail."""
         report = partial(log.debug, "a step has failed, and is repeated: %s")
-        # Each attempt gets a task: before Python 3.13, a task group that fails can leave its task marked as cancelled.
-        return await retry(lambda: asyncio.ensure_future(work()), backoff=backoff, rng=self.rng, on=on, report=report)
+        return await retry(work, backoff=backoff, rng=self.rng, on=on, report=report)
 
     async def write(self, decide: Callable[[Snapshot], Commits]) -> bool:
         """Takes the write lock, and commits the transactions that `decide` returns. Returns whether it wrote something."""

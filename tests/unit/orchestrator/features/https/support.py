@@ -67,7 +67,7 @@ class Sites:
 
 
 def shake_hands(certificate: SiteCertificate, ca_pem: bytes, domain: str, directory: Path) -> None:
-    """With the strict checks of Python 3.13. Raises SSLCertVerificationError."""
+    """With Python's strict checks. Raises SSLCertVerificationError."""
     (directory / "site.pem").write_bytes(certificate.chain_pem + certificate.private_key_pem)
     serving, trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context(cadata=ca_pem.decode())
     serving.load_cert_chain(directory / "site.pem")

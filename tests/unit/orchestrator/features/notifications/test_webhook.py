@@ -22,7 +22,7 @@ async def receiving(answer: str) -> AsyncIterator[tuple[str, list[str]]]:
         head = (await reader.readuntil(b"\r\n\r\n")).decode()
         length = next(int(line.split()[1]) for line in head.splitlines() if line.startswith("Content-Length"))
         requests.append(head + (await reader.readexactly(length)).decode())
-        with closing(writer):  # from Python 3.12 on, a server waits for its connections
+        with closing(writer):  # a server waits for its connections
             writer.write(answer.encode())
             await (writer.drain() if answer else reader.read())
 
