@@ -32,7 +32,6 @@ from swarm.basics.errors import (
     SwarmError,
 )
 from swarm.host import copying, footprint
-from swarm.host.linux import CLONE_NEWNS, setns
 from swarm.host.unpacking import EXACT, SHARED, Unpacker
 
 from agent.host import mount_calls
@@ -53,7 +52,7 @@ def enter_process(pid: int, cgroup: str) -> None:
         if cgroup not in file.read():
             raise ProcessLookupError(errno.ESRCH, "the container has exited")
     sys.meta_path.clear()
-    setns(namespace, CLONE_NEWNS)
+    os.setns(namespace, os.CLONE_NEWNS)
     os.fchdir(root)
     os.chroot(".")
 

@@ -6,8 +6,6 @@ import socket
 import sys
 import threading
 
-from swarm.host.linux import CLONE_NEWNET, setns
-
 _PIECE = 64 << 10  # bytes
 CONNECT_TIMEOUT = 10.0  # seconds
 
@@ -15,7 +13,7 @@ CONNECT_TIMEOUT = 10.0  # seconds
 def main() -> None:
     namespace, port = sys.argv[1], int(sys.argv[2])
     try:
-        setns(os.open(namespace, os.O_RDONLY), CLONE_NEWNET)
+        os.setns(os.open(namespace, os.O_RDONLY), os.CLONE_NEWNET)
     except OSError as error:
         sys.exit(f"Error: the task's network cannot be entered: {error.strerror}")
     try:

@@ -1,4 +1,4 @@
-"""mount(2) and unshare(2) through the C library. Short-lived processes use this module, so it imports little."""
+"""mount(2) and its successors through the C library. Short-lived processes use this module, so it imports little."""
 
 import contextlib
 import ctypes
@@ -7,7 +7,7 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from swarm.host.linux import CLONE_NEWNS, checked, libc, syscall
+from swarm.host.linux import checked, libc, syscall
 
 MS_RDONLY, MS_REMOUNT, MS_BIND, MS_REC, MS_PRIVATE = 1, 32, 4096, 16384, 1 << 18  # from sys/mount.h
 MNT_DETACH = 2
@@ -24,11 +24,6 @@ def mount(source: str | Path | None, target: str | Path, kind: str, flags: int =
     """Calls mount(2). Raises OSError."""
     from_where = os.fsencode(source) if source is not None else None
     checked(libc.mount(from_where, os.fsencode(target), kind.encode(), flags, os.fsencode(options)), target)
-
-
-def unshare(flags: int) -> None:
-    """Calls unshare(2). Raises OSError."""
-    checked(libc.unshare(flags), "unshare")
 
 
 def mount_overlay(target: Path, options: str) -> None:
@@ -48,7 +43,7 @@ def mount_layers(base: Path, lower: Sequence[str], target: Path) -> None:
 
 def enter_private_mounts() -> None:
     """Gives this process its own mounts. They disappear when it exits, and the host does not see them. Raises OSError."""
-    unshare(CLONE_NEWNS)
+    os.unshare(os.CLONE_NEWNS)
     mount(None, "/", "", MS_REC | MS_PRIVATE)
 
 

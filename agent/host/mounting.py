@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from swarm.basics.errors import FailedPrecondition, InternalError, SwarmError
-from swarm.host.linux import CLONE_FS, checked, libc
+from swarm.host.linux import checked, libc
 from swarm.host.mount_table import Mount, mount_points, read_mounts
 
 from agent.host.disk import disk_error
@@ -27,7 +27,6 @@ from agent.host.mount_calls import (
     clone_tree,
     mount,
     mount_overlay,
-    unshare,
 )
 
 MS_SHARED = 1 << 20  # from sys/mount.h
@@ -39,7 +38,7 @@ class OverlayMounter:
 
     def __init__(self, base: Path) -> None:
         self._base = base
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="mount", initializer=partial(unshare, CLONE_FS))
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="mount", initializer=partial(os.unshare, os.CLONE_FS))
 
     async def mount(self, lower: Sequence[str], upper: Path, work: Path, target: Path, further: str = "") -> None:
         """Mounts an overlay at `target`, with `further` options.

@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from hashlib import sha256
+from itertools import batched
 from pathlib import Path
 from typing import NamedTuple
 
@@ -73,9 +74,9 @@ async def _load_listed(storage: Storage, archive: Path, images: Sequence[Listed]
     names = [[_tag(storage, name) for name in image.names] for image in images]
     layers, ids = await storage.intact_layers(), list[str]()
     try:
-        for first in range(0, len(images), STEP):
+        for batch in batched(images, STEP, strict=False):
             async with scratch(directory) as step:
-                ids += await _store(storage, archive, images[first : first + STEP], step)
+                ids += await _store(storage, archive, batch, step)
     except (InternalError, *DAMAGED) as error:
         raise archives.damaged(error) from error
     except OSError as error:

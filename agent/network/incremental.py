@@ -8,10 +8,9 @@ With a list of changes instead, each reader would have to handle skipped views a
 
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from itertools import chain
-from typing import Any
 
 SHARDS = 64
-_ABSENT: Any = object()
+_ABSENT = sentinel("_ABSENT")
 
 
 class ShardedDict[K, V](MutableMapping[K, V]):  # noqa: PLW1641

@@ -4,6 +4,7 @@ Everything happens in network namespaces that end with this process. The two sid
 as the agent does. It prints the medians of the thread's CPU time, in user space and kernel.
 """
 
+import os
 import resource
 import socket
 import statistics
@@ -13,7 +14,7 @@ from contextlib import closing
 from itertools import pairwise
 
 from pyroute2 import DiagSocket, IPRoute, NFCTSocket
-from swarm.host.linux import CLONE_NEWNET, libc
+from swarm.host.linux import libc
 
 from agent.network.container.rules import rebalancing, task_tables
 from agent.network.host import devices
@@ -38,7 +39,7 @@ def compare(name: str, ours: Callable[[int], object], theirs: Callable[[int], ob
 
 
 def unshare() -> int:
-    if libc.unshare(CLONE_NEWNET):
+    if libc.unshare(os.CLONE_NEWNET):
         raise SystemExit("this benchmark needs root")
     return namespaces.current_namespace()
 

@@ -23,6 +23,7 @@ import time
 import weakref
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
+from itertools import batched
 from pathlib import Path
 
 from swarm.concurrency.cancellation import run_shielded
@@ -179,8 +180,7 @@ class BuildCache:
     async def records(self, stored_layers: Collection[str] = (), needed: Collection[str] = ()) -> list[CacheRecord]:
         """Lists the entries with their sizes. `needed` has the ids of the entries from which stored images were built."""
         unmeasured = [entry for entry in self._entries.values() if entry.size_bytes is None]
-        for start in range(0, len(unmeasured), _MEASURED_AT_ONCE):
-            some = unmeasured[start : start + _MEASURED_AT_ONCE]
+        for some in batched(unmeasured, _MEASURED_AT_ONCE, strict=False):
             for entry, size in zip(some, await tree_sizes([entry.files.resolve() for entry in some]), strict=True):
                 entry.size_bytes = size
         lent = {entry for entry in self._entries.values() if entry.is_lent}

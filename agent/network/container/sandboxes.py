@@ -10,6 +10,7 @@ import contextlib
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import batched
 from pathlib import Path
 
 from swarm.basics.errors import InternalError
@@ -178,8 +179,8 @@ class Sandboxes:
     async def program(self, container_ids: list[str], rules_of: RulesOf) -> list[BaseException]:
         """Updates the tables of these containers. Continues if one fails, and returns the errors."""
         rest: list[str] = []
-        for start in range(0, len(container_ids), REBALANCE_BATCH):
-            rest += await self._rebalance(container_ids[start : start + REBALANCE_BATCH], rules_of)
+        for batch in batched(container_ids, REBALANCE_BATCH, strict=False):
+            rest += await self._rebalance(list(batch), rules_of)
         results = await asyncio.gather(*(self._write_tables(id_, rules_of) for id_ in rest), return_exceptions=True)
         return [result for result in results if result is not None]
 

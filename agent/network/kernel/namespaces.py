@@ -16,9 +16,9 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from swarm.host.linux import CLONE_NEWNET, libc, setns
+from swarm.host.linux import libc
 
-from agent.host.mount_calls import MNT_DETACH, MS_BIND, mount, unshare
+from agent.host.mount_calls import MNT_DETACH, MS_BIND, mount
 
 
 def current_namespace() -> int:
@@ -28,7 +28,7 @@ def current_namespace() -> int:
 
 def enter(descriptor: int) -> None:
     """Moves the calling thread into the namespace."""
-    setns(descriptor, CLONE_NEWNET)
+    os.setns(descriptor, os.CLONE_NEWNET)
 
 
 @contextlib.contextmanager
@@ -47,7 +47,7 @@ def create(path: Path) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     path.touch(exist_ok=True)
     try:
-        unshare(CLONE_NEWNET)
+        os.unshare(os.CLONE_NEWNET)
         mount("/proc/thread-self/ns/net", path, "none", MS_BIND)
     except OSError:
         path.unlink(missing_ok=True)

@@ -11,6 +11,7 @@ import socket
 import struct
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
+from itertools import batched
 
 from agent.network.kernel.netlink import NLM_F_APPEND, NLM_F_CREATE, attribute, frame, nested, text
 from agent.network.kernel.ruleset import ELEMENTS_PER_COMMAND, Dnat, Elements, NftCommand, NftTable, commands
@@ -88,8 +89,8 @@ def _map(map_id: int, backends: tuple[str, ...]) -> Iterator[Message]:
     types = _number(4, _INTEGER) + _number(5, 4) + _number(6, _ADDRESS) + _number(7, 4)
     yield _NEW_SET, name + _number(3, _UNNAMED_MAP) + types + size + _number(10, map_id) + attribute(13, _BYTE_ORDERS)
     pairs = [_value(1, struct.pack("=I", turn)) + _value(2, socket.inet_aton(one)) for turn, one in enumerate(backends)]
-    for start in range(0, len(pairs), ELEMENTS_PER_COMMAND):
-        yield _NEW_ELEMENTS, name + _number(4, map_id) + _elements(pairs[start : start + ELEMENTS_PER_COMMAND])
+    for batch in batched(pairs, ELEMENTS_PER_COMMAND, strict=False):
+        yield _NEW_ELEMENTS, name + _number(4, map_id) + _elements(batch)
 
 
 def _elements(elements: Iterable[bytes]) -> bytes:

@@ -22,7 +22,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import aclosing
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
-from itertools import chain, islice
+from itertools import batched, chain, islice
 from operator import itemgetter
 
 import grpc
@@ -188,7 +188,7 @@ class LogStream:
                 for id_, name in names.items()
                 if id_ not in self._begun and (reference or id_ not in stored) and sight.sees("task", name)
             ]
-            readers += [self._reader(node_id, dict(new[first : first + size])) for first in range(0, len(new), size)]
+            readers += [self._reader(node_id, dict(batch)) for batch in batched(new, size, strict=False)]
         silent = sorted(node_name(nodes[id_]) for id_ in nodes.keys() - found.keys())
         return readers, [f"logs of removed tasks may be missing: no answer from {some_of(silent)}"] if silent else []
 

@@ -15,7 +15,7 @@ from orchestrator.cli.formatting.messages import Fields, UserKeys
 
 _MEMBERS = ("service", "network", "spec", "meta", "image", "description")  # their fields also count as the object's
 _SPELLED = {"id": "ID", "ip": "IP", "ipam": "IPAM", "ips": "IPs", "cpus": "CPUs", "os": "OS", "tty": "TTY"}
-_MISSING = object()
+_MISSING = sentinel("_MISSING")
 
 
 class RecordPart(dict[str, Any]):

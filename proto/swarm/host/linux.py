@@ -8,7 +8,6 @@ import ctypes
 import os
 
 P_PIDFD = 3  # waitid(2)
-CLONE_FS, CLONE_NEWNS, CLONE_NEWNET = 0x200, 0x20000, 0x40000000  # linux/sched.h
 F_ADD_SEALS, ALL_SEALS = 1033, 0b1111  # fcntl(2): no change of the content, the size or the seals
 
 _MFD_CLOEXEC, _MFD_ALLOW_SEALING = 1, 2
@@ -45,11 +44,6 @@ def hide_memory() -> None:
 def forbid_new_privileges() -> None:
     """Keeps this process and its descendants from gaining rights, such as through a setuid program."""
     checked(libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "prctl")
-
-
-def setns(namespace: int, kind: int) -> None:
-    """Moves the calling thread into the namespace of a descriptor. `kind` is one of the `CLONE_NEW` flags."""
-    checked(libc.setns(namespace, kind), "setns")
 
 
 def pidfd_open(pid: int) -> int:

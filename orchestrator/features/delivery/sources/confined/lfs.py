@@ -19,6 +19,7 @@ from contextlib import closing, contextmanager, suppress
 from fnmatch import fnmatchcase
 from http import HTTPStatus
 from http.client import HTTPException, HTTPResponse, HTTPSConnection
+from itertools import batched
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
 from urllib.parse import urljoin
@@ -103,8 +104,7 @@ class Downloads:
         missing = [each for each in wanted if not _restored(each)]
         if sum(each.size for each in missing) > free_bytes():
             raise TooLarge
-        for start in range(0, len(missing), MAX_BATCH):
-            batch = missing[start : start + MAX_BATCH]
+        for batch in batched(missing, MAX_BATCH, strict=False):
             with _naming(batch[0]):
                 answers = self._ask(batch)
             for pointer in batch:
