@@ -3,18 +3,20 @@
 Names of objects come from the replica of any manager, because this is quick. Errors are never shown."""
 
 import shlex
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from collections.abc import Callable, Iterable
 
 import typer
+lazy from swarm.basics.packing import unpacked
+lazy from swarm.v1.containers_pb2 import ListContainersRequest
+lazy from swarm.v1.control_pb2 import ListRequest
+lazy from swarm.v1.plugins_pb2 import ListPluginsRequest
 
 from orchestrator.client import target
 from orchestrator.client.labs import described, implied, read_hosts
 from orchestrator.client.target import Target
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from orchestrator.client.session import Session
+lazy from orchestrator.cli.container_host import ContainerHost
+lazy from orchestrator.client.session import Session
 
 COMPLETION_TIMEOUT = 1.0  # seconds; short, because the user waits after pressing the tab key
 
@@ -29,8 +31,6 @@ def names_of(kind: str) -> Callable[[typer.Context, str], list[str]]:
 
 
 def plugins(ctx: typer.Context, incomplete: str) -> list[str]:
-    from swarm.v1.plugins_pb2 import ListPluginsRequest
-
     def names(client: Session) -> list[str]:
         found = client.control().call(lambda stub: stub.ListPlugins, ListPluginsRequest(), timeout=COMPLETION_TIMEOUT)
         return [summary.plugin.spec.name for summary in found.plugins]
@@ -63,10 +63,6 @@ def containers(ctx: typer.Context, incomplete: str) -> list[str]:
     """The standalone containers on the node that the command line names so far."""
 
     def names(client: Session) -> list[str]:
-        from swarm.v1.containers_pb2 import ListContainersRequest
-
-        from orchestrator.cli.container_host import ContainerHost
-
         host = ContainerHost(client, ctx.params.get("node") or "")
         response = host.containers.call(lambda stub: stub.List, ListContainersRequest(), timeout=COMPLETION_TIMEOUT)
         return [each.name for each in response.containers]
@@ -82,8 +78,6 @@ def _names(client: Session, kind: str) -> Iterable[str]:
     """The names of one kind that the shell can complete.
 
     `image`: the images of the cluster's services. `constraint`: the constraints that at least one node meets now."""
-    from swarm.basics.packing import unpacked
-    from swarm.v1.control_pb2 import ListRequest
 
     def first_page(method: Callable[[Any], Any], kind: str = "") -> Any:
         return client.control(stale=True).call(method, ListRequest(kind=kind), timeout=COMPLETION_TIMEOUT)
@@ -114,8 +108,6 @@ def _found(ctx: typer.Context, incomplete: str, fetch: Callable[[Session], Itera
     """The fetched names that complete the word.
 
     It offers only names that need no quotes, because bash inserts them as they are."""
-    from orchestrator.client.session import Session
-
     try:
         chosen = ctx.find_root().params
         target = Target(

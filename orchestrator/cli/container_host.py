@@ -6,21 +6,22 @@ the swarm; the managers then forward the calls to it.
 
 from collections.abc import Callable
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.basics.names import NODE_METADATA_KEY
+lazy import grpc
+lazy from swarm.v1.container_calls_pb2_grpc import ContainersStub
+lazy from swarm.v1.containers_pb2 import ContainerRequest, LocalContainer
+lazy from swarm.v1.containers_pb2_grpc import NodeContainersStub
+lazy from swarm.v1.control_pb2 import GetRequest
+lazy from swarm.v1.inside_pb2 import Opening
+lazy from swarm.v1.inside_pb2_grpc import InsideStub, NodeInsideStub
+lazy from swarm.v1.node_pb2_grpc import BuildHostStub, ImagesStub, NodeAgentStub
 
-if TYPE_CHECKING:
-    import grpc
-    from swarm.v1.containers_pb2 import LocalContainer
-    from swarm.v1.containers_pb2_grpc import NodeContainersStub
-    from swarm.v1.inside_pb2 import Opening
-    from swarm.v1.inside_pb2_grpc import InsideStub
-    from swarm.v1.node_pb2_grpc import ImagesStub
-
-    from orchestrator.client.caller import Caller
-    from orchestrator.client.session import Session
+lazy from orchestrator.client.caller import Caller
+lazy from orchestrator.client.session import Session
+lazy from orchestrator.docker.containers import is_up
 
 CALL_TIMEOUT = 120.0  # seconds for a response
 SHORT_ID = 12  # characters; so many do not match the name of a service by chance
@@ -40,41 +41,29 @@ class ContainerHost:
     @cached_property
     def containers(self) -> Caller[NodeContainersStub]:
         if self._is_here:
-            from swarm.v1.containers_pb2_grpc import NodeContainersStub
-
             return self.session.daemon(NodeContainersStub, at_most_once=True)
         return cast("Caller[NodeContainersStub]", self._relayed(at_most_once=True))
 
     @cached_property
     def inside(self) -> Caller[InsideStub]:
         if self._is_here:
-            from swarm.v1.inside_pb2_grpc import NodeInsideStub
-
             return cast("Caller[InsideStub]", self.session.daemon(NodeInsideStub))
         return cast("Caller[InsideStub]", self.session.managers(self._to_node(_Inside)))
 
     @cached_property
     def images(self) -> Caller[ImagesStub]:
         if self._is_here:
-            from swarm.v1.node_pb2_grpc import ImagesStub
-
             return self.session.daemon(ImagesStub, at_most_once=True)
-        from swarm.v1.node_pb2_grpc import BuildHostStub
-
         return cast("Caller[ImagesStub]", self.session.managers(self._to_node(BuildHostStub), at_most_once=True))
 
     @cached_property
     def logs(self) -> tuple[Caller[Any], Callable[[Any], Any]]:
         """The caller, and the method for the logs. They resume after a lost connection."""
         if self._is_here:
-            from swarm.v1.node_pb2_grpc import NodeAgentStub
-
             return self.session.daemon(NodeAgentStub), lambda stub: stub.TaskLogs
         return self._relayed(at_most_once=False), lambda stub: stub.Logs
 
     def _relayed(self, *, at_most_once: bool) -> Caller[Any]:
-        from swarm.v1.container_calls_pb2_grpc import ContainersStub
-
         return self.session.managers(self._to_node(ContainersStub), at_most_once=at_most_once)
 
     def _to_node(self, make_stub: Callable[[Any], Any]) -> Callable[[grpc.Channel], Any]:
@@ -82,8 +71,6 @@ class ContainerHost:
 
     def find(self, reference: str) -> LocalContainer:
         """The container with this name or id. Raises NotFound, InvalidArgument if the beginning of an id means several."""
-        from swarm.v1.containers_pb2 import ContainerRequest
-
         return self.containers.call(lambda stub: stub.Get, ContainerRequest(reference=reference))
 
 
@@ -109,8 +96,6 @@ def container_named(session: Session, node: str, reference: str) -> tuple[Contai
 
 def _is_service(session: Session, name: str) -> bool:
     """Whether a service has exactly this name. False if no manager responds."""
-    from swarm.v1.control_pb2 import GetRequest
-
     if not session.has_managers:
         return False
     try:
@@ -122,8 +107,6 @@ def _is_service(session: Session, name: str) -> bool:
 
 def check_running(container: LocalContainer) -> None:
     """Raises FailedPrecondition unless the container runs."""
-    from orchestrator.docker.containers import is_up
-
     if not is_up(container):
         raise FailedPrecondition(f"container {container.name} does not run; `swarmctl start` starts it")
 
@@ -132,8 +115,6 @@ class _Inside:
     """`Containers` under the names that sessions use."""
 
     def __init__(self, channel: grpc.Channel) -> None:
-        from swarm.v1.container_calls_pb2_grpc import ContainersStub
-
         stub = ContainersStub(channel)
         self.Connect, self.Look = stub.Open, stub.Look
 

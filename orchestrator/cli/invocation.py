@@ -1,23 +1,19 @@
 """Helpers for all commands: the session, common arguments, and actions on several objects."""
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 from swarm.basics.errors import InvalidArgument, SwarmError
+lazy from swarm.v1.control_pb2 import Filter, Replica
+lazy from swarm.v1.control_pb2_grpc import ControlStub
 
 from orchestrator.cli import completion
 from orchestrator.cli.formatting import output
 from orchestrator.client import labs
 from orchestrator.client.target import Target
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2 import Filter, Replica
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
-    from orchestrator.client.session import Session
-
+lazy from orchestrator.client.caller import Caller
+lazy from orchestrator.client.session import Session
 
 type Managers = Caller[ControlStub]
 
@@ -79,8 +75,6 @@ def session(context: typer.Context) -> Session:
 
 def new_session(context: typer.Context) -> Session:
     """Opens a session with the command's target. Unlike that of `session`, the caller closes it."""
-    from orchestrator.client.session import Session
-
     target = context.find_root().obj
     endpoints = (target if isinstance(target, Target) else Target()).find()
     labs.in_use.set(endpoints.lab)
@@ -105,8 +99,6 @@ def _note_replica(replica: Replica | None) -> None:
 
 def filters(words: Iterable[str] | None) -> list[Filter]:
     """Parses filters: `label=a=b` has the key `label` and the value `a=b`. Raises a usage error if there is no `=`."""
-    from swarm.v1.control_pb2 import Filter
-
     found = []
     for word in words or ():
         key, equals, value = word.partition("=")

@@ -17,6 +17,7 @@ from functools import cache
 from typing import Annotated, Any
 
 import typer
+lazy from swarm.version import VERSION
 
 from orchestrator.cli import completion
 from orchestrator.cli.startup import shells, streams, values
@@ -31,6 +32,7 @@ from orchestrator.cli.startup.lazy import (
 )
 from orchestrator.client.target import Target
 from orchestrator.wording.words import visible
+lazy from orchestrator.cli.formatting import output
 
 # Keeps gRPC from writing its own messages to stderr. gRPC reads this variable when it is imported.
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
@@ -438,8 +440,6 @@ app = typer.Typer(
 
 def _print_version(value: bool) -> None:
     if value:
-        from swarm.version import VERSION
-
         typer.echo(f"swarmctl version {VERSION}")
         raise typer.Exit
 
@@ -573,8 +573,6 @@ def _report(error: Exception, fail: Callable[[str, int], int]) -> int:
 
 
 def _fail(sentence: str, exit_code: int) -> int:
-    from orchestrator.cli.formatting import output
-
     output.alert("Error", sentence)
     return exit_code
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from swarm.basics.errors import InvalidArgument
 from swarm.builds.limits import MAX_SECRET_BYTES
 from swarm.specs.syntax import fields
+lazy from swarm.specs.containers.settings import check_host, check_ulimit
 
 from orchestrator.cli.builds.inputs import Export, read_limited
 
@@ -59,15 +60,11 @@ def export(text: str) -> Export:
 
 def host(text: str) -> str:
     """Checks a value of --add-host, and returns it as `NAME:ADDRESS`. Users may also write it with `=`."""
-    from swarm.specs.containers.settings import check_host
-
     check_host("--add-host", fields.host(text, "--add-host"))
     return fields.host_with_colon(text)
 
 
 def ulimit(text: str) -> str:
-    from swarm.specs.containers.settings import check_ulimit
-
     limit = fields.ulimit(text)
     check_ulimit("--ulimit", limit)
     return f"{limit.name}={limit.soft}:{limit.hard}"

@@ -7,7 +7,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, NamedTuple
+from typing import Literal, NamedTuple
+lazy import subprocess
+lazy import tempfile
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, MissingInput, SwarmError
 from swarm.builds.limits import MAX_DOCKERFILE_BYTES, MAX_SECRET_BYTES
@@ -15,14 +17,14 @@ from swarm.builds.patterns import Ignored, ignore_file_names, read_ignore_file
 from swarm.builds.urls import is_url
 from swarm.text.escaping import as_text
 from swarm.v1.builds_pb2 import BuildOptions
+lazy from swarm.specs.images.registries import registry_name
+lazy from swarm.v1.types_pb2 import LoginSpec
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.images.transfers import CHUNK, chunks
 from orchestrator.client.builds.directories import ContextDirectory
 from orchestrator.client.builds.solving import Offer
-
-if TYPE_CHECKING:
-    from swarm.v1.types_pb2 import LoginSpec
+lazy from orchestrator.cli.images.credentials import own_login
 
 STDIN = "-"
 IMAGE = "docker-image://"
@@ -176,10 +178,6 @@ def _login(registry: str) -> LoginSpec | None:
     """The user's own credentials for a registry, if there are any.
 
     Many images need no credentials. So if they cannot be read, the build continues."""
-    from swarm.specs.images.registries import registry_name
-
-    from orchestrator.cli.images.credentials import own_login
-
     try:
         return own_login(registry_name(registry))
     except SwarmError as error:
@@ -199,9 +197,6 @@ def _ssh_agent(name: str, paths: Sequence[str]) -> Iterator[str]:
     for path in found:
         if not path.is_file():
             raise InvalidArgument(f"ssh {name!r}: {path} is neither a key file nor the only socket of an agent")
-    import subprocess
-    import tempfile
-
     with tempfile.TemporaryDirectory(prefix="swarm-ssh-") as directory:
         # The agent exits after its command, and `cat` exits when this process does, even if that is killed.
         script = 'trap \'kill "$SSH_AGENT_PID"\' EXIT; ssh-add -q "$@" 2>&1 </dev/null && echo && cat'

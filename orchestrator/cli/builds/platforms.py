@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from hashlib import sha256
-from typing import TYPE_CHECKING
+lazy from concurrent.futures import ThreadPoolExecutor, as_completed
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, SwarmError
 from swarm.specs.images.platforms import show_platform
@@ -16,6 +16,7 @@ from swarm.v1.builds_pb2 import BuildOptions, BuildResult
 from swarm.v1.image_uploads_pb2 import ImageHost, PushIndexRequest
 from swarm.v1.node_pb2 import ImageRequest
 from swarm.v1.types_pb2 import Placement
+lazy from swarm.v1.node_pb2_grpc import ImagesStub
 
 from orchestrator.cli.builds.inputs import STDIN, ImageBuild
 from orchestrator.cli.builds.running import build_image, noting_cancellation
@@ -31,12 +32,8 @@ from orchestrator.cli.images.hosts import (
 )
 from orchestrator.cli.images.publishing import publish_sources
 from orchestrator.cli.images.transfers import TRANSFER_TIMEOUT, registry_auth, show
-
-if TYPE_CHECKING:
-    from swarm.v1.node_pb2_grpc import ImagesStub
-
-    from orchestrator.client.caller import Caller
-    from orchestrator.client.session import Session
+lazy from orchestrator.client.caller import Caller
+lazy from orchestrator.client.session import Session
 
 
 @dataclass(frozen=True)
@@ -131,7 +128,6 @@ def build_parts(client: Session, build: ImageBuild, parts: Sequence[PlatformBuil
 
 def _build_all(client: Session, build: ImageBuild, parts: Sequence[PlatformBuild], progress: str) -> list[BuildResult]:
     """Builds the image of each platform on its node, all at once. The images have no names yet."""
-    from concurrent.futures import ThreadPoolExecutor, as_completed
 
     def build_one(part: PlatformBuild, images: Caller[ImagesStub]) -> BuildResult:
         options = BuildOptions()

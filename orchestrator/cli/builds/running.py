@@ -4,22 +4,19 @@ import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
-from typing import TYPE_CHECKING
 
 from swarm.basics.errors import SwarmError, Unavailable
 from swarm.v1.builds_pb2 import BuildOutput, BuildResult
+lazy from swarm.v1.node_pb2_grpc import ImagesStub
 
 from orchestrator.cli.builds.inputs import ImageBuild, prepared
 from orchestrator.cli.builds.progress import BuildDisplay
 from orchestrator.cli.formatting import output
 from orchestrator.client.builds.solving import Transferred, solve
 from orchestrator.wording.words import size
-
-if TYPE_CHECKING:
-    from swarm.v1.node_pb2_grpc import ImagesStub
-
-    from orchestrator.client.caller import Caller
-    from orchestrator.client.session import Session
+lazy from orchestrator.cli.builds.exports import export
+lazy from orchestrator.client.caller import Caller
+lazy from orchestrator.client.session import Session
 
 
 @contextmanager
@@ -55,8 +52,6 @@ def build_image(
             with closing(solve(images, options, offer)) as events:
                 files = _files(events, steps, show, result)
                 if build.output is not None:
-                    from orchestrator.cli.builds.exports import export
-
                     export(files, build.output)
                 for _ in files:
                     pass

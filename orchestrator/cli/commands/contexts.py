@@ -6,6 +6,7 @@ from typing import Annotated, Any
 
 import typer
 from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument
+lazy from swarm.identity.peers import TlsFiles
 
 from orchestrator.cli import completion
 from orchestrator.cli.formatting import output
@@ -16,6 +17,7 @@ from orchestrator.cli.startup.lazy import takes
 from orchestrator.client import contexts
 from orchestrator.client.contexts import Context
 from orchestrator.client.target import Target
+lazy from orchestrator.client import ssh
 
 Name = Annotated[str, typer.Argument(metavar="CONTEXT", help="Context name", autocompletion=completion.contexts)]
 Host = Annotated[
@@ -66,10 +68,6 @@ def _needs_certificate(host: str) -> bool:
 
 def _checked(context: Context) -> Context:
     """Validates the context and makes its path absolute. Opens no connection. Raises SwarmError."""
-    from swarm.identity.peers import TlsFiles
-
-    from orchestrator.client import ssh
-
     if bool(context.host) == bool(context.lab):
         raise InvalidArgument("a context needs either --host or --lab, as in --host ssh://ann@shop.example.com")
     if context.host.startswith("ssh://"):

@@ -24,6 +24,7 @@ from orchestrator.client import files
 from orchestrator.client.authors import last_author
 from orchestrator.client.objects import list_services
 from orchestrator.client.session import Session
+lazy from orchestrator.cli.formatting.pretty import field_line
 
 
 @dataclass
@@ -144,8 +145,6 @@ class FileCommands(ObjectCommands):
         return docker_rows.file(docker_objects.file(obj))
 
     def _lines(self, obj: Any) -> Iterator[str]:
-        from orchestrator.cli.formatting.pretty import field_line
-
         yield from super()._lines(obj)
         if obj.spec.data:
             text = readable_text(obj.spec.data)

@@ -19,6 +19,9 @@ from orchestrator.client import contexts, labs, target
 from orchestrator.client.labs import DEFAULT_LAB
 from orchestrator.lab import amounts
 from orchestrator.lab.layout import Fault, LabHost, LabLayout, LabOptions, load
+lazy from orchestrator.client.reminders import Reminders
+lazy from orchestrator.lab import lab
+lazy from orchestrator.lab.quickstart import run
 
 DEFAULT_MANAGERS, DEFAULT_WORKERS = 3, 2
 ALL_HOSTS = "all"
@@ -103,8 +106,6 @@ def _expanded(name: str | None, references: list[str]) -> list[str]:
 @app.command(short_help="Build a lab with the image and service `web`")
 def quickstart(name: Named = DEFAULT_LAB) -> None:
     """Build a lab with the image and service `web`."""
-    from orchestrator.lab.quickstart import run
-
     run(name)
 
 
@@ -145,9 +146,6 @@ def up(
 
     An existing lab keeps its size and options. Hosts without a swarm join that of the others.
     """
-    from orchestrator.client.reminders import Reminders
-    from orchestrator.lab import lab
-
     there = load(name)
     if managers is None:
         managers = len(there.managers) if there is not None else DEFAULT_MANAGERS
@@ -216,8 +214,6 @@ def _range(layout: LabLayout) -> str:
 @app.command(short_help="Show the hosts of a lab")
 def status(name: Found = None, output_format: Format = "table") -> None:
     """Show the hosts of a lab."""
-    from orchestrator.lab import lab
-
     output.check_format(output_format)
     found = asyncio.run(lab.status(_layout(name)))
     rows = [
@@ -253,8 +249,6 @@ def add(
     memory: Annotated[str, typer.Option(metavar="SIZE", help="Memory for each host's containers, such as 512M")] = "",
 ) -> None:
     """Add hosts to a lab and its swarm."""
-    from orchestrator.lab import lab
-
     size = byte_count(memory, "--memory") if memory else 0
     adding = partial(lab.add, _layout(name).name, say=output.line, join=not no_join, memory_bytes=size)
     for_each(hosts, lambda host: asyncio.run(adding(host)))
@@ -263,8 +257,6 @@ def add(
 @app.command(short_help="Destroy hosts with their disks")
 def rm(hosts: Hosts, name: Found = None) -> None:
     """Destroy hosts with their disks. The swarm lists them as down until `swarmctl node rm`."""
-    from orchestrator.lab import lab
-
     _to_each(name, hosts, lab.remove)
 
 
@@ -277,8 +269,6 @@ def forward(
     undo: Annotated[bool, typer.Option("--rm", help="Stop forwarding them")] = False,
 ) -> None:
     """Forward TCP ports of 127.0.0.1 to the hosts."""
-    from orchestrator.lab import lab
-
     for local, port in asyncio.run(lab.forward(_layout(name).name, ports or ["443"], undo=undo)).items():
         output.line(f"127.0.0.1:{local} -> {port}")
 
@@ -294,8 +284,6 @@ def execute(
     name: Found = None,
 ) -> None:
     """Run a command on a host of the lab: in its network, with `swarmctl` talking to its daemon."""
-    from orchestrator.lab import lab
-
     layout = _layout(name)
     namespace = layout.host(host).namespace_path
     if not namespace.exists():
@@ -321,8 +309,6 @@ def environment(host: Host, name: Found = None) -> None:
 @app.command(short_help="Disconnect hosts from the network")
 def cut(hosts: Hosts, name: Found = None) -> None:
     """Disconnect hosts from the network."""
-    from orchestrator.lab import lab
-
     _to_each(name, hosts, lab.cut)
 
 
@@ -341,8 +327,6 @@ def break_hosts(
 
     The first four drop that traffic. Faults of disks need `lab up --disks`. The amounts shown are the defaults.
     A gap ends by itself."""
-    from orchestrator.lab import lab
-
     kind, amount = amounts.parse(fault)
     _to_each(name, _expanded(name, hosts), partial(lab.break_host, fault=kind, amount=amount))
     if kind == Fault.NEW_ADDRESS:
@@ -353,8 +337,6 @@ def break_hosts(
 @app.command(short_help="Undo `lab cut` and `lab break`")
 def heal(hosts: HostsOrAll, name: Found = None) -> None:
     """Undo `lab cut` and `lab break`. A host gets its first address back, and one with a read-only disk reboots."""
-    from orchestrator.lab import lab
-
     _to_each(name, _expanded(name, hosts), lab.heal)
 
 
@@ -363,22 +345,16 @@ def kill(hosts: Hosts, name: Found = None) -> None:
     """Power off hosts: kills all their processes, and keeps their disks.
 
     In a lab from `lab up --disks`, they lose the writes that were not synced."""
-    from orchestrator.lab import lab
-
     _to_each(name, hosts, lab.kill)
 
 
 @app.command(short_help="Boot hosts that were killed")
 def start(hosts: Hosts, name: Found = None) -> None:
     """Boot hosts that were killed."""
-    from orchestrator.lab import lab
-
     _to_each(name, hosts, lab.start)
 
 
 @app.command(short_help="Remove a lab and everything that belongs to it")
 def down(name: Named = DEFAULT_LAB) -> None:
     """Remove a lab and everything that belongs to it."""
-    from orchestrator.lab import lab
-
     asyncio.run(lab.down(name, output.line))

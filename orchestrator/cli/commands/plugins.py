@@ -19,6 +19,7 @@ from orchestrator.cli.invocation import InspectFormat, Managers, for_each, inspe
 from orchestrator.cli.objects.like_docker import inspect_like_docker
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.wording import words
+lazy from orchestrator.cli.formatting.pretty import field_line
 
 CALL_TIMEOUT = 90.0  # seconds; the managers ask the registry and the nodes
 _SETTINGS_HELP = "Settings; KEY alone takes the value from your environment"
@@ -138,8 +139,6 @@ def _document(summary: plugins.PluginSummary) -> Any:
 
 
 def _lines(summary: plugins.PluginSummary) -> Iterator[str]:
-    from orchestrator.cli.formatting.pretty import field_line
-
     spec = summary.plugin.spec
     yield field_line("ID", summary.plugin.id)
     yield field_line("Name", spec.name)

@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 from swarm.v1 import types_pb2 as types
+lazy from swarm.specs.storage.backups import set_keep
 
 
 @dataclass
@@ -31,8 +32,6 @@ class BackupFlags:
 
     def set_backups(self, spec: types.VolumeSpec | types.ClusterSpec) -> None:
         """Applies the flags that were given. Raises InvalidArgument."""
-        from swarm.specs.storage.backups import set_keep
-
         given = {"target": self.backup_to, "secret": self.backup_secret, "schedule": self.backup_schedule}
         for field, value in given.items():
             if value is not None:

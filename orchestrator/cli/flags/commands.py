@@ -5,6 +5,10 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
+lazy from swarm.specs.containers.settings import file_variables
+lazy from swarm.specs.syntax.fields import environment
+
+lazy from orchestrator.cli.flags.setting_context import user_context
 
 
 @dataclass
@@ -22,9 +26,4 @@ class CommandFlags:
         """The variables of env files and of the command line. The command line has priority."""
         if not (self.env or self.env_file):
             return []
-        from swarm.specs.containers.settings import file_variables
-        from swarm.specs.syntax.fields import environment
-
-        from orchestrator.cli.flags.setting_context import user_context
-
         return environment([*file_variables(self.env_file or (), user_context()), *(self.env or ())], os.environ)

@@ -11,6 +11,8 @@ from swarm.specs.syntax.checks import in_field
 from swarm.specs.syntax.removals import Warn, check_subnet_removals, no_match
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import ProxySpec
+lazy from swarm.specs.https.proxies import parse_floating_address
+lazy from swarm.specs.scheduling.constraints import parse_constraint
 
 
 @dataclass
@@ -118,15 +120,11 @@ class ProxyFlags:
 
 
 def _constraint(text: str) -> str:
-    from swarm.specs.scheduling.constraints import parse_constraint
-
     found = parse_constraint(text)
     return f"{found.key}{'==' if found.equal else '!='}{found.value}"
 
 
 def _floating_address(text: str) -> str:
-    from swarm.specs.https.proxies import parse_floating_address
-
     return parse_floating_address(text)
 
 

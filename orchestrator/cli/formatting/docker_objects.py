@@ -7,22 +7,22 @@ module only if it has a `--format`.
 from collections.abc import Iterable
 from copy import deepcopy
 from functools import cache, reduce
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
+lazy from swarm.v1.containers_pb2 import LocalContainer, LocalNetwork
+lazy from swarm.v1.plugins_pb2 import PluginSummary
 
 from orchestrator.cli.formatting.messages import UserKeys, as_json
 from orchestrator.cli.formatting.records import TemplateRecord, paired
 from orchestrator.docker import swarm_objects
 from orchestrator.docker.service_spec import with_defaults
 from orchestrator.docker.table import FIELDS
-
-if TYPE_CHECKING:
-    from swarm.v1.containers_pb2 import LocalContainer, LocalNetwork
-    from swarm.v1.plugins_pb2 import PluginSummary
-
-    from orchestrator.docker.parts import Json
+lazy from orchestrator.docker.networks import shown_network
+lazy from orchestrator.docker.parts import Json
+lazy from orchestrator.docker.plugins import shown_plugin
+lazy from orchestrator.docker.volumes import shown_volume
 
 TIMES = ("CreatedAt", "UpdatedAt", "StartedAt", "CompletedAt", "Timestamp", "LastExecution", "Created")
 _SETTINGS = [(field.json.split("."), field.path.split(".")) for field in FIELDS if field.path]
@@ -95,8 +95,6 @@ def network(found: control.GetNetworkResponse, of_host: Iterable[LocalContainer]
 
 
 def local_network(each: LocalNetwork, ours: types.Network, of_host: Iterable[LocalContainer] = ()) -> TemplateRecord:
-    from orchestrator.docker.networks import shown_network
-
     return _with_members(shown_network(each), control.GetNetworkResponse(network=ours), of_host)
 
 
@@ -114,8 +112,6 @@ def file(each: types.Secret | types.Config) -> TemplateRecord:
 
 
 def plugin(summary: PluginSummary) -> TemplateRecord:
-    from orchestrator.docker.plugins import shown_plugin
-
     return paired(shown_plugin(summary.plugin), {**as_json(summary.plugin), **as_json(summary)})
 
 
@@ -127,8 +123,6 @@ def volume(summary: control.VolumeSummary) -> TemplateRecord:
     """A volume as Docker's templates see it.
 
     Docker shows the volume of one host. Here that is its primary node, or else the first node that has it."""
-    from orchestrator.docker.volumes import shown_volume
-
     places = sorted(summary.nodes, key=lambda place: place.node_id != summary.home.node_id)
     place = deepcopy(places[0]) if places else control.VolumeOnNode()
     place.spec.CopyFrom(summary.spec)

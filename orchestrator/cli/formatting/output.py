@@ -13,21 +13,18 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any, TextIO
+from typing import Annotated, Any, TextIO
 
 import typer
 from swarm.basics.errors import InvalidArgument
 from swarm.text.escaping import visible
+lazy from google.protobuf.timestamp_pb2 import Timestamp
 
 from orchestrator.cli.formatting.json_text import json_text
 from orchestrator.cli.formatting.tables import Cell, aligned, terminal_table
 from orchestrator.wording.words import wrapped
-
-if TYPE_CHECKING:
-    from google.protobuf.timestamp_pb2 import Timestamp
-
-    from orchestrator.cli.formatting.records import TemplateRecord
-
+lazy from orchestrator.cli.formatting.records import TemplateRecord, labels_of, of_ours
+lazy from orchestrator.cli.formatting.templates import Template, headings_of
 
 _ERASE_LINE = "\r\x1b[K"
 # The headings of Docker's fields that are in none of our tables, unless the name in capitals is the heading.
@@ -94,8 +91,6 @@ class InspectOptions:
 def check_format(name: str, known: tuple[str, ...] = ("table", "json"), *, templates: bool = False) -> None:
     """Raises a usage error if the format is unknown."""
     if templates and "{{" in name:
-        from orchestrator.cli.formatting.templates import Template
-
         try:
             Template(name)
         except InvalidArgument as error:
@@ -284,8 +279,6 @@ def field_name(column: str) -> str:
 def _record(
     names: Sequence[str], row: Sequence[str | Cell], fields: Mapping[str, Any], document: Callable[[], Any]
 ) -> TemplateRecord:
-    from orchestrator.cli.formatting.records import TemplateRecord, labels_of
-
     texts = [(cell.text if cell.value is None else cell.value) if isinstance(cell, Cell) else cell for cell in row]
     record = TemplateRecord(
         dict(zip(names, texts, strict=True)), fields.whole if isinstance(fields, TemplateRecord) else document()
@@ -299,8 +292,6 @@ def _record(
 def print_records(form: str, records: Iterable[TemplateRecord], headings: Mapping[str, str] | None = None) -> None:
     """Prints one JSON object or one rendered template per record. In a list, which has `headings`, `table TEMPLATE`
     prints a table."""
-    from orchestrator.cli.formatting.templates import Template, headings_of
-
     if form == "json":
         for record in records:
             print_json(record, indent=None)
@@ -320,8 +311,6 @@ def print_records(form: str, records: Iterable[TemplateRecord], headings: Mappin
 
 def print_document(form: str, document: Mapping[str, Any]) -> None:
     """Prints an object that Docker does not have, as JSON or by a template."""
-    from orchestrator.cli.formatting.records import of_ours
-
     if "{{" in form:
         print_records(form, [of_ours(document)])
     else:

@@ -15,6 +15,9 @@ import textwrap
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
+lazy from rich.console import Console
+lazy from rich.text import Text
+
 from orchestrator.wording.words import wrapped
 
 GAP = 3  # spaces between the columns of a table
@@ -50,9 +53,6 @@ Rows = Sequence[Sequence[Cell]]
 
 def terminal_table(columns: Sequence[str], rows: Rows, width: int | None) -> list[str]:
     """The lines of a table, with styles. `width`: of the terminal; None: as wide as the table is."""
-    from rich.console import Console
-    from rich.text import Text
-
     below: list[str] = [""] * len(rows)
     style_below = "dim" if "DETAILS" in columns else "red"
     if width is not None:

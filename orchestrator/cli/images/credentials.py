@@ -5,19 +5,17 @@ Credentials are only sent for images of their registry. So commands must know wh
 
 import asyncio
 import base64
-from typing import TYPE_CHECKING
 
 from swarm.basics.errors import SwarmError
 from swarm.host.docker_logins import docker_config, login_from, read_config
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.images.registries import registry_of
 from swarm.v1.types_pb2 import LoginSpec
+lazy from swarm.v1.control_pb2 import GetClusterRequest
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers
-
-if TYPE_CHECKING:
-    from orchestrator.client.session import Session
+lazy from orchestrator.client.session import Session
 
 
 def own_login(registry: str) -> LoginSpec | None:
@@ -32,8 +30,6 @@ def has_logins(config: dict[str, object]) -> bool:
 
 def service_login(managers: Managers, image: str) -> LoginSpec | None:
     """The user's credentials for the image of a service, for `--with-registry-auth`. Raises what `own_login` raises."""
-    from swarm.v1.control_pb2 import GetClusterRequest
-
     default = ""
     if not parse_image_reference(image).domain:
         default = managers.call(lambda stub: stub.GetCluster, GetClusterRequest()).cluster.spec.default_registry

@@ -1,7 +1,6 @@
 """Which node builds or receives the image of which platform. The managers name one node for each platform of the swarm."""
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.images.platforms import also_runs, architecture_of, show_platform, show_platforms
@@ -10,9 +9,7 @@ from swarm.v1.node_pb2 import TagImageRequest
 from swarm.v1.types_pb2 import Placement, Platform
 
 from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
-
-if TYPE_CHECKING:
-    from orchestrator.client.session import Session
+lazy from orchestrator.client.session import Session
 
 
 def image_hosts(

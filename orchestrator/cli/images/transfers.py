@@ -12,6 +12,7 @@ from swarm.v1 import node_pb2 as node
 from orchestrator.cli.formatting import output
 from orchestrator.client.session import Session
 from orchestrator.wording import words
+lazy from orchestrator.cli.images.credentials import image_auth
 
 TRANSFER_TIMEOUT = 3600.0  # seconds; long enough to transfer or build a very large image
 
@@ -44,8 +45,6 @@ def registry_auth(client: Session, reference: str, creds: str | None) -> str:
     They come from --creds or from the user's Docker configuration, and are empty if there are none."""
     if creds is not None:
         return base64.b64encode(creds.encode()).decode()
-    from orchestrator.cli.images.credentials import image_auth
-
     return image_auth(client, reference)
 
 

@@ -14,19 +14,16 @@ import time
 from collections import deque
 from collections.abc import Collection, Generator, Iterator
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from swarm.rpc.conversation import MAX_CONTENT, OUTPUT
 from swarm.text.escaping import visible
 from swarm.v1 import inside_pb2 as inside
+lazy from swarm.v1.inside_pb2_grpc import InsideStub
 
 from orchestrator.cli.interactive import terminal
 from orchestrator.client.exec_session import CLOSE_TIMEOUT, ExecSession
-
-if TYPE_CHECKING:
-    from swarm.v1.inside_pb2_grpc import InsideStub
-
-    from orchestrator.client.caller import Caller
+lazy from orchestrator.client.caller import Caller
 
 PIPE_CHUNK = 4096  # bytes that a pipe accepts without blocking after `poll` reported it as writable
 _WITHOUT_OUTPUT = frozenset({"copy", "forward", None})  # in these sessions only the node itself writes errors

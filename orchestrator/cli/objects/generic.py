@@ -30,6 +30,7 @@ from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import change_object, get_object, list_objects
 from orchestrator.wording import words
+lazy from orchestrator.cli.formatting.pretty import field_line, label_lines, moment
 
 Command = Callable[..., None]
 
@@ -186,8 +187,6 @@ class ObjectCommands:
         return [words.short_id(obj.id, whole), Cell(obj.spec.name, "bold"), *cells, created, updated]
 
     def _lines(self, obj: Any) -> Iterator[str]:
-        from orchestrator.cli.formatting.pretty import field_line, label_lines, moment
-
         yield field_line("ID", obj.id)
         yield field_line("Name", obj.spec.name)
         yield from label_lines(obj.spec.labels)

@@ -21,6 +21,9 @@ from orchestrator.cli.invocation import Managers, for_each, one_of, reading, ses
 from orchestrator.client.objects import get_node, get_object, networks_by_id, resolve_self
 from orchestrator.docker import swarm_objects
 from orchestrator.docker.info import NEWEST
+lazy from orchestrator.cli.objects import bridges
+lazy from orchestrator.cli.objects.volumes import all_volumes, named
+lazy from orchestrator.docker_api.node.host_info import inspected_here
 
 _OF_HOSTS = ("container", "image", "network")  # the kinds that need no manager
 
@@ -91,7 +94,6 @@ class Inspector:
 
     def _container(self, reference: str) -> TemplateRecord:
         from orchestrator.docker.containers import inspected
-        from orchestrator.docker_api.node.host_info import inspected_here
 
         request = containers.ContainerRequest(reference=reference, sizes=self._sizes, tasks=True)
         found = self._host.containers.call(lambda stub: stub.Get, request, timeout=CALL_TIMEOUT)
@@ -106,8 +108,6 @@ class Inspector:
         return paired(inspected(found, default_registry(self._session), NEWEST), as_json(found), ("LastTagTime",))
 
     def _network(self, reference: str) -> TemplateRecord:
-        from orchestrator.cli.objects import bridges
-
         def in_swarm() -> TemplateRecord:
             found = self._managers.call(lambda stub: stub.GetNetwork, control.GetRequest(reference=reference))
             with suppress(SwarmError):  # a manager may run without its node daemon
@@ -126,14 +126,10 @@ class Inspector:
         return self._host.containers.call(lambda stub: stub.List, request, timeout=CALL_TIMEOUT).containers
 
     def _volume(self, name: str) -> TemplateRecord:
-        from orchestrator.cli.objects.volumes import named
-
         return docker_objects.volume(named(self._volumes, name))
 
     @cached_property
     def _volumes(self) -> list[control.VolumeSummary]:
-        from orchestrator.cli.objects.volumes import all_volumes
-
         return all_volumes(self._managers, [], sizes=False, patterns=True)
 
     def _service(self, reference: str) -> TemplateRecord:

@@ -6,6 +6,9 @@ from typing import Any
 
 from swarm.rules import traffic
 from swarm.v1 import types_pb2 as types
+lazy from rich.console import Console
+lazy from rich.live import Live
+lazy from rich.text import Text
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.progress.comparison import comparison_lines
@@ -76,9 +79,6 @@ class Redrawn(Display):
     """Shows progress in a terminal: a bar for each task, redrawn in place."""
 
     def __init__(self) -> None:
-        from rich.console import Console
-        from rich.live import Live
-
         self._console = Console(file=sys.stdout, highlight=False)
         self._live = Live(console=self._console, auto_refresh=False, transient=False)
 
@@ -101,8 +101,6 @@ class Redrawn(Display):
 
 
 def _styled(text: str, style: str) -> Any:
-    from rich.text import Text
-
     return Text(words.visible(text), style=style)
 
 

@@ -7,6 +7,8 @@ from orchestrator.cli.formatting.routes import note_routes
 from orchestrator.cli.invocation import Managers
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.client.objects import Changed, network_names
+lazy from orchestrator.cli.formatting.spec_diff import print_preview
+lazy from orchestrator.cli.progress import wait
 
 DRY_RUN = "Show what would change and which tasks would be replaced, and change nothing"
 
@@ -25,8 +27,6 @@ def finish(
 
     `canary`: the change concerns the service's canary. Without `is_own`, another command has made the change."""
     if dry_run:
-        from orchestrator.cli.formatting.spec_diff import print_preview
-
         if canary:
             output.note("Only the canary would get these changes of the tasks:")
         print_preview(changed.before.spec, changed.response, network_names(managers))
@@ -38,7 +38,5 @@ def finish(
             is_promoted = changed.response.service.revision_id == changed.before.canary.revision_id
             output.note(f"The canary of {name} {'is promoted' if is_promoted else 'has ended'}")
     if not options.detach:
-        from orchestrator.cli.progress import wait  # not for `--help`
-
         waiting = wait.wait_for_own if is_own and not canary else partial(wait.wait, canary=canary)
         waiting(managers, changed.response.service, quiet=options.quiet, timeout=wait_seconds(options))

@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 from swarm.basics.clock import seconds_of
+lazy from swarm.specs.syntax.quantities import duration
 
 from orchestrator.cli.formatting import output
 
@@ -44,8 +45,6 @@ def wait_seconds(flags: WaitFlags) -> float | None:
     """The seconds of --wait-timeout. None means no limit."""
     if flags.wait_timeout is None:
         return None
-    from swarm.specs.syntax.quantities import duration
-
     return seconds_of(duration(flags.wait_timeout, "--wait-timeout"))
 
 

@@ -6,7 +6,6 @@ They often end up in the log of a CI job, so the node masks the task's secrets.
 
 import contextlib
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from swarm.basics.errors import NotFound, SwarmError
 from swarm.rules.log_lines import lines_of
@@ -17,9 +16,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli.formatting import output
 from orchestrator.client.calls import task_pages
 from orchestrator.wording import words
-
-if TYPE_CHECKING:
-    from orchestrator.cli.invocation import Managers
+lazy from orchestrator.cli.invocation import Managers
 
 LINES = 20
 MAX_LENGTH = 500  # characters of a line

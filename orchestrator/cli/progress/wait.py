@@ -11,7 +11,6 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from types import FrameType
-from typing import TYPE_CHECKING
 
 from swarm.basics.errors import Conflict, DeadlineExceeded, NotFound, SwarmError, Unavailable
 from swarm.basics.names import STACK_LABEL
@@ -19,6 +18,7 @@ from swarm.specs.scheduling.modes import is_job
 from swarm.text.advice import Origin, swarmctl
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
+lazy from swarm.v1.control_pb2_grpc import ControlStub
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.progress import last_lines
@@ -28,9 +28,6 @@ from orchestrator.client.caller import Caller
 from orchestrator.client.failover import Outage
 from orchestrator.wording import words
 from orchestrator.wording.objects import task_label
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
 
 REPORT_TIMEOUT = 5.0  # seconds
 

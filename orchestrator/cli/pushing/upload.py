@@ -1,21 +1,16 @@
 """Sends one image to one node, and shows which of its layers the node had."""
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
 
 from swarm.rpc.frames import compressed
 from swarm.v1.image_uploads_pb2 import FindLayersRequest, UploadRequest
+lazy from swarm.v1.node_pb2_grpc import ImagesStub
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.images.transfers import TRANSFER_TIMEOUT
 from orchestrator.cli.pushing.archive import Archive, SavedImage
 from orchestrator.wording import words
-
-if TYPE_CHECKING:
-    from swarm.v1.node_pb2_grpc import ImagesStub
-
-    from orchestrator.client.caller import Caller
-
+lazy from orchestrator.client.caller import Caller
 
 FIND_TIMEOUT = 60.0  # seconds
 

@@ -11,16 +11,15 @@ import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import MISSING, Field, dataclass, fields
 from functools import cache
-from typing import TYPE_CHECKING, Annotated, Any, get_type_hints
+from typing import Annotated, Any, get_type_hints
 
 import typer
 from typer.core import TyperCommand, TyperGroup
+lazy from swarm.specs.syntax.quantities import truth
+lazy from swarm.specs.syntax.setting import Flag
 
 from orchestrator.cli import completion
 from orchestrator.cli.startup.help import format_options
-
-if TYPE_CHECKING:
-    from swarm.specs.syntax.setting import Flag
 
 CONTEXT_SETTINGS: dict[str, Any] = {"help_option_names": ["-h", "--help"]}
 # Docker's aliases.
@@ -123,8 +122,6 @@ def _with_boolean_values(parser: Any) -> Any:
         if value is None or option is None or option.takes_value or option.action != "store_const":
             match(name, value, state)
             return
-        from swarm.specs.syntax.quantities import truth
-
         state.opts[option.dest] = truth(value, name) is option.const
         state.order.append(option.obj)
 

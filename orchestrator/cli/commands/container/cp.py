@@ -6,17 +6,18 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Annotated
+from typing import IO, Annotated
 
 import typer
 from swarm.basics.errors import InvalidArgument
+lazy from swarm.host import copying
+lazy from swarm.host.copying import TarError
+lazy from swarm.v1 import inside_pb2 as inside
 
 from orchestrator.cli.container_host import session_caller
 from orchestrator.cli.invocation import OnNode, session
 from orchestrator.cli.startup.lazy import takes
-
-if TYPE_CHECKING:
-    from swarm.v1 import inside_pb2 as inside
+lazy from orchestrator.cli.interactive.exec_client import Client
 
 
 @dataclass
@@ -41,9 +42,6 @@ def cp(
     options: CopyFlags,
 ) -> None:
     """Copy files between a running task or container and this machine."""
-    from swarm.host import copying
-    from swarm.v1 import inside_pb2 as inside
-
     (task, path), (other_task, other_path) = split(source), split(target)
     if bool(task) == bool(other_task):
         raise InvalidArgument(
@@ -76,10 +74,6 @@ def split(word: str) -> tuple[str, str]:
 
 def _copy(context: typer.Context, opening: inside.Opening, work: Callable[[IO[bytes]], None] | None, node: str) -> int:
     """Runs `work`, which packs or unpacks, on its own thread at the other end of a pipe. Raises its errors."""
-    from swarm.host.copying import TarError
-
-    from orchestrator.cli.interactive.exec_client import Client
-
     managers = session_caller(session(context), opening, node)
     if work is None:
         return Client(managers, opening).run()

@@ -4,19 +4,22 @@ import contextlib
 import os
 import sys
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
+lazy import fcntl
+lazy import termios
 
 import typer
 from swarm.basics.errors import InvalidArgument
+lazy from swarm.v1 import inside_pb2 as inside
 
 from orchestrator.cli.container_host import container_named, session_caller
 from orchestrator.cli.flags.commands import CommandFlags
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import DETACH_KEYS, ContainerOrTask, DetachKeys, OnNode, session
 from orchestrator.cli.startup.lazy import takes
-
-if TYPE_CHECKING:
-    from swarm.v1 import inside_pb2 as inside
+lazy from orchestrator.cli.interactive import terminal
+lazy from orchestrator.cli.interactive.attach import attach_terminal
+lazy from orchestrator.cli.interactive.exec_client import Client
 
 
 @dataclass
@@ -43,8 +46,6 @@ def exec_(
     options: ExecFlags,
 ) -> None:
     """Run a command in a running task on any node, or in a standalone container."""
-    from swarm.v1 import inside_pb2 as inside
-
     interactive = (options.interactive or options.no_tty) and not options.detach
     opening = inside.Opening(
         reference=target,
@@ -85,11 +86,6 @@ def attach(
 
     A standalone container also gets standard input.
     """
-    from swarm.v1 import inside_pb2 as inside
-
-    from orchestrator.cli.interactive.attach import attach_terminal
-    from orchestrator.cli.interactive.exec_client import Client
-
     connection = session(context)
     if found := container_named(connection, node, target):
         raise typer.Exit(attach_terminal(*found, stdin=not no_stdin, keys=detach_keys, forward_signals=sig_proxy))
@@ -108,8 +104,6 @@ def debug(
 
     For images without a shell. The files of the task are in /proc/1/root.
     """
-    from swarm.v1 import inside_pb2 as inside
-
     opening = inside.Opening(reference=target, stdin=True, debug=inside.DebugShell(arguments=command or []))
     raise typer.Exit(_run_session(context, opening, tty=sys.stdin.isatty(), keys="", node=node))
 
@@ -118,10 +112,6 @@ def _run_session(
     context: typer.Context, opening: inside.Opening, *, tty: bool, keys: str, detached: bool = False, node: str = ""
 ) -> int:
     """Runs a session on this terminal. Returns the exit code."""
-    from swarm.v1 import inside_pb2 as inside
-
-    from orchestrator.cli.interactive import terminal
-    from orchestrator.cli.interactive.exec_client import Client
     from orchestrator.client import detach_keys
 
     if tty:
@@ -138,9 +128,6 @@ def _run_session(
 
 def _has_unread_input() -> bool:
     """Whether standard input is a file or a pipe with data. Scripts often inherit an empty pipe."""
-    import fcntl
-    import termios
-
     try:
         return not os.isatty(0) and any(fcntl.ioctl(0, termios.FIONREAD, bytes(4)))
     except OSError:  # it is closed, or a device

@@ -4,13 +4,14 @@ changes and exports standalone containers."""
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 from google.protobuf.duration_pb2 import Duration
 from swarm.basics.errors import InvalidArgument, NoSuchContainer
 from swarm.specs.syntax.setting import Given
 from swarm.v1 import containers_pb2 as containers
+lazy from google.protobuf.message import Message
 
 from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
 from orchestrator.cli.formatting import output
@@ -28,9 +29,8 @@ from orchestrator.cli.startup.lazy import takes
 from orchestrator.docker.containers import is_up
 from orchestrator.docker.run_settings import changed_limits, limit_flags
 from orchestrator.wording import words
-
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
+lazy from orchestrator.cli.images.transfers import write_archive
+lazy from orchestrator.cli.interactive.attach import attach_terminal
 
 FILES_TIMEOUT = 3600.0
 
@@ -87,8 +87,6 @@ def start(
         return
     if len(references) > 1:
         raise InvalidArgument("only one container can have this terminal; start the others without --attach")
-    from orchestrator.cli.interactive.attach import attach_terminal
-
     host = ContainerHost(session(context), node)
     raise typer.Exit(attach_terminal(host, host.find(references[0]), start=True, stdin=interactive, keys=detach_keys))
 
@@ -259,8 +257,6 @@ def export(
     """Export a container's filesystem as a tar archive."""
     if target == "-" and sys.stdout.isatty():
         raise InvalidArgument("refusing to write an archive to a terminal; name a file with --output, or use a pipe")
-    from orchestrator.cli.images.transfers import write_archive
-
     host = ContainerHost(session(context), node)
     found = containers.ContainerRequest(reference=host.find(reference).id)
     write_archive(host.containers.stream(lambda stub: stub.Export, lambda: found, timeout=FILES_TIMEOUT), target)

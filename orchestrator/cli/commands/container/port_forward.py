@@ -4,20 +4,21 @@ import selectors
 import socket
 import threading
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from swarm.basics.errors import InvalidArgument, PermissionDenied, SwarmError
 from swarm.network.addresses import join_address
+lazy from swarm.identity.authorization import authorize, is_team_member
+lazy from swarm.identity.peers import Peer
+lazy from swarm.v1 import inside_pb2 as inside
 
 from orchestrator.cli.container_host import session_caller
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import ContainerOrTask, OnNode, new_session, session
-
-if TYPE_CHECKING:
-    from swarm.identity.peers import Peer
-
-    from orchestrator.client.session import Session
+lazy from orchestrator.cli.interactive.exec_client import Client
+lazy from orchestrator.client.session import Session
+lazy from orchestrator.client.teams import list_teams, owner_of
 
 MAX_CONNECTIONS = 200  # at the same time; each needs more than 4 descriptors, and processes usually get 1024
 
@@ -50,9 +51,6 @@ def forward_ports(
     node: str = "",
 ) -> None:
     """Forwards each pair of a local and a remote port. `announcement` gets the local HOST:PORT and the remote port."""
-    from swarm.identity.authorization import authorize, is_team_member
-    from swarm.v1 import inside_pb2 as inside
-
     # Fails now for a viewer, or if no such task runs, not only at the first connection.
     peer = session(context).peer()
     authorize(peer, "/swarm.v1.Inside/Connect")
@@ -83,8 +81,6 @@ def forward_ports(
 
 def _check_deploys(client: Session, peer: Peer, tasks: Sequence[str]) -> None:
     """Raises PermissionDenied if the member deploys in other teams, and only views that of the tasks."""
-    from orchestrator.client.teams import list_teams, owner_of
-
     teams = list_teams(client.control(stale=True))
     if viewed := {owner_of(teams, task) for task in tasks} & (peer.teams - peer.deploys):
         raise PermissionDenied(
@@ -111,10 +107,6 @@ def forward_connection(
     node: str = "",
 ) -> None:
     """One connection, on a thread and a session of its own."""
-    from swarm.v1 import inside_pb2 as inside
-
-    from orchestrator.cli.interactive.exec_client import Client
-
     opening = inside.Opening(reference=target, stdin=True, forward=inside.ForwardPort(port=port))
     client = new_session(context)
     try:

@@ -17,6 +17,8 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import DETACH_KEYS, DetachKeys, OnNode, session
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.docker.run_settings import flags, new_container
+lazy from orchestrator.cli.images.transfers import TRANSFER_TIMEOUT, registry_auth, show
+lazy from orchestrator.cli.interactive.attach import attach_terminal, check_terminal
 
 CREATE_TIMEOUT = 300.0  # seconds; a new volume gets the image's files
 START_TIMEOUT = 120.0
@@ -79,8 +81,6 @@ def _run(context: typer.Context, image: str, command: list[str], options: RunFla
     # A terminal's input stays open for clients that attach later. Otherwise the command gets end of file.
     spec.stdin_once = spec.stdin and not options.detach and not spec.task.container.tty
     if not options.detach:
-        from orchestrator.cli.interactive.attach import attach_terminal, check_terminal  # not for `--help`
-
         check_terminal(spec, stdin=spec.stdin)
     container_id = _create(host, spec, options)
     if options.detach:
@@ -144,8 +144,6 @@ def _has_image(host: ContainerHost, image: str) -> bool:
 
 def _pull(host: ContainerHost, image: str, *, quiet: bool) -> None:
     """Uses the user's credentials for the registry."""
-    from orchestrator.cli.images.transfers import TRANSFER_TIMEOUT, registry_auth, show
-
     request = node.ImageRequest(reference=image, registry_auth=registry_auth(host.session, image, None))
     responses = host.images.stream(lambda stub: stub.Pull, lambda: request, timeout=TRANSFER_TIMEOUT)
     show((response for response in responses if not response.line.startswith("sha256:")), quiet)

@@ -4,7 +4,7 @@ import time
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from swarm.basics.errors import SwarmError
@@ -23,9 +23,7 @@ from orchestrator.client.calls import ALL_NODES_TIMEOUT
 from orchestrator.client.target import THIS_HOST
 from orchestrator.docker.containers import is_up
 from orchestrator.wording import words
-
-if TYPE_CHECKING:
-    from orchestrator.client.session import Session
+lazy from orchestrator.client.session import Session
 
 PERIOD = 1.0  # seconds between two measurements
 _CLEAR = "\033[H\033[J"

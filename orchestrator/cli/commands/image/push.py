@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import cache, partial
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
@@ -23,9 +23,11 @@ from orchestrator.cli.invocation import for_each, one_of, session
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.calls import listed
 from orchestrator.client.session import Session
-
-if TYPE_CHECKING:
-    from orchestrator.cli.pushing.archive import Archive
+lazy from orchestrator.cli.images.credentials import own_login
+lazy from orchestrator.cli.images.hosts import parse_platform, split_platforms
+lazy from orchestrator.cli.pushing.archive import Archive, open_archive
+lazy from orchestrator.cli.pushing.choosing import names_of
+lazy from orchestrator.cli.pushing.to_swarm import SwarmPush
 
 
 @dataclass
@@ -86,8 +88,6 @@ def push(
     with ExitStack() as stack:
         archive = cache(lambda: _open_input(options.archive or "-", stack))  # a pipe can be read only once
         if not images:
-            from orchestrator.cli.pushing.choosing import names_of
-
             images = names_of(archive().images(), archive().subject)
         for_swarm = set()
         for reference in images:
@@ -120,8 +120,6 @@ def _hint_if_file(reference: str, options: PushFlags) -> Iterator[None]:
 
 
 def _open_input(path: str, stack: ExitStack) -> Archive:
-    from orchestrator.cli.pushing.archive import open_archive
-
     return stack.enter_context(open_archive(stack.enter_context(opened(path)), "the input" if path == "-" else path))
 
 
@@ -171,8 +169,6 @@ def _cannot_publish(client: Session) -> FailedPrecondition:
 
 def _has_hub_login(client: Session) -> bool:
     """Whether the user or the swarm is logged in to Docker Hub, so that a name such as `ann/web` is ambiguous."""
-    from orchestrator.cli.images.credentials import own_login
-
     try:
         if own_login(PUBLIC_REGISTRY) is not None:
             return True
@@ -184,9 +180,6 @@ def _has_hub_login(client: Session) -> bool:
 
 
 def _swarm_pusher(client: Session, options: PushFlags, archive: Callable[[], Archive]) -> Callable[[str], str]:
-    from orchestrator.cli.images.hosts import parse_platform, split_platforms
-    from orchestrator.cli.pushing.to_swarm import SwarmPush
-
     pushing = SwarmPush(client, [*map(parse_platform, split_platforms(options.platform or ()))], options.quiet)
     if options.archive:
         return partial(pushing.from_archive, archive=archive())

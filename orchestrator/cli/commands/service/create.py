@@ -18,6 +18,7 @@ from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.progress.flags import ChangeFlags, show_warnings, wait_seconds
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import RESOLVE_TIMEOUT, list_services, other_routes
+lazy from orchestrator.cli.progress import wait
 
 
 @takes(ChangeFlags, flags(new=True))
@@ -54,8 +55,6 @@ def create(
     if not options.quiet:
         note_routes(response.service.spec)
     if not options.detach:
-        from orchestrator.cli.progress import wait  # not for `--help`
-
         wait.wait(managers, response.service, quiet=options.quiet, timeout=seconds)
 
 

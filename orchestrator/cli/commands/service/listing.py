@@ -28,6 +28,8 @@ from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.calls import listed
 from orchestrator.client.objects import get_service, network_names, networks_by_id, wait_until_gone
 from orchestrator.wording import words
+lazy from orchestrator.cli.formatting.pretty import service_lines
+lazy from orchestrator.cli.objects.volumes import of_service, remove_everywhere
 
 COLUMNS = ("ID", "NAME", "MODE", "REPLICAS", "IMAGE", "PORTS")
 
@@ -87,8 +89,6 @@ def inspect(context: typer.Context, services: Services, *, options: InspectOptio
     if options.is_dockers:
         inspect_like_docker(context, "service", services, options.format, stale=options.stale)
         return
-    from orchestrator.cli.formatting.pretty import service_lines
-
     managers = reading(context, options.stale)
 
     def get(reference: str) -> control.ServiceSummary:
@@ -110,8 +110,6 @@ def rm(
 
     def remove(reference: str) -> None:
         if volumes:
-            from orchestrator.cli.objects.volumes import of_service
-
             left.extend(of_service(managers, get_service(managers, reference).spec.name))
         response = managers.call(lambda stub: stub.RemoveService, control.RemoveRequest(reference=reference))
         output.line(reference)
@@ -120,8 +118,6 @@ def rm(
             wait_until_gone(managers, response.id)
 
     def remove_volume(name: str) -> None:
-        from orchestrator.cli.objects.volumes import remove_everywhere
-
         remove_everywhere(managers, name)
         output.line(name)
 

@@ -6,10 +6,14 @@ from typing import Annotated
 
 import typer
 from swarm.basics.errors import InvalidArgument
+lazy from swarm.specs.syntax.values import Words
+lazy from swarm.v1.control_pb2 import CreateOneOffRequest
+lazy from swarm.v1.types_pb2 import OneOff
 
 from orchestrator.cli.flags.commands import CommandFlags
 from orchestrator.cli.invocation import Service, session
 from orchestrator.cli.startup.lazy import takes
+lazy from orchestrator.cli.interactive.one_off import run_one_off
 
 
 @dataclass
@@ -41,12 +45,6 @@ def run(
 
     The service needs no running task. Flags come before SERVICE. The exit code is the command's.
     """
-    from swarm.specs.syntax.values import Words
-    from swarm.v1.control_pb2 import CreateOneOffRequest
-    from swarm.v1.types_pb2 import OneOff
-
-    from orchestrator.cli.interactive.one_off import run_one_off
-
     if options.tty and options.interactive and not os.isatty(0):
         raise InvalidArgument("standard input is not a terminal; leave out --tty (-t)")
     arguments = command[1:] if command and command[0] == "--" else command or []

@@ -13,6 +13,8 @@ from swarm.specs.syntax.fields import assignments, labels
 from swarm.specs.syntax.quantities import byte_count, duration
 from swarm.v1 import control_pb2 as control
 from swarm.v1.sources_pb2 import Source, SourceSpec
+lazy from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+lazy from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
 from orchestrator.cli.commands.source.managing import SOURCES, DetachFlag, show_deployment, source_named
 from orchestrator.cli.commands.source.settings import CredentialFlags, branch_name, credentials, directory, of_url
@@ -173,9 +175,6 @@ def _spec(url: str, options: FollowFlags) -> SourceSpec:
 
 def _new_key(stack: str) -> tuple[str, str]:
     """The private and the public key, as OpenSSH writes them."""
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
-
     key = Ed25519PrivateKey.generate()
     public = key.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
     return key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()).decode(), f"{public} swarm-{stack}"

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
 from swarm.v1.teams_pb2 import DecryptDataKeyRequest
+lazy import pyrage
 
 from orchestrator.cli.flags.text_files import read_text, read_text_if_there
 from orchestrator.cli.invocation import Managers
@@ -57,8 +58,6 @@ def _unarmored(text: str) -> bytes:
 
 def _with_own_keys(encrypted: dict[str, bytes]) -> bytes:
     """Decrypts the data key with the user's own age keys. Empty if none fits."""
-    import pyrage
-
     for source, text in _key_files():
         for line in re.findall(r"^\s*(AGE-SECRET-KEY-1\S*)", text, re.MULTILINE):
             try:

@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from hashlib import sha256
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from swarm.basics.errors import FailedPrecondition, NotFound
 from swarm.specs.containers.task_parts import image_users
@@ -13,6 +13,7 @@ from swarm.specs.images.references import parse_image_reference
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.builds_pb2 import BuildResult
+lazy from swarm.v1.node_pb2_grpc import ImagesStub
 
 from orchestrator.cli.builds.platforms import build_parts, plan_parts
 from orchestrator.cli.builds.running import build_image
@@ -28,11 +29,7 @@ from orchestrator.client.stacks.target import RemoteTarget
 from orchestrator.stacks.execution import NOTHING_DEPLOYED
 from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.plan import merged
-
-if TYPE_CHECKING:
-    from swarm.v1.node_pb2_grpc import ImagesStub
-
-    from orchestrator.client.caller import Caller
+lazy from orchestrator.client.caller import Caller
 
 REPUBLISH_AFTER = 20.0  # seconds; the swarm forgets an unused image a minute after another build took its name
 

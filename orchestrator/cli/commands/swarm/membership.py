@@ -32,6 +32,7 @@ from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import AVAILABILITIES
 from orchestrator.client.reminders import Reminders
 from orchestrator.client.session import Session
+lazy from orchestrator.cli.commands.swarm import over_ssh
 
 # Seconds. Both are longer than swarmd's own timeouts, so that swarmd can report its error.
 MEMBERSHIP_TIMEOUT = 900.0  # for `init` and `join` on a slow host
@@ -54,8 +55,6 @@ def init(context: typer.Context, *, options: InitFlags) -> None:
 
     Example: swarmctl swarm init --ssh root@a --ssh root@b --ssh ann@c,role=worker"""
     if options.ssh:
-        from orchestrator.cli.commands.swarm import over_ssh
-
         over_ssh.init(context, options)
         return
     if options.name or options.package or options.dry_run:

@@ -8,6 +8,7 @@ from swarm.v1 import overview_pb2 as overview
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import session
+lazy from orchestrator.cli.flags.text_files import read_text
 
 TIMEOUT = 30.0  # seconds; the manager gives the receiver 15
 
@@ -30,8 +31,6 @@ def notify(
     if off and url:
         raise InvalidArgument("--off takes no URL")
     if url.startswith("@"):
-        from orchestrator.cli.flags.text_files import read_text
-
         url = read_text(url[1:]).strip()  # a file keeps the secret out of the list of processes
     request = overview.NotifyRequest(url=url, off=off, team=team)
     response = session(context).overview().call(lambda stub: stub.Notify, request, timeout=TIMEOUT)

@@ -33,6 +33,10 @@ from orchestrator.cli.invocation import Managers, session
 from orchestrator.client.session import Session
 from orchestrator.servers.upgrade.snapshots import ENCRYPTED, decryption
 from orchestrator.wording import words
+lazy from orchestrator.cli.commands.image.images import opened
+lazy from orchestrator.cli.commands.swarm.fetching import fetched_snapshot
+lazy from orchestrator.cli.pushing.archive import open_archive
+lazy from orchestrator.cli.pushing.upload import upload
 
 TRANSFER_TIMEOUT = 600.0  # seconds
 IMAGES_TIMEOUT = 24 * 3600.0
@@ -196,8 +200,6 @@ def restore(
     with ExitStack() as cleanup:
         earlier: Path | None = None
         if file is None:
-            from orchestrator.cli.commands.swarm.fetching import fetched_snapshot
-
             assert secret is not None
             file, earlier = cleanup.enter_context(fetched_snapshot(target, secret))
         beside = [_images_of(each) for each in (earlier, file) if each and _images_of(each).exists()]
@@ -273,10 +275,6 @@ def _load_images(client: Session, file: Path) -> None:
     """Loads the images of an archive into this node.
 
     They keep their ids. The snapshot has their names, and the leader finds them on this node."""
-    from orchestrator.cli.commands.image.images import opened
-    from orchestrator.cli.pushing.archive import open_archive
-    from orchestrator.cli.pushing.upload import upload
-
     try:
         with opened(str(file)) as stream, open_archive(stream, str(file)) as archive:
             saved, here = archive.images(), client.images()

@@ -3,11 +3,11 @@
 import os
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from swarm.basics.errors import SwarmError
 from swarm.v1 import control_pb2 as control
 from swarm.v1.node_pb2 import ListImagesRequest, LocalState
+lazy from swarm.v1.containers_pb2 import ListContainersRequest
 
 from orchestrator.cli.container_host import ContainerHost
 from orchestrator.cli.formatting import output
@@ -15,9 +15,9 @@ from orchestrator.client.calls import listed
 from orchestrator.client.session import Session
 from orchestrator.docker.info import engine, of_host
 from orchestrator.docker_api.node import host_info
-
-if TYPE_CHECKING:
-    from orchestrator.docker.parts import Json
+lazy from orchestrator.docker import swarm_objects
+lazy from orchestrator.docker.containers import counted
+lazy from orchestrator.docker.parts import Json
 
 TIMEOUT = 5.0  # seconds for each call. Without an answer, the other fields are still shown.
 _OF_MANAGERS = ("Warnings", *(f"Swarm.{name}" for name in ("Cluster", "RemoteManagers", "Nodes", "Managers", "Error")))
@@ -49,8 +49,6 @@ def info(client: Session, state: LocalState | None, swarm: control.GetInfoRespon
 
 
 def _described(client: Session, swarm: control.GetInfoResponse, form: str) -> Json | SwarmError:
-    from orchestrator.docker import swarm_objects
-
     managers = client.control(stale=True)  # works without a leader
     try:
         cluster = managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest(), timeout=TIMEOUT).cluster
@@ -65,10 +63,6 @@ def _described(client: Session, swarm: control.GetInfoResponse, form: str) -> Js
 
 
 def _counts(client: Session) -> Json:
-    from swarm.v1.containers_pb2 import ListContainersRequest
-
-    from orchestrator.docker.containers import counted
-
     host = ContainerHost(client)
     try:
         images = host.images.call(lambda stub: stub.List, ListImagesRequest(nameless=True), timeout=TIMEOUT).images

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 from swarm.basics.errors import InvalidArgument
@@ -16,6 +16,10 @@ from swarm.basics.names import some_of
 from swarm.v1 import system_pb2 as system
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import BackupPlan
+lazy from swarm.specs.images.references import parse_image_reference
+lazy from swarm.specs.networking.domains import parse_domain
+lazy from swarm.specs.storage.backups import check_plan
+lazy from swarm.specs.syntax.quantities import duration
 
 from orchestrator.cli.commands.system.acceptance.results import CheckOutcome, explanations, rows, totals
 from orchestrator.cli.formatting import output
@@ -28,9 +32,10 @@ from orchestrator.cli.progress.all_nodes import answers
 from orchestrator.cli.startup.lazy import OPTIONAL_FILE, takes
 from orchestrator.client import labs
 from orchestrator.wording import words
-
-if TYPE_CHECKING:
-    from orchestrator.cli.commands.system.acceptance.plan import Options
+lazy from orchestrator.cli.commands.system.acceptance.plan import Options
+lazy from orchestrator.cli.commands.system.acceptance.run import make_plan, run_checks
+lazy from orchestrator.cli.report.archive import write_report
+lazy from orchestrator.lab import lab
 
 TIMEOUT = 90.0  # seconds
 STEP_TIMEOUTS = (5, 3600)  # seconds; the least and the most
@@ -59,13 +64,6 @@ class FullFlags:
                 if name != "full" and value is not None:
                     raise InvalidArgument(f"--{name.replace('_', '-')} works only with --full; add that")
             return None
-        from swarm.specs.images.references import parse_image_reference
-        from swarm.specs.networking.domains import parse_domain
-        from swarm.specs.storage.backups import check_plan
-        from swarm.specs.syntax.quantities import duration
-
-        from orchestrator.cli.commands.system.acceptance.plan import Options
-
         seconds = duration(self.timeout or "30s", "--timeout").ToSeconds()
         if not STEP_TIMEOUTS[0] <= seconds <= STEP_TIMEOUTS[1]:
             raise InvalidArgument(f"--timeout {self.timeout} is out of range; write 5s to 1h")
@@ -141,14 +139,10 @@ def _lab_findings() -> list[Finding]:
     if os.geteuid() != 0:
         output.note(f"To check the lab's way to the outside too, run this as root{labs.sudo_advice()}")
         return []
-    from orchestrator.lab import lab
-
     return asyncio.run(lab.diagnose(labs.in_use.get()))
 
 
 def _run_full(context: typer.Context, request: system.DiagnoseRequest, options: Options, how: ListOptions) -> None:
-    from orchestrator.cli.commands.system.acceptance.run import make_plan, run_checks
-
     client = session(context)
     plan = make_plan(client, request.nodes, options, context.find_root().obj.context_name)
     with output.live_line() as say:
@@ -202,13 +196,9 @@ def _problems(response: system.DiagnoseResponse) -> int:
 
 
 def _write_report(context: typer.Context, request: system.DiagnoseRequest, full: Options | None, path: Path) -> None:
-    from orchestrator.cli.report.archive import write_report
-
     client = session(context)
 
     def checks(options: Options, diagnosis: system.DiagnoseResponse) -> dict[str, Any]:
-        from orchestrator.cli.commands.system.acceptance.run import make_plan, run_checks
-
         plan = make_plan(client, request.nodes, options, context.find_root().obj.context_name)
         with output.live_line() as say:
             results, notes = run_checks(client, plan, diagnosis, say)

@@ -2,7 +2,7 @@
 
 import platform
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 from swarm.basics.errors import ManagerLocked, SwarmError
@@ -10,6 +10,7 @@ from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
+lazy from swarm.v1.node_pb2 import LocalState
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
@@ -19,9 +20,8 @@ from orchestrator.client.session import Session
 from orchestrator.docker.info import membership
 from orchestrator.wording.encryption import coverage
 from orchestrator.wording.objects import name_of
-
-if TYPE_CHECKING:
-    from swarm.v1.node_pb2 import LocalState
+lazy from orchestrator.cli.commands.system import docker_info
+lazy from orchestrator.cli.formatting.records import paired
 
 FORMATS = ("table", "json", "full")
 Format = Annotated[str, typer.Option("--format", "-f", metavar="table|json|full|TEMPLATE", help="Output format")]
@@ -48,8 +48,6 @@ def info(
     elif output_format == "full":
         output.print_json(_document(states, swarm))
     else:
-        from orchestrator.cli.commands.system import docker_info
-
         shown = docker_info.info(connection, states[0] if states else None, swarm, output_format)
         _print_both(output_format, shown, _document(states, swarm))
     if isinstance(swarm, SwarmError) and (not states or any(one.role == types.NODE_ROLE_MANAGER for one in states)):
@@ -67,8 +65,6 @@ def _document(states: Sequence[LocalState], swarm: control.GetInfoResponse | Swa
 
 def _print_both(form: str, dockers: Mapping[str, Any], ours: Mapping[str, Any]) -> None:
     """Prints Docker's fields beside ours. The installers and upgrades of other releases read ours from `--format json`."""
-    from orchestrator.cli.formatting.records import paired
-
     record = paired({**dockers, **ours}, ours, ("CreatedAt", "UpdatedAt"))
     if form == "json":
         output.print_json(record)
@@ -162,8 +158,6 @@ def version(context: typer.Context, output_format: Format = "table") -> None:
         if output_format == "full":
             output.print_json(document)
         else:
-            from orchestrator.cli.commands.system import docker_info
-
             _print_both(output_format, {"Server": docker_info.server(session(context), answer)}, document)
         return
     output.line(f"Client: {client['version']} (Python {client['python']})")

@@ -12,6 +12,7 @@ from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from orchestrator.cli.formatting import output
 from orchestrator.cli.startup.imports import load_pending
 from orchestrator.servers.installation import installing, layout
+lazy from orchestrator.servers.installation import uninstalling
 
 
 def install(
@@ -48,8 +49,6 @@ def uninstall(
 
     Containers get their stop signal. Volumes stay. The Debian package is removed too.
     """
-    from orchestrator.servers.installation import uninstalling
-
     _only_here(context)
     installing.require_root("uninstall swarmd")
     if not (yes or force or for_dpkg):

@@ -16,6 +16,8 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.startup.imports import load_pending
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
+lazy from orchestrator.cli.watching.app import WatchApp
+lazy from orchestrator.cli.watching.source import SwarmReader
 
 MANAGER_TIMEOUT = 3.0  # seconds to find a working manager before the screen says that there is none
 QUICK_FAILURE = 5.0  # seconds
@@ -33,9 +35,6 @@ def watch(
         raise InvalidArgument(
             "watch needs a terminal; for scripts there are `swarmctl events --follow` and `service ls`"
         )
-    from orchestrator.cli.watching.app import WatchApp
-    from orchestrator.cli.watching.source import SwarmReader
-
     gc.enable()  # this command runs long
     load_pending()
     target: Target = context.find_root().obj

@@ -5,6 +5,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Annotated
+lazy import webbrowser
 
 import typer
 from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument, SwarmError, Unauthenticated
@@ -26,6 +27,7 @@ from orchestrator.client.login.connection import LoginPort, find_port
 from orchestrator.client.login.stored import StoredLogin
 from orchestrator.client.target import Target
 from orchestrator.wording.users import described, when
+lazy from orchestrator.client.login import providers
 
 CALLBACK_PORT = 8377
 
@@ -98,8 +100,6 @@ def _prove(port: LoginPort, csr_pem: bytes, token: str, options: LoginFlags) -> 
     if options.job_token:
         request = users.LogInRequest(csr_pem=csr_pem, job_token=read_text(options.job_token).strip())
         return port.call(lambda stub: stub.LogIn, request)
-    from orchestrator.client.login import providers
-
     if options.device:
         return providers.by_device(port, options.provider, csr_pem, _show_code)
     return providers.by_browser(port, options.provider, csr_pem, _open_browser, options.callback_port)
@@ -111,8 +111,6 @@ def _show_code(started: users.StartLoginResponse) -> None:
 
 
 def _open_browser(started: users.StartLoginResponse) -> None:
-    import webbrowser
-
     output.note("Log in on this page. If this machine has no browser, use --device instead.")
     output.note(started.url)
     if output.is_terminal() and started.url.startswith(("https://", "http://")):
