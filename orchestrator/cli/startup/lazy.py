@@ -11,17 +11,15 @@ import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import MISSING, Field, dataclass, fields
 from functools import cache
-from typing import TYPE_CHECKING, Annotated, Any, get_type_hints
+from typing import Annotated, Any, get_type_hints
 
 import typer
 from typer.core import TyperCommand, TyperGroup
+lazy from swarm.specs.syntax.quantities import truth
+lazy from swarm.specs.syntax.setting import Flag
 
-from orchestrator.cli import RARELY_USED, completion
+from orchestrator.cli import completion
 from orchestrator.cli.startup.help import format_options
-from orchestrator.cli.startup.imports import postponed
-
-if TYPE_CHECKING:
-    from swarm.specs.syntax.setting import Flag
 
 CONTEXT_SETTINGS: dict[str, Any] = {"help_option_names": ["-h", "--help"]}
 # Docker's aliases.
@@ -65,8 +63,7 @@ def object_group(help_: str, module: str, noun: str, *, prefix: str = "") -> Com
 def load(name: str, entry: CommandEntry) -> Any:
     """Imports a command and prepares it to run."""
     module, _, attribute = entry.target.partition(":")
-    with postponed(*RARELY_USED):
-        found = getattr(importlib.import_module(module, "orchestrator.cli.commands"), attribute)
+    found = getattr(importlib.import_module(module, "orchestrator.cli.commands"), attribute)
     return _build(name, entry, found)
 
 
@@ -125,8 +122,6 @@ def _with_boolean_values(parser: Any) -> Any:
         if value is None or option is None or option.takes_value or option.action != "store_const":
             match(name, value, state)
             return
-        from swarm.specs.syntax.quantities import truth
-
         state.opts[option.dest] = truth(value, name) is option.const
         state.order.append(option.obj)
 

@@ -4,7 +4,7 @@ import time
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from swarm.basics.errors import SwarmError
@@ -13,20 +13,17 @@ from swarm.v1 import inside_pb2 as inside
 
 from orchestrator.cli import completion
 from orchestrator.cli.container_host import ContainerHost, check_running, container_named
-from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting import docker_rows, output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.records import TemplateRecord
 from orchestrator.cli.invocation import ContainerOrTask, OnNode, session
-from orchestrator.cli.objects.like_docker import docker_rows
 from orchestrator.cli.progress.all_nodes import answers
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.calls import ALL_NODES_TIMEOUT
 from orchestrator.client.target import THIS_HOST
 from orchestrator.docker.containers import is_up
 from orchestrator.wording import words
-
-if TYPE_CHECKING:
-    from orchestrator.client.session import Session
+lazy from orchestrator.client.session import Session
 
 PERIOD = 1.0  # seconds between two measurements
 _CLEAR = "\033[H\033[J"

@@ -6,7 +6,7 @@ import typer
 from swarm.basics.errors import NotFound
 from swarm.v1 import control_pb2 as control
 
-from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting import docker_objects, docker_rows, output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import InspectOptions, SwarmListOptions
 from orchestrator.cli.formatting.rows import service_row
@@ -21,13 +21,15 @@ from orchestrator.cli.invocation import (
     reading,
     session,
 )
-from orchestrator.cli.objects.like_docker import docker_objects, docker_rows, inspect_like_docker
+from orchestrator.cli.objects.like_docker import inspect_like_docker
 from orchestrator.cli.objects.task_table import MAX_ERROR, TaskListOptions, print_tasks
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.calls import listed
 from orchestrator.client.objects import get_service, network_names, networks_by_id, wait_until_gone
 from orchestrator.wording import words
+lazy from orchestrator.cli.formatting.pretty import service_lines
+lazy from orchestrator.cli.objects.volumes import of_service, remove_everywhere
 
 COLUMNS = ("ID", "NAME", "MODE", "REPLICAS", "IMAGE", "PORTS")
 
@@ -87,8 +89,6 @@ def inspect(context: typer.Context, services: Services, *, options: InspectOptio
     if options.is_dockers:
         inspect_like_docker(context, "service", services, options.format, stale=options.stale)
         return
-    from orchestrator.cli.formatting.pretty import service_lines
-
     managers = reading(context, options.stale)
 
     def get(reference: str) -> control.ServiceSummary:
@@ -110,8 +110,6 @@ def rm(
 
     def remove(reference: str) -> None:
         if volumes:
-            from orchestrator.cli.objects.volumes import of_service
-
             left.extend(of_service(managers, get_service(managers, reference).spec.name))
         response = managers.call(lambda stub: stub.RemoveService, control.RemoveRequest(reference=reference))
         output.line(reference)
@@ -120,8 +118,6 @@ def rm(
             wait_until_gone(managers, response.id)
 
     def remove_volume(name: str) -> None:
-        from orchestrator.cli.objects.volumes import remove_everywhere
-
         remove_everywhere(managers, name)
         output.line(name)
 

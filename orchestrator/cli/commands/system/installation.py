@@ -10,7 +10,9 @@ import typer
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 
 from orchestrator.cli.formatting import output
+from orchestrator.cli.startup.imports import load_pending
 from orchestrator.servers.installation import installing, layout
+lazy from orchestrator.servers.installation import uninstalling
 
 
 def install(
@@ -47,8 +49,6 @@ def uninstall(
 
     Containers get their stop signal. Volumes stay. The Debian package is removed too.
     """
-    from orchestrator.servers.installation import uninstalling
-
     _only_here(context)
     installing.require_root("uninstall swarmd")
     if not (yes or force or for_dpkg):
@@ -65,6 +65,7 @@ def uninstall(
     asyncio.run(uninstalling.remove_daemon(force=force, volumes=volumes, say=output.line))
     if not for_dpkg:
         sys.stdout.flush()
+        load_pending()  # the package has this program's files
         asyncio.run(uninstalling.remove_installation())
         output.line("swarmd is uninstalled.")
         if any(layout.SNAPSHOTS.glob("*")):
