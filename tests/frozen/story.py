@@ -70,10 +70,10 @@ class Story:
         if self.level >= 11:
             self._data_without_named_volumes()
         self._lose_nodes()
-        if self.level >= 4:
-            self._copies_and_backups()
         if self.level >= 11:
             self._pattern()
+        if self.level >= 4:
+            self._copies_and_backups()  # last, so that the backup of the state has all objects
 
     def run(self, line: str, stdin: str = "") -> str:
         return self.program.swarmctl(self.lab.name, *shlex.split(line), stdin=stdin)
@@ -257,6 +257,14 @@ class Story:
         self.run(f"lab kill --name {self.lab.name} w2")
         eventually(lambda: [node["status"]["state"] for node in self.listed("node ls")].count("down") == 2, period=1)
 
+    def _pattern(self) -> None:
+        """The managers declare `account-ann`, because it matches the pattern."""
+        self.run("volume create --copies 1 --every 24h 'account-*'")
+        on_m1 = "--constraint node.hostname!=w1 --mount source=account-ann,target=/data"
+        self.run(f"service create {QUICK} --name account {on_m1} tiny")
+        self.run("service update --quiet --constraint-rm node.hostname!=w1 account")
+        eventually((self.lab.host("w1").state_directory / "volumes/.copies/account-ann/complete").exists, timeout=120)
+
     def _copies_and_backups(self) -> None:
         """`orders` is on m1, and its copy is on w1."""
         self.run("volume create orders")
@@ -274,11 +282,3 @@ class Story:
         self.run("volume backups --now orders")
         self.run(f"swarm update {plan}")
         eventually(lambda: any(self.directory.glob("backups/swarm/snapshots/*")), timeout=120)
-
-    def _pattern(self) -> None:
-        """The managers declare `account-ann`, because it matches the pattern."""
-        self.run("volume create --copies 1 --every 24h 'account-*'")
-        on_m1 = "--constraint node.hostname!=w1 --mount source=account-ann,target=/data"
-        self.run(f"service create {QUICK} --name account {on_m1} tiny")
-        self.run("service update --quiet --constraint-rm node.hostname!=w1 account")
-        eventually((self.lab.host("w1").state_directory / "volumes/.copies/account-ann/complete").exists, timeout=120)
