@@ -124,7 +124,7 @@ def test_a_changed_stack_finds_everything_and_alerts_fire_and_clear(lab: TestLab
 
 
 def test_one_label_is_all_that_a_service_needs(provide_web_image: Callable[[TestLab], None], tmp_path: Path) -> None:
-    """It runs Prometheus 3, at first with the settings of the previous release."""
+    """It runs Prometheus 3, at first with the settings of level 10."""
 
     def status() -> str:
         return " ".join(lab.run("status").stdout.split())

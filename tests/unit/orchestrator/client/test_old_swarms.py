@@ -80,4 +80,4 @@ def test_finishing_waits_for_the_level_of_the_managers(
 def test_an_upgrade_is_refused_before_any_host_is_asked(swarmctl: Callable[..., Result], script: Script) -> None:
     script.answers = {"GetCluster": at_level(9), "ListNodes": control.ListNodesResponse()}
     done = swarmctl("swarm", "upgrade", "--force")
-    assert done.code == FailedPrecondition.exit_code and "Upgrade to 27.104.202229" in done.err
+    assert done.code == FailedPrecondition.exit_code and "Upgrade to 27.108.183135" in done.err
