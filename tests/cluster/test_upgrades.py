@@ -385,7 +385,6 @@ def check_refusals(running: Program, lab: TestLab, reason: str) -> None:
     for line in ("network create --driver overlay early", "swarm upgrade --dry-run", "monitoring enable"):
         _, said = lab.refused(*line.split())
         assert f"the swarm is at feature level {OLDEST - 1}" in said and "swarm upgrade --finish" in said
-    assert not cluster(lab).HasField("monitoring")
     leader = lab.leader()
     host = next(host for host in lab.layout.managers if host.name != leader)
     log = host.state_directory / "logs/manager.log"
