@@ -52,6 +52,31 @@ def test_ingress_knows_every_nodes_bridge() -> None:
     }
 
 
+def _encrypted(network: types.Network) -> types.Network:
+    encrypted = types.Network(encrypted=True)
+    encrypted.MergeFrom(network)
+    return encrypted
+
+
+def test_the_tunnels_of_an_encrypted_network_run_through_the_mesh_beside_those_of_a_plain_one() -> None:
+    state = _state(
+        overlay(CLOSED, endpoint(CLOSED, "plain", "n2", "10.0.32.6")),
+        overlay(_encrypted(BACKEND), endpoint(BACKEND, "secret", "n2", "10.0.16.6")),
+    )
+    assert (state.overlays[CLOSED.vni].local, state.overlays[BACKEND.vni].local) == ("192.0.2.1", "241.0.0.1")
+    assert state.forwards == {
+        (CLOSED.vni, names.endpoint_mac("10.0.32.6")): "192.0.2.2",
+        (BACKEND.vni, names.endpoint_mac("10.0.16.6")): "241.0.0.2",
+    }
+
+
+def test_an_encrypted_ingress_network_reaches_the_other_bridges_through_the_mesh() -> None:
+    assert _state(overlay(_encrypted(INGRESS))).all_forwards == {
+        (4096, names.bridge_mac(2)): "241.0.0.2",
+        (4096, names.bridge_mac(3)): "241.0.0.3",
+    }
+
+
 def test_an_internal_network_has_no_gateway() -> None:
     seen = view(overlay(CLOSED), overlay(BACKEND))
     overlays = realised(seen)
