@@ -19,6 +19,7 @@ from swarm.v1.types_pb2 import (
     TaskStatus,
 )
 
+from orchestrator.core.consensus import Leadership
 from orchestrator.core.store import (
     Create,
     Kind,
@@ -281,10 +282,29 @@ async def test_a_snapshot_is_restored_from_any_chunks(bench: Bench) -> None:
 async def test_a_capture_is_of_its_moment(bench: Bench) -> None:
     await bench.commit([Create(service("a"))])
     captured = bench.store.capture()
-    await bench.commit([Create(service("b"))])
+    await bench.commit([Create(service("b"))], request_id="r2")
     other = Store()
     other.restore(1, captured())
     assert set(other.snapshot().services.ids()) == {"a"}
+    other.apply(2, bench.log.entries[1])  # it would skip this entry if the snapshot knew its request id
+    assert set(other.snapshot().services.ids()) == {"a", "b"}
+
+
+@pytest.mark.parametrize("limit", ["request_window", "max_requests"])
+async def test_a_restored_member_forgets_the_same_requests_as_the_others(limit: str) -> None:
+    bench, other = Bench(**{limit: 2}), Store(**{limit: 2})
+    await bench.commit([Create(service("a"))], request_id="r1")
+    other.restore(1, bench.store.capture()())
+    for name, request_id in [("b", "r2"), ("c", "r3"), ("d", "r1")]:
+        await bench.commit([Create(service(name))], request_id=request_id)
+        other.apply(bench.log.index, bench.log.entries[-1])
+    assert set(other.snapshot().services.ids()) == set(bench.store.snapshot().services.ids()) == set("abcd")
+
+
+@pytest.mark.parametrize("ready", [False, True])
+def test_a_new_leader_may_write_only_when_it_has_applied_the_earlier_terms(bench: Bench, ready: bool) -> None:
+    bench.log.leadership = lambda: Leadership(2, "m1", is_leader=True, ready=ready)
+    assert bench.transactions.may_write() == ready
 
 
 async def test_an_entry_of_a_newer_schema_stops_the_member(bench: Bench) -> None:
