@@ -25,7 +25,8 @@ async def test_a_manager_serves_although_its_agent_was_killed_while_it_started(t
     host.init()
     await host.start(abandoned=True)
     try:
-        await until(lambda: "started this manager has exited" in host.stderr.read_text())
+        await until(lambda: " serves at " in host.stderr.read_text())
+        await host.until(lambda info: bool(info.leader_id))
         assert host.process is not None and host.process.returncode is None
     finally:
         assert await host.stop() == 0
