@@ -12,7 +12,7 @@ import pytest
 from tests import GIT, ROOT
 from tests.suite import changes, stages
 from tests.suite.plugin import GATE
-from tests.suite.shards import SHARDS, shard_of
+from tests.suite.shards import NOT_EXTENDED, SHARDS, shard_of
 
 TESTS = """
 import os, pytest
@@ -30,6 +30,27 @@ def test_essential(case): pass
 @pytest.mark.slow
 def test_flaky(): assert "BREAK" not in os.environ
 """
+CASES = """
+import pytest
+
+five = pytest.mark.parametrize("seed", range(5))
+
+@five
+def test_short(seed): pass
+
+@five
+@pytest.mark.slow
+def test_long(seed): pass
+
+@five
+@pytest.mark.slow
+@pytest.mark.essential(cases=2)
+def test_essential(seed): pass
+
+@pytest.mark.slow
+@pytest.mark.root
+def test_as_root(): pass
+"""
 
 
 @pytest.fixture(scope="module")
@@ -44,6 +65,7 @@ def test_every_test_file_has_a_shard_and_every_pattern_a_file(tracked):
     for shard in SHARDS:
         for pattern in (f"tests/{each}" for each in shard.tests.split()):
             assert fnmatch.filter(tracked, pattern), f"{pattern} of the shard {shard.name} matches no file"
+    assert [each for each in NOT_EXTENDED if not fnmatch.filter(tracked, f"tests/{each}")] == []
 
 
 @pytest.mark.slow
@@ -109,7 +131,7 @@ def dev_test(tmp_path):
     """Runs the runner in a repository with one commit. Returns its exit code and its output."""
     files = {
         ".gitignore": "build\n.pytest_cache\n__pycache__",
-        "pytest.ini": "[pytest]\naddopts = -p xdist.plugin\nmarkers =\n slow\n essential",
+        "pytest.ini": "[pytest]\naddopts = -p xdist.plugin\nmarkers =\n slow\n essential\n root",
         "tests/unit/test_some.py": TESTS,
         "tests/simulation/test_crash.py": "import os, pytest\n@pytest.mark.slow\ndef test_it(): os._exit(9)",
     }
@@ -171,6 +193,18 @@ def test_the_gate_has_the_first_cases_and_quick_no_slow_test(dev_test):
 
     assert ran() == ["fast", "seeded[0]", "essential[a]"]
     assert ran("--quick") == ["fast", "seeded[0]"]
+
+
+@pytest.mark.slow
+def test_a_marker_gives_the_gate_more_cases_and_the_extended_part_has_the_next_ones(dev_test, tmp_path):
+    (tmp_path / "tests/simulation/test_cases.py").write_text(CASES)
+
+    def ran(*arguments):
+        said = dev_test(*arguments, "-v", "tests/simulation/test_cases.py", "tests/unit")[1]
+        return re.findall(r"::test_(\S+) PASSED", said)
+
+    assert ran("-k", "test_cases") == ["short[0]", "essential[0]", "essential[1]"]
+    assert ran("--extended") == ["short[1]", "short[2]", "long[0]", "seeded[1]", "flaky"]
 
 
 @pytest.mark.root

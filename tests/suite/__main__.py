@@ -12,7 +12,7 @@ from orchestrator.lab import lab
 from orchestrator.lab.layout import known_labs
 from tests.suite import stages, summary
 from tests.suite.changes import touched_by
-from tests.suite.plugin import GATE, QUICK
+from tests.suite.plugin import EXTENDED, GATE, QUICK
 from tests.suite.results import Results, changed_files
 from tests.suite.shards import SHARDS
 from tests.support import rights
@@ -24,6 +24,7 @@ def main() -> int:
     parser = argparse.ArgumentParser("./dev test", description=__doc__, allow_abbrev=False)
     choice = parser.add_mutually_exclusive_group()
     choice.add_argument("--quick", action="store_true", help="the unit and integration tests that are not slow")
+    choice.add_argument("--extended", action="store_true", help="the tests of the shards that CI runs after the gate")
     choice.add_argument("--shard", action="append", choices=PARTS, metavar="NAME", help="this shard; may be repeated")
     choice.add_argument(
         "--changed", nargs="?", const="main", metavar="BASE", help="the gate, and the shards that a change touches"
@@ -48,7 +49,8 @@ def main() -> int:
     if parts and rights.missing():
         parser.error(f"the shards need {rights.missing()}; `./dev test` runs what it can without that")
     resume = bool(parts) and not options.again
-    return run(parts or [QUICK if options.quick else GATE], arguments, results, resume=resume)
+    part = QUICK if options.quick else EXTENDED if options.extended else GATE
+    return run(parts or [part], arguments, results, resume=resume)
 
 
 def run(parts: Sequence[str], arguments: Sequence[str], results: Results, *, resume: bool) -> int:

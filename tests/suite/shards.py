@@ -105,6 +105,20 @@ SHARDS = (
     Shard("services", "cluster/*test_*"),
 )
 
+# The unit tests and simulations that the extended part leaves to their shards.
+NOT_EXTENDED = (
+    "simulation/large/*",  # too long
+    "simulation/swarm/*",  # too long
+    "simulation/raft/test_stock.py",  # runs only the unmodified library
+    "unit/test_everyday_bench.py",  # fetches a program
+)
+
+
+def may_be_extended(path: str) -> bool:
+    """Whether the extended part takes tests from this file."""
+    is_left_out = any(fnmatch(path, f"tests/{each}") for each in NOT_EXTENDED)
+    return path.startswith(("tests/unit/", "tests/simulation/")) and not is_left_out
+
 
 def shard_of(path: str) -> Shard | None:
     """The shard of a test file, by its path in the repository."""

@@ -12,7 +12,7 @@ from pathlib import Path
 from pytest import ExitCode
 from swarm.host.linux import become_subreaper
 
-from tests.suite.plugin import GATE, QUICK
+from tests.suite.plugin import EXTENDED, GATE, QUICK
 from tests.suite.results import Result, Results
 from tests.suite.shards import shard_of
 
@@ -55,6 +55,8 @@ def stages_of(part: str) -> list[Stage]:
     fast = [_workers(cpus + 1), "--dist=worksteal", "-m", "not cluster"]  # one more, because tests often wait
     if part == QUICK:
         return [Stage(QUICK, part, ["tests/integration", "tests/unit"], fast)]
+    if part == EXTENDED:
+        return [Stage(EXTENDED, part, ["tests/simulation", "tests/unit"], fast)]
     if part == GATE:
         return [
             Stage("gate/fast", part, ["tests/simulation", "tests/integration", "tests/unit"], fast),

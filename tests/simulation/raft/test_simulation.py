@@ -1,7 +1,6 @@
 """Many seeds through the simulated cluster; each must keep every promise. A failure names the seed that replays it.
 
-`SWARM_RAFT_SEEDS` sets the number of seeds (150 where CI is set), pytest's summary shows which faults they met, and
-`./dev soak` runs on.
+`SWARM_RAFT_SEEDS` sets the number of seeds, and pytest's summary shows which faults they met. `./dev soak` runs many more.
 """
 
 import os
@@ -14,7 +13,7 @@ from tests.simulation.raft import world
 
 pytestmark = pytest.mark.slow
 
-SEEDS = int(os.environ.get("SWARM_RAFT_SEEDS", "150" if os.environ.get("CI") else "45"))
+SEEDS = int(os.environ.get("SWARM_RAFT_SEEDS", "45"))
 STEPS = 3000
 
 # What a run of all seeds must have met, or the faults are not what this test believes.
@@ -39,7 +38,7 @@ def run_kind(seed: int, steps: int = STEPS) -> Counter[str]:
     return world.run(seed, members=5 if kind == 1 else 3, steps=steps, change_members=kind == 2, lulls=lulls).counts
 
 
-@pytest.mark.essential
+@pytest.mark.essential(cases=20)
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_every_promise_holds_under_faults(seed: int, record_property: Callable[[str, object], None]) -> None:
     met = run_kind(seed)
