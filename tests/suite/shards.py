@@ -107,6 +107,8 @@ SHARDS = (
 
 # The unit tests and simulations that the extended part leaves to their shards.
 NOT_EXTENDED = (
+    "simulation/advice/*",  # too long
+    "simulation/control_plane/test_production.py",  # too long
     "simulation/large/*",  # too long
     "simulation/swarm/*",  # too long
     "simulation/raft/test_stock.py",  # runs only the unmodified library
