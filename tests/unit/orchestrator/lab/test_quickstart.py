@@ -329,11 +329,44 @@ def test_what_keeps_services_from_starting_goes_with_the_installation(tmp_path: 
     assert not policy.exists()
 
 
+def copy_dev(directory: Path) -> None:
+    for name in ("dev", ".python-version"):
+        shutil.copy(ROOT / name, directory)
+
+
+def test_an_environment_of_an_older_python_is_made_again_with_the_locked_one(tmp_path: Path) -> None:
+    copy_dev(tmp_path)
+    lock = tmp_path / "orchestrator/servers/package/python.lock"
+    programs = {
+        tmp_path / ".venv/bin/pip": "",
+        tmp_path / ".venv/bin/python": "exit 1",
+        tmp_path / "python3.15": "exit 127",  # as the stand-in of pyenv does
+        tmp_path / "python3": 'echo fetched >&2; mkdir -p "$3/bin"; cp locked "$3/bin/python"',
+        tmp_path / "locked": '[ "$1" = -I ] || { echo "made again: $*"; exit 3; }',
+        lock.with_name("interpreter.py"): "",
+        lock: "",
+    }
+    for program, text in programs.items():
+        program.parent.mkdir(parents=True, exist_ok=True)
+        program.write_text(f"#!/bin/sh\n{text}\n")
+        program.chmod(0o755)
+
+    def fetches() -> bool:
+        environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+        done = subprocess.run([tmp_path / "dev", "lint"], env=environment, capture_output=True, timeout=60, check=False)
+        assert done.stdout == b"made again: -m venv --clear .venv\n", done
+        return b"fetched" in done.stderr
+
+    assert (fetches(), fetches()) == (True, False)
+    lock.write_text("newer")
+    assert fetches()
+
+
 @pytest.mark.parametrize("good", [True, False])
 def test_an_environment_that_was_not_finished_is_made_again(tmp_path: Path, good: bool) -> None:
     """Ctrl-C while .venv was made left a Python without pip: each later `./dev` ended with "No module named pip" until the user
     removed .venv. And where no Python is good enough, "not found" followed upon the sentence that says so."""
-    shutil.copy(ROOT / "dev", tmp_path)
+    copy_dev(tmp_path)
     (tmp_path / ".venv" / "bin").mkdir(parents=True)
     programs = {
         tmp_path / ".venv" / "bin" / "python": 'echo "No module named pip"; exit 1',
@@ -350,18 +383,15 @@ def test_an_environment_that_was_not_finished_is_made_again(tmp_path: Path, good
     if good:
         assert (done.stdout, done.returncode) == ("made again: -m venv --clear .venv\n", 3)
     else:
-        last = done.stderr.splitlines()[-1]
-        assert (last.partition(";")[0], done.returncode) == (
-            "Error: Python 3.11.2 or newer with the venv module is needed",
-            1,
-        )
+        assert (done.stderr.count("\n"), done.returncode) == (1, 1)
+        assert f"PYTHON names {tmp_path}/python, which is no Python 3.15 with the venv module" in done.stderr
 
 
 @pytest.mark.parametrize("moved", [True, False])
 def test_a_checkout_that_was_moved_is_installed_again(tmp_path: Path, moved: bool) -> None:
     """`./dev quickstart` ended with "`…/swarmctl` is not installed on this host; `./dev setup` installs what is needed", and
     that thought nothing was to be done."""
-    shutil.copy(ROOT / "dev", tmp_path)
+    copy_dev(tmp_path)
     bin_, stubs = tmp_path / ".venv" / "bin", tmp_path / "proto" / "swarm" / "v1"
     bin_.mkdir(parents=True)
     stubs.mkdir(parents=True)
@@ -372,7 +402,8 @@ def test_a_checkout_that_was_moved_is_installed_again(tmp_path: Path, moved: boo
         tmp_path / "sha256sum": "#!/bin/sh\necho the-same -\n",
         bin_ / "swarmctl": f"#!{'/gone' if moved else tmp_path}/.venv/bin/python\n",
         bin_ / "pip": "",
-        bin_ / "python": '#!/bin/sh\n[ "$1" = proto/build_version.py ] || { echo "python $2"; exit 3; }\n',
+        bin_
+        / "python": '#!/bin/sh\n[ "$1" = -I ] || [ "$1" = proto/build_version.py ] || { echo "python $2"; exit 3; }\n',
         bin_ / "ruff": "#!/bin/sh\necho linted; exit 3\n",
     }
     for program, text in programs.items():
