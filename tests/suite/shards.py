@@ -107,12 +107,19 @@ SHARDS = (
 
 # The unit tests and simulations that the extended part leaves to their shards.
 NOT_EXTENDED = (
-    "simulation/advice/*",  # too long
-    "simulation/control_plane/test_production.py",  # too long
-    "simulation/large/*",  # too long
-    "simulation/swarm/*",  # too long
-    "simulation/raft/test_stock.py",  # runs only the unmodified library
     "unit/test_everyday_bench.py",  # fetches a program
+    "simulation/raft/test_stock.py",  # runs only the unmodified library
+    # These do not fit into five minutes.
+    "simulation/advice/*",
+    "simulation/control_plane/test_own_changes.py",
+    "simulation/control_plane/test_production.py",
+    "simulation/control_plane/test_release_rules.py",
+    "simulation/control_plane/test_requests.py",
+    "simulation/control_plane/test_shared_storage.py",
+    "simulation/images/*",
+    "simulation/large/*",
+    "simulation/swarm/*",
+    "simulation/volumes/*",
 )
 
 
