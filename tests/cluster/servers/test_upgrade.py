@@ -34,9 +34,8 @@ def site() -> Iterator[Site]:
     """Two locked managers and a worker. The laptop's context knows only the first manager."""
     with servers(["bookworm", "trixie", "bookworm"], released=True) as made:
         first, second, third = made.hosts
-        ports = (
-            "ufw allow 2377,2378,7946/tcp; ufw allow 4789/udp; ufw route allow in on sw+; ufw route allow out on sw+"
-        )
+        ports = "ufw allow 2377,2378,7946/tcp; ufw allow 4789,7947,7948/udp"
+        ports += "; ufw route allow in on sw+; ufw route allow out on sw+"
         made.each(lambda host: host.run(ports))
         first.swarmctl("swarm", "init", "--advertise-addr", first.address, "--dispatcher-heartbeat", "20s")
         for host, role in ((second, "manager"), (third, "worker")):

@@ -62,9 +62,7 @@ class UpgradeFlags:
     wait_timeout: Annotated[
         str, typer.Option("--wait-timeout", metavar="DURATION", help="Time for each host to return (exit code 7)")
     ] = "5m"
-    dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Only check the hosts, and show the plan and what will change")
-    ] = False
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only check the hosts, and show the plan")] = False
     force: Annotated[
         bool,
         typer.Option("--force", help="Continue if the swarm has problems, and leave out hosts that ssh cannot reach"),
