@@ -5,6 +5,7 @@ every container, with its true exit code, and nothing that belongs to none.
 """
 
 import asyncio
+import inspect
 import random
 from dataclasses import replace
 from pathlib import Path
@@ -58,7 +59,7 @@ class Calls:
 
     def __getattr__(self, name: str) -> Any:
         target = getattr(self._part, name)
-        if not asyncio.iscoroutinefunction(target):
+        if not inspect.iscoroutinefunction(target):
             return target
 
         async def call(*arguments: Any, **named: Any) -> Any:

@@ -29,7 +29,7 @@ PROGRAM = f"bin/python{VERSION}"
 LIBRARY = f"lib/python{VERSION}"
 LOCK = Path(__file__).with_name("python.lock")
 PLATFORMS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}  # the kernel's names of processors, and conda's
-CARRIED = ("python", "openssl", "libexpat", "libmpdec")  # Debian 12 lacks these in versions that this Python accepts
+CARRIED = ("libexpat", "libmpdec", "openssl", "python")  # this Python cannot use Debian 12's three libraries
 # The host provides the other libraries, and updates them. pyroute2 imports sqlite3.
 HOST_PACKAGES = ("libbz2-1.0", "libffi8", "libgcc-s1", "liblzma5", "libsqlite3-0", "libuuid1", "libzstd1", "zlib1g")
 MIRROR_VARIABLE = "CONDA_CHANNEL_ALIAS"  # as conda reads it: the URL below which the channel `conda-forge` lies
@@ -129,7 +129,7 @@ def fetch(archive: Archive) -> Path:
         return path
     advice = f"check the connection to conda-forge, or to the mirror that {MIRROR_VARIABLE} names"
     context = ssl.create_default_context()
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the CAs of many companies' proxies fail it
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # as in swarm.host.tls, which this file cannot import
     try:
         with urllib.request.urlopen(f"{channel()}/{archive.path}", timeout=TIMEOUT, context=context) as response:
             data = response.read(MAX_BYTES)

@@ -21,4 +21,7 @@ def test_certificates_are_checked_but_not_strictly(monkeypatch: pytest.MonkeyPat
 def test_no_other_module_uses_pythons_defaults() -> None:
     root = ROOT
     words = ["grep", "-rl", "--include=*.py", "create_default_context", "agent", "orchestrator", "proto"]
-    assert subprocess.check_output(words, cwd=root, text=True).split() == ["proto/swarm/host/tls.py"]
+    assert subprocess.check_output(words, cwd=root, text=True).split() == [
+        "orchestrator/servers/package/interpreter.py",  # it may import only the standard library
+        "proto/swarm/host/tls.py",
+    ]
