@@ -23,7 +23,7 @@ def discard_volumes(snapshot: Snapshot) -> Iterator[Change]:
     """Removes the anonymous volumes that no task will use again, and tells their nodes to delete them.
 
     Call this before the reaper sees a removed service."""
-    removing = sorted(service.id for service in snapshot.services if service.removing)
+    removing = sorted(service.id for service in snapshot.services.being_removed())
     removed = _removing_by_node(snapshot, removing)
     if not (removed or removing):
         return
