@@ -1,4 +1,4 @@
-"""Restarts `swarmd` after an update of the system has replaced Python or a library, so that security fixes reach it.
+"""Restarts `swarmd` after an update of the system has replaced a library, so that security fixes reach it.
 
 Containers and the proxy keep running. The next `swarmd` replaces the other processes that have old libraries
 (`succession`). Each host looks at a minute of its own, so that managers seldom restart together.
@@ -15,7 +15,7 @@ from typing import Protocol
 
 from swarm.basics.errors import SwarmError
 from swarm.host.process import run
-from swarm.host.python import python
+from swarm.host.python import daemon_trial
 
 from agent.host import processes
 
@@ -24,7 +24,6 @@ log = logging.getLogger(__name__)
 PERIOD = 3600.0  # seconds between two looks, on average
 TRIAL_TIMEOUT = 5.0  # seconds to load the program; a slower start could outlast the lease of a volume
 CONFIRMATION_TIMEOUT = 10.0
-_TRIAL = python("-c", "import agent.daemon")
 
 
 class Restartable(Protocol):
@@ -34,7 +33,7 @@ class Restartable(Protocol):
 async def restart_after_updates(
     member: Callable[[], Restartable | None], work: Sequence[Path], restart: Callable[[], None], rng: random.Random
 ) -> None:
-    """Restarts the daemon at a quiet moment after Python or a library was updated.
+    """Restarts the daemon at a quiet moment after a library was updated.
 
     `work`: directories that have files while a build, backup or transfer runs. A restart would abort it."""
 
@@ -47,7 +46,7 @@ async def restart_after_updates(
         if not replaced or node is None:
             continue
         try:
-            await run(_TRIAL, timeout=TRIAL_TIMEOUT)
+            await run(daemon_trial(), timeout=TRIAL_TIMEOUT)
         except SwarmError as error:
             log.warning("%s was updated, but swarmd does not restart yet: %s", replaced[0], error)
             continue

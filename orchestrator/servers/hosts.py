@@ -255,6 +255,7 @@ def install(server: Server, package: Path) -> None:
     script = f"package={shlex.quote(server.upload(package))}{_INSTALL}"
     result = server.run(script, timeout=INSTALL_TIMEOUT, check=False)
     if result.code:
-        reasons = re.findall(r"^(?:E: |Error: |dpkg: error|.*Depends: ).*", result.out, re.MULTILINE)
+        ours = re.findall(r"^Error: ((?:.+\n)+?)dpkg: error", result.out, re.MULTILINE)  # from the package's scripts
+        reasons = ours[:1] or re.findall(r"^(?:E: |Error: |dpkg: error|.*Depends: ).*", result.out, re.MULTILINE)
         said = "; ".join(" ".join(reason.split()) for reason in reasons[:3]) or result.reason
         raise FailedPrecondition(f"apt cannot install the package: {said}")

@@ -16,6 +16,7 @@ from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArg
 from swarm.basics.names import NODE_SOCKET, RUN_DIRECTORY, SOCKET_GROUP, STATE_DIRECTORY
 from swarm.host import durable
 from swarm.host.process import run
+from swarm.host.python import daemon_trial
 from swarm.host.sockets import accepts
 from swarm.rules.feature_levels import OLDEST
 from swarm.rules.upgrade_routes import refusal
@@ -70,6 +71,7 @@ async def install(directory: Path, *, restart: bool) -> bool:
         raise InvalidArgument(f"{directory} is no installation of swarmctl: it lacks bin/swarmd or bin/swarmctl")
     if directory == _version_directory(own_directory()):  # another one may be the way back
         await _check_running()
+        await _check_loads(directory)
     await durable.sync_trees(directory)  # neither pip nor the package's script does
     os.umask(0o022)
     for group in GROUPS:
@@ -100,6 +102,17 @@ async def _check_running() -> None:
     swarmctl = next(path for each in installed if each and (path := each / "bin" / "swarmctl").is_file())
     if reason := await asyncio.to_thread(running.obstacle, str(swarmctl), str(_run_directory()), OLDEST):
         raise refusal(reason)
+
+
+async def _check_loads(directory: Path) -> None:
+    """Raises FailedPrecondition if this version's daemon cannot be loaded on this host."""
+    done = await run(daemon_trial(), timeout=START_TIMEOUT, check=False)
+    if done.exit_code != 0:
+        reason = done.stderr.decode(errors="replace").strip().rpartition("\n")[2] or f"exit code {done.exit_code}"
+        raise FailedPrecondition(
+            f"swarmd was left as it is, because the one in {directory} cannot be loaded ({reason}); "
+            "install the package again, or another version"
+        )
 
 
 def _run_directory() -> Path:

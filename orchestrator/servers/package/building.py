@@ -30,6 +30,8 @@ DEPENDS = (
     "restic", "git", "openssh-client", "ca-certificates", "procps", "libstdc++6", "haproxy", "keepalived",
     "wireguard-go", "busybox-static | busybox",
 )  # fmt: skip
+# `apt autoremove` keeps what a package suggests, and the way back to the previous release needs the system's Python.
+SUGGESTS = ("apparmor", "python3.11 | python3.12 | python3.13 | python3.14")
 DESCRIPTION = """container orchestrator in the style of Docker Swarm
  The daemon swarmd runs the containers, networks and volumes of one host, and
  joins it to a swarm. The command swarmctl manages the swarm."""
@@ -112,7 +114,7 @@ def _write(path: Path, package: Package, files: deb.Tree) -> None:
         "Section": "admin",
         "Priority": "optional",
         "Depends": ", ".join([f"libc6 (>= 2.{GLIBC_MINOR})", *interpreter.HOST_PACKAGES, *DEPENDS]),
-        "Suggests": "apparmor",
+        "Suggests": ", ".join(SUGGESTS),
         "Description": DESCRIPTION,
     }
     path.parent.mkdir(parents=True, exist_ok=True)

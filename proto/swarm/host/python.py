@@ -11,6 +11,11 @@ def python(*arguments: str) -> tuple[str, ...]:
     return (sys.executable, "-P", *arguments)
 
 
+def daemon_trial() -> tuple[str, ...]:
+    """A command that fails if `swarmd` cannot be loaded, or a library that it needs only at its first change of a network."""
+    return python("-c", "import agent.daemon, pyroute2")
+
+
 def start_again() -> None:
     """Replaces this process with a new one that has the same command line."""
     os.execv(sys.executable, sys.orig_argv)

@@ -17,6 +17,7 @@ import importlib, pathlib, sysconfig
 top = pathlib.Path(sysconfig.get_path("purelib"))
 ours = [path.relative_to(top) for name in ("swarm", "orchestrator", "agent") for path in (top / name).rglob("*.py")]
 names = [".".join(path.with_suffix("").parts).removesuffix(".__init__") for path in ours if path.stem != "__main__"]
+names += ["cronsim", "pyrage", "pyroute2", "re2"]  # these are imported late
 names += [path.name.partition(".")[0] for path in (top.parent / "lib-dynload").iterdir()]
 print(len([importlib.import_module(name) for name in names]))
 """

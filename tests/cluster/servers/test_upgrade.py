@@ -26,6 +26,7 @@ RELEASE, PACKAGE = "/opt/swarmctl/", f"/usr/lib/swarmctl/{VERSION}+"
 # Each request looks up the name again.
 CALLER = "trap exit TERM; while :; do wget -q -O /dev/null http://web/ 2>&1 && echo answered; usleep 100000; done"
 ONLY_THE_RELEASE_STARTS = "[Service]\nExecStartPre=/bin/sh -c '! readlink /usr/lib/swarmctl/current | grep /usr/lib'\n"
+FAILING_LOOP = "async def watch_host(*_):\n    raise RuntimeError('a fault of this version')\n"
 DROP_IN = "/etc/systemd/system/swarmd.service.d/broken.conf"
 
 
@@ -214,15 +215,23 @@ def test_the_package_of_the_previous_release_is_upgraded_taken_back_and_finished
         assert containers(site) == started
 
 
-@pytest.mark.logs_error(*KNOWN_ERRORS, "No module named '_sqlite3'")
-def test_a_version_that_breaks_the_network_reaches_one_host_and_the_way_back_needs_its_python(tmp_path: Path) -> None:
+@pytest.mark.logs_error(*KNOWN_ERRORS, "RuntimeError: a fault of this version")
+def test_a_broken_version_reaches_at_most_one_host_and_the_way_back_needs_its_python(tmp_path: Path) -> None:
     released = Program.of(OLDEST, tmp_path).package()
     with servers(["bookworm"] * 2, image=images.without_python, firewall=None) as site:
         form_released_swarm(site, released)
         manager, worker = site.hosts
         before = current(manager)
-        site.each(lambda host: host.put("/etc/dpkg/dpkg.cfg.d/broken", "path-exclude=/usr/lib/swarmctl/*/_sqlite3.*\n"))
 
+        manager.put("/etc/dpkg/dpkg.cfg.d/broken", "path-exclude=/usr/lib/swarmctl/*/_sqlite3.*\n")
+        assert "_sqlite3" in upgrade(site, code=10)
+        assert current(manager) == current(worker) == before
+        upgrade(site, "--rollback")
+        manager.run("rm /etc/dpkg/dpkg.cfg.d/broken")
+
+        site.laptop.run(
+            "tee -a /opt/client/lib/*/site-packages/agent/network/drift.py", stdin=FAILING_LOOP, user="root"
+        )
         for _ in range(2):
             assert f"node {manager.name} had to restart the loop" in upgrade(site, code=10)
             assert current(manager) != current(worker) == before
