@@ -65,12 +65,14 @@ def uninstall(
     asyncio.run(uninstalling.remove_daemon(force=force, volumes=volumes, say=output.line))
     if not for_dpkg:
         sys.stdout.flush()
-        load_pending()  # the package has this program's files
+        # The package has this program's files and its Python, so nothing can be imported afterwards.
+        directory = installing.own_directory()
+        load_pending()
         asyncio.run(uninstalling.remove_installation())
         output.line("swarmd is uninstalled.")
         if any(layout.SNAPSHOTS.glob("*")):
             output.line(f"Snapshots with the swarm's secrets stay in {layout.SNAPSHOTS}.")
-        if (directory := installing.own_directory()).exists():
+        if directory.exists():
             output.line(f"The files that pip installed stay in {directory}.")
 
 
