@@ -275,7 +275,7 @@ async def finish_network(launch: Launch) -> None:
         await asyncio.to_thread(host_files.write_etc, launch.paths.etc, launch.settings.hostname, network)
 
 
-Step = Callable[[Launch], Awaitable[None]]
+type Step = Callable[[Launch], Awaitable[None]]
 FILE_STEPS: tuple[Step, ...] = (
     mount_rootfs,
     choose_volumes,

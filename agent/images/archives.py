@@ -28,7 +28,7 @@ _MAX_LINKS = 8
 _PIECE_BYTES = 1 << 20
 _DAMAGED = (tarfile.TarError, zlib.error, lzma.LZMAError, ZstdError)
 
-Part = tuple[int, int] | None
+type Part = tuple[int, int] | None
 
 
 class Listed(NamedTuple):

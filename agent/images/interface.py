@@ -86,7 +86,7 @@ class RootSize(NamedTuple):
 
 
 # Whether something may be pruned. Takes the time when it was made and its labels.
-MayPrune = Callable[[float, Mapping[str, str]], bool]
+type MayPrune = Callable[[float, Mapping[str, str]], bool]
 
 
 @dataclass(frozen=True)

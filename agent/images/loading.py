@@ -31,7 +31,7 @@ from agent.images.storage.spans import Span
 from agent.images.storage.unpacking import Unusual, unpack
 
 STEP = 25  # images that share one change of the store's lists
-_Layer = tuple[str, Span]  # with its diff id
+type _Layer = tuple[str, Span]  # with its diff id
 
 
 class _Arrival(NamedTuple):

@@ -28,8 +28,8 @@ LONG_PULL = 3.0  # seconds; a node counts as down after so long a silence
 LINGER = 15.0  # seconds for which a long pull continues without a caller
 _RETRYING = re.compile(r"\bretrying in\b", re.IGNORECASE)
 
-OnStall = Callable[[str], None]  # called with the problem of a pull, and with "" when it is solved
-Probe = Callable[[], Awaitable[str]]  # returns why the registry accepts no connection; "" if it does
+type OnStall = Callable[[str], None]  # called with the problem of a pull, and with "" when it is solved
+type Probe = Callable[[], Awaitable[str]]  # returns why the registry accepts no connection; "" if it does
 
 
 @dataclass(frozen=True)

@@ -16,7 +16,7 @@ from agent.images.reference import Reference, image_id
 from agent.images.storage import layer_archives, lookup
 from agent.images.storage.layers import ImageRecord, Layers
 
-Names = Mapping[str, Reference]  # by the name as the user wrote it, with its tag
+type Names = Mapping[str, Reference]  # by the name as the user wrote it, with its tag
 
 
 def chosen(layers: Layers, texts: Sequence[str], parse: lookup.Parse) -> Mapping[str, Names]:

@@ -27,7 +27,7 @@ NETWORK_TIMEOUT = 20.0  # seconds until the network is set up on this node
 
 MAX_BYTES = 32 << 10  # of all requests; managers refuse nodes whose description is twice as large
 
-Key = tuple[str, str]  # container id, and the network as it was asked for
+type Key = tuple[str, str]  # container id, and the network as it was asked for
 
 
 class SwarmAttachments:

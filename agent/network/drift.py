@@ -23,7 +23,9 @@ from agent.network.layout import LEGACY_TABLES
 
 log = logging.getLogger(__name__)
 
-Keeper = Callable[[], Awaitable[list[str]]]  # repairs, and returns a sentence for each difference; raises SwarmError
+type Keeper = Callable[
+    [], Awaitable[list[str]]
+]  # repairs, and returns a sentence for each difference; raises SwarmError
 
 INTERVAL = 1.0  # seconds between two looks
 SETTLING = 0.3  # seconds for the other program to finish: a reload has several steps

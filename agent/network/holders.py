@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from agent.network.view import NetworkView, OverlayView
 
-_Services = dict[tuple[str, str], str]  # (network id, address) → service id
+type _Services = dict[tuple[str, str], str]  # (network id, address) → service id
 
 
 class AddressHolders:

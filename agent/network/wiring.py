@@ -57,7 +57,7 @@ class BridgeNetwork:
         return self.options.masquerade and not self.internal
 
 
-Networks = Mapping[str, Overlay | BridgeNetwork]  # by id
+type Networks = Mapping[str, Overlay | BridgeNetwork]  # by id
 
 
 ALL_IPV4 = "0.0.0.0/0"

@@ -27,7 +27,7 @@ _HOOKS = ("prestart", "createRuntime", "createContainer", "startContainer", "pos
 _KNOWN_EDITS = {"env", "deviceNodes", "mounts", "hooks", "additionalGids"}
 _STALE = "load its driver, or generate the CDI file again"
 
-Json = dict[str, Any]
+type Json = dict[str, Any]
 
 
 @dataclass(frozen=True)
@@ -47,7 +47,7 @@ class _Device:
     common: Edits  # of all devices in its file
 
 
-_Kinds = dict[str, dict[str, _Device]]  # by kind and name
+type _Kinds = dict[str, dict[str, _Device]]  # by kind and name
 
 
 class CdiFiles:

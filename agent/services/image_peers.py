@@ -26,7 +26,7 @@ WRITE_TIMEOUT = 60.0  # seconds for the receiver to take one piece
 ANSWER_TIMEOUT = 600.0  # for its answer to a batch; it first reads its own files of the batch before
 UPLOAD_TIMEOUT = 3600.0
 
-_Send = Callable[[FetchImageResponse], Awaitable[None]]
+type _Send = Callable[[FetchImageResponse], Awaitable[None]]
 
 
 class ImagePeersService:

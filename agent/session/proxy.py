@@ -22,7 +22,7 @@ from agent.session.old_assignments import with_logins_opened
 
 log = logging.getLogger(__name__)
 
-ApplySnapshot = Callable[[ProxySnapshot | None], Awaitable[None]]
+type ApplySnapshot = Callable[[ProxySnapshot | None], Awaitable[None]]
 
 
 def snapshot_of(mirror: Mirror, me: Self) -> ProxySnapshot | None:

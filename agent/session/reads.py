@@ -20,8 +20,8 @@ log = logging.getLogger(__name__)
 
 MAX_RUNNING = 32
 
-Handler = Callable[[Any, None], Awaitable[Message] | AsyncGenerator[Message]]  # a method of a servicer
-Handlers = Mapping[Read[Any, Any], Handler]
+type Handler = Callable[[Any, None], Awaitable[Message] | AsyncGenerator[Message]]  # a method of a servicer
+type Handlers = Mapping[Read[Any, Any], Handler]
 
 
 class Reads:

@@ -20,7 +20,7 @@ from agent.tasks.route_checks import Ask
 
 _START_SECONDS = (0.05, 0.1, 0.2, 0.3, 0.5, 0.75, 1.0, 2.0, 5.0, 15.0, 60.0)
 
-ServiceKey = tuple[str, str]  # a service's name and its stack, which may be empty
+type ServiceKey = tuple[str, str]  # a service's name and its stack, which may be empty
 
 
 class TaskCounters:

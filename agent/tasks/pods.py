@@ -14,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 from agent.tasks import events
 from agent.tasks.machine import is_final
 
-Reported = tuple[types.Task, types.TaskStatus]  # the status is the agent's, which is newer than the task's
+type Reported = tuple[types.Task, types.TaskStatus]  # the status is the agent's, which is newer than the task's
 
 
 def pod_id(task: types.Task) -> str:

@@ -20,7 +20,7 @@ from agent.session.mirror import Mirror
 # Seconds for a response. The first request of a program is often slow, and an old task that hangs must not delay its update.
 NEW_TIMEOUT, OLD_TIMEOUT = 15.0, 3.0
 
-Ask = Callable[[str, int, types.RouteCheck, float], Awaitable[int]]  # see `ask`
+type Ask = Callable[[str, int, types.RouteCheck, float], Awaitable[int]]  # see `ask`
 
 
 async def ask(address: str, port: int, check: types.RouteCheck, timeout: float, *, beside: int = 0) -> int:

@@ -22,7 +22,7 @@ from agent.containers.backends import Backends
 log = logging.getLogger(__name__)
 
 TIMEOUT = 60.0  # seconds by which a snapshot may delay a task, before and again after its turn has come
-Turn = Callable[[], Awaitable[None]]
+type Turn = Callable[[], Awaitable[None]]
 
 
 class ApplicationSnapshots:

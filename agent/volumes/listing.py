@@ -139,7 +139,7 @@ def _list(root: str, settled: Settled) -> Iterator[bytes]:
             yield record(path, status, settled)
 
 
-_Known = dict[bytes, list[tuple[bytes, int, int]]]  # directory → name, inode and ctime of its entries
+type _Known = dict[bytes, list[tuple[bytes, int, int]]]  # directory → name, inode and ctime of its entries
 
 
 def _share(descriptor: int, index: int, shares: int) -> _Known:

@@ -20,7 +20,7 @@ from agent.host.mount_calls import open_beneath
 from agent.host.mounting import bind, unmount
 from agent.runtime.interface import BindMount, TmpfsMount
 
-Mounts = Sequence[BindMount | TmpfsMount]
+type Mounts = Sequence[BindMount | TmpfsMount]
 _UNCHOSEN = (0, 0, 0o755)  # the owner, group and mode of a directory that root has just made
 
 

@@ -47,7 +47,7 @@ _WRITERS = cpu_threads("writer")
 CONFLICTS = Backoff(first=0.005, attempts=5)
 
 _Read = control_pb2.ListRequest | control_pb2.ListTasksRequest | control_pb2.GetRequest
-Decide = Callable[[Snapshot], list[Change]]
+type Decide = Callable[[Snapshot], list[Change]]
 Context = grpc.aio.ServicerContext[Any, Any]
 type Shown = (
     control_pb2.ListNodesResponse

@@ -24,7 +24,7 @@ TIMEOUT = 3.0  # seconds for one node
 SAMPLING = 5.0  # seconds after the end of a period in which only some nodes may have its point
 REMOVED = ""  # stands for the id of a node that was removed, and whose history is gone
 
-Histories = Mapping[str, UsageHistory]  # by the ids of the nodes that answered
+type Histories = Mapping[str, UsageHistory]  # by the ids of the nodes that answered
 
 
 class _Part(NamedTuple):

@@ -34,7 +34,7 @@ from orchestrator.client.failover import (
 from orchestrator.client.login import renewal
 from orchestrator.client.target import Endpoint
 
-Method = Callable[[grpc.aio.Channel], Any]  # returns a method of a stub on that channel
+type Method = Callable[[grpc.aio.Channel], Any]  # returns a method of a stub on that channel
 # The user for whom a server calls the sockets of its host, if not its own. Each gets a connection that names them.
 served_account: ContextVar[Account | None] = ContextVar("served_account", default=None)
 

@@ -14,7 +14,7 @@ from swarm.v1 import inside_pb2 as inside
 
 from orchestrator.client.exec_session import CLOSE_TIMEOUT, ExecSession
 
-Connect = Callable[[AsyncIterator[inside.ConnectRequest]], AsyncIterable[inside.ConnectResponse]]
+type Connect = Callable[[AsyncIterator[inside.ConnectRequest]], AsyncIterable[inside.ConnectResponse]]
 
 
 class StandardStreams(Protocol):

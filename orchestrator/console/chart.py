@@ -19,7 +19,7 @@ TIME_STEPS = 3
 DAY = 86400
 TINY = 1e-12  # an axis takes less for 0
 
-Values = Sequence[float]  # one for each of the chart's times; NaN: unknown
+type Values = Sequence[float]  # one for each of the chart's times; NaN: unknown
 
 
 class Timeline(NamedTuple):

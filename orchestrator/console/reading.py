@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from orchestrator.client.caller import Caller
     from orchestrator.client.session import Session
 
-Points = Sequence[control.HealthPoint]
+type Points = Sequence[control.HealthPoint]
 CURVES_PERIOD = 60  # seconds; the managers add a point to each curve at most once a minute
 AUDIT_FILTERS = ("user", "type", "name")
 AUDIT_PAGE = 100  # records

@@ -14,7 +14,7 @@ from swarm.specs.syntax.fields import ATIME_OPTIONS, PRIVATE, propagation
 from swarm.specs.syntax.values import Choice
 from swarm.v1 import types_pb2 as types
 
-Json = dict[str, Any]
+type Json = dict[str, Any]
 CONTAINER_SPEC = "TaskTemplate.ContainerSpec"
 # Settings of services that change nothing here if they have these values. Clients read them back.
 WITHOUT_EFFECT = {

@@ -29,7 +29,7 @@ _ONLY_STORED = ("KeepOldSnapshots", "ElectionTick", "HeartbeatTick")
 _ENDED_UPDATES = (types.UPDATE_STATE_COMPLETED, types.UPDATE_STATE_ROLLBACK_COMPLETED)
 _UNPLACED = (types.TASK_CAUSE_NO_SUITABLE_NODE, types.TASK_CAUSE_AWAITS_DATA)
 _VNI_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
-Networks = Mapping[str, types.Network]  # by id
+type Networks = Mapping[str, types.Network]  # by id
 
 
 def _head(id_: str, meta: types.Meta) -> Json:

@@ -55,7 +55,7 @@ _STATUS: dict[type[SwarmError], int] = {
     DeadlineExceeded: 504,
 }
 
-Handler = Callable[[Call], Awaitable[Any]]
+type Handler = Callable[[Call], Awaitable[Any]]
 
 
 class HttpRoute(NamedTuple):

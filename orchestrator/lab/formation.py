@@ -20,7 +20,7 @@ from orchestrator.client.labs import command, up_command
 from orchestrator.lab import hosts, registry, wiring
 from orchestrator.lab.layout import LabHost, LabLayout
 
-Say = Callable[[str], None]
+type Say = Callable[[str], None]
 
 # Timeouts in seconds. They are long, because a small board needs minutes for what takes a second elsewhere.
 # `orchestrator.client.reminders` shows the progress.

@@ -19,7 +19,7 @@ class End(NamedTuple):
     device: str
 
 
-Link = tuple[End, End]
+type Link = tuple[End, End]
 
 
 async def interrupt(link: Link, seconds: float) -> None:

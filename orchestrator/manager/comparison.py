@@ -31,7 +31,7 @@ PERIOD = 60.0  # seconds
 TIMEOUT = 10.0  # seconds for one manager
 CATCH_UP_POLL = 0.02  # seconds; an entry that changes nothing wakes no watch
 
-Ask = Callable[[Member, HashStateRequest], Awaitable[StateHashes]]
+type Ask = Callable[[Member, HashStateRequest], Awaitable[StateHashes]]
 
 
 class _OtherVersion(Unavailable):

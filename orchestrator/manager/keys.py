@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 
 _CONTEXT = b"manager.locked"
 
-Position = tuple[int, int]  # epoch and version of the cluster object that contained the unlock key
+type Position = tuple[int, int]  # epoch and version of the cluster object that contained the unlock key
 
 
 @dataclass(frozen=True)

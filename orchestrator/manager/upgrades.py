@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 
 CHECK_INTERVAL = 3.0  # seconds until the next check, because a manager may have been updated
 
-AskLevel = Callable[[Member], Awaitable[int]]
+type AskLevel = Callable[[Member], Awaitable[int]]
 
 
 @dataclass(eq=False)

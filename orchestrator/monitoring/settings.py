@@ -21,7 +21,7 @@ _RESERVED = (
     "|scrape_(duration_seconds|samples_scraped|samples_post_metric_relabeling|series_added)"
 )
 
-Yaml = dict[str, Any]
+type Yaml = dict[str, Any]
 
 
 def access_by_files(token: str, certificate: str) -> Yaml:

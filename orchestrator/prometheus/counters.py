@@ -18,7 +18,7 @@ from orchestrator.core.store import ObjectChange, Store
 _SECONDS = (0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0)
 _STEPS = (("assigned", types.TASK_STATE_ASSIGNED), ("running", types.TASK_STATE_RUNNING))
 
-Ends = dict[str, Counter[types.TaskState.ValueType]]  # how often tasks ended in each state, by service id
+type Ends = dict[str, Counter[types.TaskState.ValueType]]  # how often tasks ended in each state, by service id
 
 
 class TaskCounters:

@@ -26,8 +26,8 @@ AGENT_JOB, MANAGER_JOB = "swarm-agent", "swarm-manager"
 RELAYED = {AGENT_JOB: "/metrics/agent", MANAGER_JOB: "/metrics/manager"}  # paths of the monitoring port
 _PORTS = {AGENT_JOB: AGENT_METRICS_PORT, MANAGER_JOB: MANAGER_METRICS_PORT}
 
-TargetGroup = dict[str, Any]
-Targets = Callable[[Snapshot, Mapping[str, str]], Iterator[TargetGroup]]  # gets the parameters of the query
+type TargetGroup = dict[str, Any]
+type Targets = Callable[[Snapshot, Mapping[str, str]], Iterator[TargetGroup]]  # gets the parameters of the query
 
 
 def nodes(snapshot: Snapshot, _: Mapping[str, str], relay: str = "") -> Iterator[TargetGroup]:

@@ -32,7 +32,7 @@ from orchestrator.prometheus.task_relay import TaskRelay
 SCRAPE_TIMEOUT = 9.0  # seconds; Prometheus waits for 10
 LIMITS = Limits(connections=256, response=SCRAPE_TIMEOUT + 1, idle=60.0)
 
-Channel = Callable[[Node], grpc.aio.Channel]
+type Channel = Callable[[Node], grpc.aio.Channel]
 
 
 class MonitoringPort:

@@ -25,8 +25,8 @@ INTERVAL = 15.0  # seconds between two rounds
 _TARGETS = 'count by (service, port) (up{service!=""}) or up{port!=""} == 0'  # a row for each port, and each failure
 _UNKNOWN = "Prometheus's page of targets has the reason"
 
-Labels = Mapping[str, str]
-Errors = Mapping[tuple[str, str], str]  # by task id and port
+type Labels = Mapping[str, str]
+type Errors = Mapping[tuple[str, str], str]  # by task id and port
 
 
 async def watch_scrapes(store: Store, to_agent: AgentChannel, observer: Observer, clock: Clock) -> None:

@@ -32,7 +32,7 @@ from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.stacks.handover import clear_certificate
 
-Routes = Mapping[str, Sequence[Route]]  # by the name of their service
+type Routes = Mapping[str, Sequence[Route]]  # by the name of their service
 
 
 def with_closed_routes(

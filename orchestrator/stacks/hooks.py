@@ -16,7 +16,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.stacks.messages import size_problem
 from orchestrator.stacks.model import CurrentObjects, Stack
 
-Edge = tuple[str, types.ServiceDependency]  # the name of a service, and what it waits for
+type Edge = tuple[str, types.ServiceDependency]  # the name of a service, and what it waits for
 
 
 def order_hooks(stack: Stack, before: str, after: str = "") -> None:

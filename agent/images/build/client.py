@@ -7,7 +7,7 @@ from typing import Protocol
 
 from swarm.v1.types_pb2 import LoginSpec
 
-OnTransfer = Callable[[int, int], Awaitable[None]]  # takes the bytes that have arrived, and all that are expected
+type OnTransfer = Callable[[int, int], Awaitable[None]]  # takes the bytes that have arrived, and all that are expected
 
 
 class BuildClient(Protocol):

@@ -11,7 +11,7 @@ from swarm.specs.syntax.wording import memory
 MIN_INTERVAL = 2.0  # seconds
 INTERVAL_SHARE = 0.1  # of the time so far
 
-OnProgress = Callable[[str], None]
+type OnProgress = Callable[[str], None]
 
 
 class FetchProgress:

@@ -47,7 +47,7 @@ DOWNLOAD_IDLE_TIMEOUT = 120.0  # seconds; a caching registry may first fetch the
 PLUGIN_CONFIG = "application/vnd.docker.plugin.v1+json"
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 
-FindLogin = Callable[[str], Awaitable[LoginSpec | None]]  # takes a registry as in image names
+type FindLogin = Callable[[str], Awaitable[LoginSpec | None]]  # takes a registry as in image names
 
 
 @dataclass(frozen=True)

@@ -28,7 +28,7 @@ from agent.images.registry.sources import user_home
 
 log = logging.getLogger(__name__)
 
-OwnLogins = Callable[[], Awaitable[Iterable[LoginSpec]]]  # asked only if an image must be pulled
+type OwnLogins = Callable[[], Awaitable[Iterable[LoginSpec]]]  # asked only if an image must be pulled
 SESSION_TIMEOUT = 10.0  # seconds to wait for the managers' credentials after a start
 
 

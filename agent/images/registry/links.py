@@ -16,7 +16,7 @@ from swarm.identity.peers import TlsFiles
 from agent.images.registry.sources import PullSource, certificates_of
 
 LIFETIME = 1.0  # seconds after its first use; servers keep idle connections longer, and new certificates apply soon
-_Key = tuple[str, bool, TlsFiles | None]
+type _Key = tuple[str, bool, TlsFiles | None]
 
 
 @dataclass(eq=False)

@@ -15,8 +15,8 @@ from swarm.basics.errors import NotFound, PermissionDenied, SwarmError
 
 from agent.images.messages import RateLimited, Unsupported
 
-Read = Callable[[str], Awaitable[bytes]]  # takes a path below the repository, as in manifests/TAG
-Signature = dict[str, Any]  # `content` in base64; in the format of cosign 2 also `annotations`
+type Read = Callable[[str], Awaitable[bytes]]  # takes a path below the repository, as in manifests/TAG
+type Signature = dict[str, Any]  # `content` in base64; in the format of cosign 2 also `annotations`
 
 MAX_ENTRIES = 50  # of a manifest or an index; the last ones are the newest
 MAX_CONTENT = 64 << 10  # bytes; larger bundles are attestations

@@ -21,7 +21,7 @@ log = logging.getLogger(__name__)
 FILE = "trust-rules"
 MAX_CHECKING = 2  # processes at the same time
 MAX_REASON = 300  # characters
-Fetch = Callable[
+type Fetch = Callable[
     [str, str], Awaitable[tuple[str, list[Signature]]]
 ]  # reference and credentials → digest and signatures
 

@@ -46,7 +46,7 @@ _KERNEL_TRIALS = ("overlay/compat*", "overlay/*-check*")  # directories in the s
 # If these lead to no file, buildah fails even without a registry. `Logins` reads the files and passes their logins on.
 _LOGIN_VARIABLES = ("DOCKER_CONFIG", "REGISTRY_AUTH_FILE")
 
-ToError = Callable[[str, str], SwarmError]  # (subject, buildah's error output) → the error to raise
+type ToError = Callable[[str, str], SwarmError]  # (subject, buildah's error output) → the error to raise
 
 
 class Buildah:

@@ -14,7 +14,7 @@ from typing import Any
 from swarm.basics.errors import InternalError
 from swarm.host import durable
 
-Entry = dict[str, Any]
+type Entry = dict[str, Any]
 
 
 @dataclass(frozen=True)

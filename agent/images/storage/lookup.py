@@ -13,7 +13,7 @@ from agent.images.storage.layers import ID_LENGTH, ImageRecord, Layers
 
 _SHORT_ID = re.compile(r"(?:sha256:)?([0-9a-f]{3,11})")  # two digits would make `db` an id
 
-Parse = Callable[[str], Reference]
+type Parse = Callable[[str], Reference]
 
 
 def by_reference(layers: Layers, wanted: Reference) -> ImageRecord | None:

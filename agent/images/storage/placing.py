@@ -41,7 +41,7 @@ class UnpackedLayer:
     is_lent: bool = False  # see `loans`
 
 
-Unpacked = Mapping[int, UnpackedLayer]  # by their positions in an image
+type Unpacked = Mapping[int, UnpackedLayer]  # by their positions in an image
 
 
 def place_images(layers: Layers, images: Mapping[bytes, Unpacked]) -> bool:

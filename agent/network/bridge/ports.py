@@ -14,7 +14,7 @@ from agent.network.bridge.allocation import EPHEMERAL_PORTS, check_ports, collid
 from agent.network.bridge.endpoints import Allocation, Allocations
 from agent.network.wiring import ALL_IPV4, OpenPort
 
-PortUsers = Callable[[Collection[OpenPort]], Awaitable[Mapping[OpenPort, str]]]  # see `StandalonePlane.port_users`
+type PortUsers = Callable[[Collection[OpenPort]], Awaitable[Mapping[OpenPort, str]]]  # see `StandalonePlane.port_users`
 
 
 class _Taken:

@@ -42,9 +42,9 @@ from agent.network.layout import TABLE, node_mark, node_zone, rotation
 from agent.network.view import NetworkView
 from agent.network.wiring import Interface, Wiring
 
-Backends = Mapping[str, tuple[str, ...]]  # virtual IP → addresses of the serving tasks
-Mappings = Mapping[str, Mapping[PortKey, int]]  # virtual IP → the tasks' port for each mapped one
-_Entries = tuple[tuple[str, Dnat | None], ...]  # the argument of `_balancers`, hashable
+type Backends = Mapping[str, tuple[str, ...]]  # virtual IP → addresses of the serving tasks
+type Mappings = Mapping[str, Mapping[PortKey, int]]  # virtual IP → the tasks' port for each mapped one
+type _Entries = tuple[tuple[str, Dnat | None], ...]  # the argument of `_balancers`, hashable
 
 BLOCK = 32  # node numbers; the containers of a larger swarm know whole blocks
 _BALANCING = ("ip daddr vmap @vips", "dnat to ip daddr map @sole_backends", f"ip daddr @served {MISSED}")

@@ -63,7 +63,7 @@ class SandboxPaths:
                 directory.rmdir()
 
 
-RulesOf = Callable[[Wiring], Rules]
+type RulesOf = Callable[[Wiring], Rules]
 
 
 class Sandboxes:

@@ -20,7 +20,7 @@ MODULE = "agent.network.resolver"
 VERSION = 6  # the agent replaces a resolver of another version
 MAX_MESSAGE_BYTES = 64 << 20
 
-Message = dict[str, Any]
+type Message = dict[str, Any]
 
 
 async def read_message(reader: asyncio.StreamReader) -> Message | None:

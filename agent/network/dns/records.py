@@ -16,7 +16,7 @@ from swarm.v1.dispatcher_pb2 import ServiceEndpoint
 from agent.network.dns.protocol import RESOLVER_ADDRESS
 from agent.network.view import NetworkView, OverlayView
 
-Record = dict[str, Any]
+type Record = dict[str, Any]
 
 
 def network_records(view: NetworkView) -> dict[str, Record]:

@@ -13,8 +13,8 @@ from typing import Any
 
 DATAGRAM_BYTES = 65535  # the largest datagram
 
-ServeStream = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
-ServeDatagram = Callable[[bytes, Any], Coroutine[Any, Any, None] | None]
+type ServeStream = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+type ServeDatagram = Callable[[bytes, Any], Coroutine[Any, Any, None] | None]
 
 log = logging.getLogger("swarm.resolver")
 

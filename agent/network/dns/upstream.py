@@ -18,7 +18,7 @@ TIMEOUT = 2.0  # seconds for each server
 MAX_SERVERS = 3
 _FAILED = {2, 4, 5}  # SERVFAIL, NOTIMP, REFUSED: this server cannot answer, but the next one may
 
-OpenSocket = Callable[[socket.AddressFamily, socket.SocketKind], socket.socket]
+type OpenSocket = Callable[[socket.AddressFamily, socket.SocketKind], socket.socket]
 
 
 class HostResolvers:

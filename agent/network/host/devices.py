@@ -25,7 +25,7 @@ LEARNED_SECONDS = 20 * 86_400  # idle connections need learned entries; more wou
 LOOPBACK_INDEX = 1
 BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
 
-InNamespace = Callable[[], contextlib.AbstractContextManager[None]]
+type InNamespace = Callable[[], contextlib.AbstractContextManager[None]]
 
 
 @dataclass(frozen=True)

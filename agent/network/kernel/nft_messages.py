@@ -30,7 +30,7 @@ _UNNAMED_MAP = 0x1 | 0x2 | 0x8  # anonymous, constant, map
 _INTEGER, _ADDRESS = 4, 7
 _BYTE_ORDERS = struct.pack("=BBIBBI", 0, 4, 1, 1, 4, 2)
 
-Message = tuple[int, bytes]  # the type, and the attributes that follow the name of the table
+type Message = tuple[int, bytes]  # the type, and the attributes that follow the name of the table
 
 
 def transaction(changes: Iterable[bytes]) -> bytes:

@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 FILE_NAME = "addresses"
 
-Places = dict[str, list[HostAddress]]  # by address
+type Places = dict[str, list[HostAddress]]  # by address
 
 
 class AddressWatch:

@@ -44,7 +44,7 @@ START_TIMEOUT = 60.0  # seconds
 DRAIN_TIMEOUT = 2.0  # seconds for open queries and requests; streams such as `docker events` never end by themselves
 DRAIN_INTERVAL = 0.01  # seconds
 
-Succeed = Callable[[processes.Handle], Awaitable[None]]
+type Succeed = Callable[[processes.Handle], Awaitable[None]]
 
 
 async def replace_outdated(run: Path, state: Path) -> None:

@@ -36,7 +36,7 @@ class NamespacePeer:
     shared_memory: Path | None  # its /dev/shm on the host; None: it is not shared
 
 
-Peers = Mapping[str, NamespacePeer]  # by id
+type Peers = Mapping[str, NamespacePeer]  # by id
 
 
 def peers_of(access: HostAccess) -> set[str]:

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from operator import itemgetter
 
-Ranges = list[tuple[int, int]]
+type Ranges = list[tuple[int, int]]
 _END = 1 << 63
 
 

@@ -40,7 +40,7 @@ log = logging.getLogger(__name__)
 
 CALL_TIMEOUT = 120.0  # seconds, as in Docker; a cloud takes long to attach a disk
 
-Kill = Callable[[str], Awaitable[None]]  # takes the id of a container
+type Kill = Callable[[str], Awaitable[None]]  # takes the id of a container
 
 
 @dataclass

@@ -47,7 +47,7 @@ from agent.volumes.running_writes import await_writes
 MAX_PASSES = 4
 SYNC_TIMEOUT = 600.0
 
-Quiesce = Callable[[], AbstractAsyncContextManager[None]]  # in this context no container changes the files
+type Quiesce = Callable[[], AbstractAsyncContextManager[None]]  # in this context no container changes the files
 
 
 LIMITS = Limits()

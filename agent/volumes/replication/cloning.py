@@ -24,7 +24,9 @@ from agent.volumes.store import VolumeStore
 
 FIRST_REPORT = 2.0  # seconds; later reports come less often, because each one counts the files and adds a line
 LONGEST_SILENCE = 60.0  # seconds
-Keep = Callable[[str, str, Path], Awaitable[None]]  # takes the name of a volume, that of its snapshot, and the files
+type Keep = Callable[
+    [str, str, Path], Awaitable[None]
+]  # takes the name of a volume, that of its snapshot, and the files
 
 
 async def clone(  # noqa: C901

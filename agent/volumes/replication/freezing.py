@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 COMMAND_TIMEOUT = 60.0  # for the commands before and after a copy
 EXEC_GRACE = 1.5  # seconds that an `exec` may need to enter its container
 
-Frozen = Callable[[Callable[[], Iterable[str]]], AbstractAsyncContextManager[None]]  # as `Freezer.frozen`
+type Frozen = Callable[[Callable[[], Iterable[str]]], AbstractAsyncContextManager[None]]  # as `Freezer.frozen`
 
 
 class Freezer:

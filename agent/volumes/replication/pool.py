@@ -23,7 +23,7 @@ from agent.volumes.blocks.ranges import common, pieces
 from agent.volumes.listing import Settled, Tree, join, record, records, split, version
 
 _CHUNK_BYTES = 16 << 20
-_Found = tuple[bytes, int, os.stat_result]  # a relative path, an O_PATH descriptor and its status
+type _Found = tuple[bytes, int, os.stat_result]  # a relative path, an O_PATH descriptor and its status
 
 
 @dataclass(frozen=True)

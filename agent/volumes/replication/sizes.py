@@ -13,7 +13,7 @@ from swarm.v1.types_pb2 import Contents, UsedVolume
 
 from agent.volumes.store import VolumeStore
 
-_Key = tuple[str, int]  # a volume's name, and when it was last used
+type _Key = tuple[str, int]  # a volume's name, and when it was last used
 
 
 class ReplacedSizes:

@@ -21,8 +21,8 @@ _TOO_MUCH = f"* {1000 * UNSEEN} / $__rate_interval_ms > 1 - {ENOUGH}"  # follows
 _IS_NEW = f"({_STARTED} > bool {_STARTED} offset $__rate_interval + 1 or {_STARTED} >= bool 0)"  # also to Prometheus
 _LOST = f"avg_over_time({_UP}) < {ENOUGH} or {_IS_NEW} {_TOO_MUCH}"
 
-Series = Mapping[str, Any]  # has `metric`, and `value` or `values`
-Results = Mapping[str, Sequence[Series]]  # by query; lacks the queries that failed
+type Series = Mapping[str, Any]  # has `metric`, and `value` or `values`
+type Results = Mapping[str, Sequence[Series]]  # by query; lacks the queries that failed
 
 
 def queries(chart: model.Chart) -> Iterator[str]:

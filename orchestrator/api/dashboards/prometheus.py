@@ -19,7 +19,7 @@ from orchestrator.core.store.states import is_live
 TIMEOUT = 15  # seconds for one request
 MAX_CONCURRENT = 4  # requests of one manager, so that many open pages cannot overload Prometheus
 
-Ask = Callable[[str, dict[str, str | int]], Awaitable[Any]]  # a path below /api/v1 and its parameters → `data`
+type Ask = Callable[[str, dict[str, str | int]], Awaitable[Any]]  # a path below /api/v1 and its parameters → `data`
 
 
 class Prometheus:

@@ -50,7 +50,7 @@ ELECTION_TIMEOUT = 3.0  # seconds to find a leader; long enough for several elec
 CALL_TIMEOUT = 60.0  # seconds for a unary call if the caller set no deadline
 CONNECT_TIMEOUT = 2.0  # seconds to connect to the leader before the search for a leader begins again
 _Context = grpc.aio.ServicerContext[Any, Any]
-Admit = Callable[[Any], Awaitable[None]]  # raises an error for invalid requests, before they reach the leader
+type Admit = Callable[[Any], Awaitable[None]]  # raises an error for invalid requests, before they reach the leader
 
 
 class ServedBy(enum.Enum):

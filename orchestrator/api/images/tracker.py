@@ -41,7 +41,7 @@ SWEEP_PERIOD = 60.0
 MAX_COMPLAINTS = 64  # failed peers that are read from one request
 MAX_MISSES = 4  # waiting nodes without news, after which the others are left to their next call
 
-_Queue = dict[asyncio.Future[messages.ImageAdvice], tuple[str, messages.LocateImageRequest]]  # with the node's id
+type _Queue = dict[asyncio.Future[messages.ImageAdvice], tuple[str, messages.LocateImageRequest]]  # with the node's id
 
 
 @dataclass

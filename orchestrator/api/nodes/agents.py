@@ -18,7 +18,7 @@ from swarm.v1 import types_pb2
 
 from orchestrator.core.store.tables import node_name
 
-AgentChannel = Callable[[types_pb2.Node], grpc.aio.Channel]
+type AgentChannel = Callable[[types_pb2.Node], grpc.aio.Channel]
 type Answer[ResponseT] = tuple[types_pb2.Node, ResponseT | SwarmError]
 
 MAX_CONCURRENT = 50  # calls of one command

@@ -19,7 +19,7 @@ from orchestrator.features.findings.network.paths import PROXY, PUBLISHED, Path
 MAX_PUBLISHED = 5  # ports that are tried on each node
 ATTEMPTS = 3  # connections that confirm a closed published port; each may go to another task
 
-Connect = Callable[[types.Node, system.ConnectionsRequest], Awaitable[system.ConnectionsResponse]]
+type Connect = Callable[[types.Node, system.ConnectionsRequest], Awaitable[system.ConnectionsResponse]]
 
 
 async def closed_paths(

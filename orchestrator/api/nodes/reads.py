@@ -26,7 +26,7 @@ DOWN_CHECK_INTERVAL = 1.0  # seconds between two looks at a node whose call has 
 
 # Takes a read, each node with its serialized request, and the seconds for one read. Calls the last argument with each result
 # that the sessions bring; its id is the position of the request.
-AskSessions = Callable[
+type AskSessions = Callable[
     [Read[Any, Any], Sequence[tuple[Node, bytes]], float, Callable[[ReadResult], None]], Awaitable[None]
 ]
 

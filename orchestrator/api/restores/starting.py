@@ -20,7 +20,7 @@ from orchestrator.core.images import catalog
 from orchestrator.core.images.trust import ImageUse, added_by_specs, default_registry, uses_of
 from orchestrator.core.store import Snapshot
 
-Resolve = Callable[[str, str], Awaitable[ResolveImageResponse]]  # as `Calls.resolve`
+type Resolve = Callable[[str, str], Awaitable[ResolveImageResponse]]  # as `Calls.resolve`
 
 
 async def start_warnings(

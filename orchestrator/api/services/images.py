@@ -28,10 +28,10 @@ from swarm.v1.types_pb2 import ContainerSpec, Node, Platform, Service, TaskSpec
 from orchestrator.api.images.resolving import HostImages
 from orchestrator.stacks.plan import BUILT
 
-Resolver = Callable[[str], Awaitable[ResolveImageResponse]]  # takes an image reference and asks its registry
+type Resolver = Callable[[str], Awaitable[ResolveImageResponse]]  # takes an image reference and asks its registry
 # Takes a reference and a digest or "". Returns the image if it is the swarm's own.
-OwnResolver = Callable[[str, str], Awaitable[ResolveImageResponse | None]]
-Similar = Callable[[str], str]  # takes a reference, and returns a similar name of the swarm's own or ""
+type OwnResolver = Callable[[str, str], Awaitable[ResolveImageResponse | None]]
+type Similar = Callable[[str], str]  # takes a reference, and returns a similar name of the swarm's own or ""
 
 RESOLVE_TIMEOUT = 5.0  # seconds
 PUBLIC_REGISTRY = "docker.io"

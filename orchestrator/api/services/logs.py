@@ -60,7 +60,7 @@ SCAN_DELAY_PER_TASK = 0.0001  # seconds between two scans for new tasks, for eac
 OUT_OF_ORDER = "the lines above may not be sorted by time, because some nodes answered late; --sort waits for all"
 
 Batches = asyncio.Queue[list[Line] | None]  # None marks the end
-Log = Iterator[Line] | AsyncIterator[list[Line]]  # all lines are here, or they still arrive
+type Log = Iterator[Line] | AsyncIterator[list[Line]]  # all lines are here, or they still arrive
 
 
 @dataclass(frozen=True)

@@ -45,7 +45,7 @@ POLL_TIMEOUT = 20.0  # seconds for one image
 MAX_POLLS = 8  # at once
 
 # The source with the result of a poll; None if it was changed or has to wait.
-Noted = Callable[[Snapshot], Source | None]
+type Noted = Callable[[Snapshot], Source | None]
 
 
 class ImageUpdates(StackCalls):

@@ -40,7 +40,7 @@ CERTIFICATE_VALIDITY = 12 * credentials.HOUR
 ATTEMPTS = (1.0, 30)  # of one address, without a valid token
 CERTIFICATES = (2.0, 100)  # for one user
 
-Decide = Callable[[Snapshot], Login]
+type Decide = Callable[[Snapshot], Login]
 
 
 @dataclass(eq=False)

@@ -53,7 +53,7 @@ from orchestrator.monitoring.stack import (
     retention_of,
 )
 
-_Specs = Mapping[str, types.ServiceSpec]  # of the stack's services, by name
+type _Specs = Mapping[str, types.ServiceSpec]  # of the stack's services, by name
 
 
 @dataclass

@@ -15,7 +15,7 @@ from orchestrator.docker.authority import tls_info
 from orchestrator.docker.times import human_duration
 from orchestrator.wording import words
 
-Json = Mapping[str, Any]
+type Json = Mapping[str, Any]
 NOT_KNOWN = "N/A"
 _MODES = {
     "Replicated": "replicated",

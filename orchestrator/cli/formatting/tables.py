@@ -48,7 +48,7 @@ def text_of(cell: str | Cell) -> str:
     return cell if isinstance(cell, str) else cell.text
 
 
-Rows = Sequence[Sequence[Cell]]
+type Rows = Sequence[Sequence[Cell]]
 
 
 def terminal_table(columns: Sequence[str], rows: Rows, width: int | None) -> list[str]:

@@ -32,7 +32,7 @@ from orchestrator.client.objects import change_object, get_object, list_objects
 from orchestrator.wording import words
 lazy from orchestrator.cli.formatting.pretty import field_line, label_lines, moment
 
-Command = Callable[..., None]
+type Command = Callable[..., None]
 
 
 @dataclass

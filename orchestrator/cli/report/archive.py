@@ -30,7 +30,7 @@ from orchestrator.cli.report.fields import Censor
 from orchestrator.client.calls import listed, task_pages
 from orchestrator.client.session import Session
 
-Checks = Callable[[system.DiagnoseResponse], Any]  # runs those of `--full`, and returns a JSON document
+type Checks = Callable[[system.DiagnoseResponse], Any]  # runs those of `--full`, and returns a JSON document
 
 MAX_NODES = 50  # whose logs a report has
 MAX_PAGES = 10  # of each list

@@ -18,7 +18,7 @@ from orchestrator.client.login.connection import LoginPort
 SLOW_DOWN = 5  # seconds that RFC 8628 adds to the period of polls
 _TOO_LATE = "the login was not confirmed in time; run the command again"
 
-Show = Callable[[StartLoginResponse], None]  # sends the user to the provider
+type Show = Callable[[StartLoginResponse], None]  # sends the user to the provider
 
 
 def by_device(port: LoginPort, provider: str, csr_pem: bytes, show: Show) -> LogInResponse:

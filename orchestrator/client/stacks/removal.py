@@ -15,7 +15,7 @@ from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.plan import Remove, removals
 from orchestrator.stacks.sharing import shared_objects
 
-Say = Callable[[str], object]
+type Say = Callable[[str], object]
 
 
 def check_unshared(target: RemoteTarget, names: Collection[str]) -> None:

@@ -11,8 +11,8 @@ if TYPE_CHECKING:
     from orchestrator.client.session import Session
 
 
-Form = Mapping[str, str]
-Facts = Mapping[str, str]  # short texts by their titles; addresses hold them, so they must not be secret
+type Form = Mapping[str, str]
+type Facts = Mapping[str, str]  # short texts by their titles; addresses hold them, so they must not be secret
 CONTENT = "content"  # the field that `Plan.asks_for` adds to the confirmation
 HOST = "host"  # the request's header of that name, which a confirmed form gets as a field
 

@@ -29,7 +29,7 @@ from orchestrator.wording.objects import name_of, problem_of
 
 MAX_LABELLED = 16  # nodes with at most this many tasks show their names; the others only their signs
 MAX_FINDINGS = 6
-Links = dict[str, Callable[[str], str]]  # by the type of a finding: the path for its name
+type Links = dict[str, Callable[[str], str]]  # by the type of a finding: the path for its name
 _PAGES: Links = {"service": service_path, "stack": stack_path, "source": stack_path, "team": team_path}
 _NODE_PAGES: Links = {"node": node_path, "manager": node_path}
 _LOGS: Links = {"service": log_path, "stack": stack_log_path}

@@ -76,7 +76,7 @@ SLOTS_PER_SERVICE = 10  # a service costs a round about as much as so many slots
 SPEC_BYTES_PER_SLOT = 64  # so many bytes of a service's spec cost a round about as much as one slot
 STEP = "the controller"
 
-_Parts = dict[Guard, Sequence[Change]]  # changes, by the guard under which they were decided
+type _Parts = dict[Guard, Sequence[Change]]  # changes, by the guard under which they were decided
 
 
 @dataclass

@@ -41,7 +41,7 @@ MAX_CONFLICTS = 1000  # in a row; more means that the decision can never be comm
 
 log = logging.getLogger(__name__)
 
-RoundObserver = Callable[[int, float], None]  # (changes, seconds from the decision to its commit)
+type RoundObserver = Callable[[int, float], None]  # (changes, seconds from the decision to its commit)
 
 
 @dataclass(eq=False)

@@ -42,7 +42,7 @@ from orchestrator.core.store.faults import STRICT, Faults
 LARGE_DEPLOYMENT = 30  # sessions that get tasks from one batch of store events
 IMPLICIT_ACK_INTERVAL = 0.1  # seconds between two acknowledgements for all sessions
 
-MakeUplink = Callable[["Dispatcher", Leadership, str], Uplink | None]
+type MakeUplink = Callable[[Dispatcher, Leadership, str], Uplink | None]
 
 
 class Dispatcher:

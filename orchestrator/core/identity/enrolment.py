@@ -58,7 +58,9 @@ MAX_HOSTNAME = 253
 WRONG_SECRET_DELAY = 0.5  # seconds after which a replica normally knows a new token
 RENEWALS = (1 / 5, 10)  # renewals of one node: average per second, and burst
 
-CheckClock = Callable[[], Awaitable[None]]  # raises Unavailable if this manager's clock must not date a certificate
+type CheckClock = Callable[
+    [], Awaitable[None]
+]  # raises Unavailable if this manager's clock must not date a certificate
 
 
 async def _trust_clock() -> None:

@@ -16,7 +16,7 @@ from orchestrator.core.store.states import is_wanted
 from orchestrator.stacks.states import has_ever_served, has_outcome
 
 MAX_NAMED = 5  # services that the error names
-Uses = Callable[[types.ServiceSpec], bool]
+type Uses = Callable[[types.ServiceSpec], bool]
 
 
 def check_unused(snapshot: Snapshot, what: str, uses: Uses) -> None:

@@ -22,7 +22,7 @@ from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.store import kinds
 from orchestrator.core.store.snapshot import Snapshot
 
-Models = Mapping[str, Sequence[Route]]  # routes of production, by the path that the tasks get
+type Models = Mapping[str, Sequence[Route]]  # routes of production, by the path that the tasks get
 
 
 def as_served(snapshot: Snapshot, spec: ServiceSpec) -> ServiceSpec:

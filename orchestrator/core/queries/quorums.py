@@ -23,7 +23,7 @@ from orchestrator.core.store.snapshot import Snapshot
 from orchestrator.core.store.states import has_run, is_live, is_serving, is_wanted
 from orchestrator.core.store.task_table import SlotKey, slot_key
 
-MemberId = tuple[str, SlotKey]  # the id of the service, and the slot
+type MemberId = tuple[str, SlotKey]  # the id of the service, and the slot
 
 
 class QuorumMember(NamedTuple):

@@ -33,7 +33,7 @@ _CHANGE_TIMEOUT = 20.0
 _ATTEMPT_TIMEOUT = 25.0
 _RETRY_BACKOFF = Backoff(first=0.05, maximum=1.0)
 
-_Call = Callable[["rpc.RaftMembershipAsyncStub", float], Awaitable[pb.RaftMembershipResponse]]
+type _Call = Callable[[rpc.RaftMembershipAsyncStub, float], Awaitable[pb.RaftMembershipResponse]]
 
 
 async def join_cluster(

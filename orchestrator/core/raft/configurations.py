@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 
 _PROMOTION_LAG = 64  # a learner is promoted to a voter if it is at most this many entries behind
 
-Change = Callable[[pb.RaftConfiguration], pb.RaftConfiguration]
+type Change = Callable[[pb.RaftConfiguration], pb.RaftConfiguration]
 
 
 class Configurations(Replication):

@@ -64,7 +64,7 @@ _SWITCH_INTERVAL = 0.001
 # delay the other threads by up to a switch interval each time they need the GIL.
 _SNAPSHOT_PAUSE = 0.0005
 
-CheckStored = Callable[[Iterable[bytes], Sequence[Member]], Awaitable[None]]  # gets the log's commands and members
+type CheckStored = Callable[[Iterable[bytes], Sequence[Member]], Awaitable[None]]  # gets the log's commands and members
 
 
 class RaftNode(Consensus):

@@ -8,7 +8,7 @@ commit an entry of its own term, because until then it cannot know what was comm
 from collections.abc import Callable
 from dataclasses import dataclass
 
-Done = Callable[[int | None], None]  # gets the applied index, or None if this member no longer leads
+type Done = Callable[[int | None], None]  # gets the applied index, or None if this member no longer leads
 
 
 @dataclass

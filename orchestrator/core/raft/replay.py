@@ -10,7 +10,7 @@ from orchestrator.core.raft.disk import RaftDirectory
 from orchestrator.core.raft.records import Damaged, JournalRecord, Kind, Scan, UnknownSchema
 from orchestrator.core.raft.sealing import Sealed, Sealer, open_sealed
 
-Entry = tuple[bytes, int, int]  # command, index, term: the library's order
+type Entry = tuple[bytes, int, int]  # command, index, term: the library's order
 
 NO_OP = b"\x01"
 FIRST_INDEX = 1

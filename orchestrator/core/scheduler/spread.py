@@ -36,9 +36,9 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.task_table import slot_key
 from orchestrator.core.volumes.companions import Companions
 
-Refuses = Callable[[NodeTally], bool]
-Rank = tuple[bool, int, int, int, int, int, int, int, int, str]
-BranchKey = tuple[str, ...]  # the values of the placement preferences, from the root down to a branch
+type Refuses = Callable[[NodeTally], bool]
+type Rank = tuple[bool, int, int, int, int, int, int, int, int, str]
+type BranchKey = tuple[str, ...]  # the values of the placement preferences, from the root down to a branch
 
 AVOIDED_FROM = 3  # recent failures of a revision on a node before the node is avoided
 FAILURE_WINDOW = 300.0  # seconds for which a failure counts against its node

@@ -15,7 +15,7 @@ from orchestrator.core.scheduler.node_cache import STEP, Hold, NodeCache
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import Faults
 
-Groups = Sequence[tuple[ServiceRevision, list[Task]]]
+type Groups = Sequence[tuple[ServiceRevision, list[Task]]]
 
 
 @dataclass

@@ -32,7 +32,7 @@ LONG_START = 40.0  # seconds; a task that crashes sooner may only be waiting for
 STOP_CODES = (128 + signal.SIGKILL, 128 + signal.SIGTERM)  # an operator may have ended the task
 RESTART_WINDOW = 3600.0  # seconds
 
-Slot = Sequence[types.Task]  # the oldest first
+type Slot = Sequence[types.Task]  # the oldest first
 
 
 class Loop(NamedTuple):

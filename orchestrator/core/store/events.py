@@ -30,7 +30,7 @@ def events_of(changes: Iterable[ObjectChange], snapshot: Snapshot) -> Iterator[t
             yield event
 
 
-Described = Iterator[tuple[str, dict[str, str]]]  # actions, each with its attributes
+type Described = Iterator[tuple[str, dict[str, str]]]  # actions, each with its attributes
 
 
 def _of_object(old: Any, new: Any, snapshot: Snapshot) -> Described:

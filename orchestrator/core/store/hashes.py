@@ -17,7 +17,7 @@ from orchestrator.core.store.snapshot import Snapshot
 # Other versions may write the same object as other bytes, for example if they do not know one of its fields.
 METHOD = f"{VERSION} with protobuf {google.protobuf.__version__}"
 
-Difference = frozenset[tuple[str, int]]  # the kinds that differ, each with the XOR of both hashes
+type Difference = frozenset[tuple[str, int]]  # the kinds that differ, each with the XOR of both hashes
 
 
 def hashes_of(snapshot: Snapshot) -> dict[str, int]:

@@ -18,7 +18,7 @@ from swarm.basics.clock import seconds_of
 from swarm.v1.types_pb2 import Event
 
 MAX_EVENTS = 2000  # of each action of each type of object
-_Kept = tuple[int, int, bytes]  # the index of the entry, the position among all events, the serialised event
+type _Kept = tuple[int, int, bytes]  # the index of the entry, the position among all events, the serialised event
 
 
 class EventHistory:

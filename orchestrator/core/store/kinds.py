@@ -55,7 +55,7 @@ class Kind[ObjectT: StoreObject]:
     on_disk: bool = True  # whether agents may write objects of this kind to their disks
 
 
-Key = tuple[Kind[Any], str]  # the kind and id of an object
+type Key = tuple[Kind[Any], str]  # the kind and id of an object
 
 KINDS: dict[str, Kind[Any]] = {}  # by name
 _BY_MESSAGE: dict[type, Kind[Any]] = {}

@@ -39,7 +39,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.store.maps import EMPTY, Draft, Filtered, closed, interruptible, opened
 from orchestrator.core.store.objects import StoreObject
 
-IndexKey = tuple[str, Hashable]  # (name of the index, key in it)
+type IndexKey = tuple[str, Hashable]  # (name of the index, key in it)
 _ANY_SOURCE = ""  # the key for a name with placeholders
 
 

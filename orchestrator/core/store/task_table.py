@@ -27,8 +27,8 @@ from orchestrator.core.store.tables import Editor, Table, bare_address
 
 # A slot number, or a node id for global services; for jobs with the run's number.
 SlotKey = int | str | tuple[int, int | str]
-_Nested = Mapping[Any, Mapping[Any, Any]]
-_Entry = tuple[str, str, Hashable]  # the name of a tally, its owner, and a member
+type _Nested = Mapping[Any, Mapping[Any, Any]]
+type _Entry = tuple[str, str, Hashable]  # the name of a tally, its owner, and a member
 _MINUTE = 60
 
 

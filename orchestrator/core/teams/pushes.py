@@ -27,7 +27,7 @@ from orchestrator.core.teams.images import name_in_rights
 from orchestrator.core.teams.push_images import rights_to_run
 from orchestrator.core.teams.uses import Use
 
-Specs = Sequence[tuple[str, Any]]  # each with the name of its kind
+type Specs = Sequence[tuple[str, Any]]  # each with the name of its kind
 
 _OF_BUILDS = ("", "bridge", *PREDEFINED_NETWORKS)  # network modes that reach no other stack
 _OF_TASKS = {name: f"{{{{{name}}}}}" for name in PLACEHOLDERS}  # these placeholders stay in the names of volumes

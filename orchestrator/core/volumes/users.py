@@ -18,7 +18,7 @@ from orchestrator.core.volumes.contents import nodes_with
 from orchestrator.core.volumes.slots import Primary, primary_of, volumes_of
 
 RELEASED = "released"  # in place of a node, for a slot that has given up its volume and is about to get a new one
-Owner = tuple[str, int]  # the id of a service and a slot; a sidecar has those of its pod
+type Owner = tuple[str, int]  # the id of a service and a slot; a sidecar has those of its pod
 
 
 @dataclass(frozen=True)

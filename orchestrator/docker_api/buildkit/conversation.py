@@ -32,7 +32,7 @@ class Channel:
         await self._unsent.put(BuildInput(channel=self.request.channel, **part))
 
 
-Serve = Callable[[Channel], Awaitable[None]]  # sends the response with its `end`. Raises SwarmError
+type Serve = Callable[[Channel], Awaitable[None]]  # sends the response with its `end`. Raises SwarmError
 
 
 async def converse(node: LocalDaemon, options: BuildOptions, serve: Serve) -> AsyncGenerator[BuildOutput]:

@@ -17,7 +17,7 @@ from orchestrator.docker_api.buildkit.directories import received
 PIECE = 1 << 20  # bytes; clients take messages of up to 4 MiB
 SPOOL_DIRECTORY = "/var/tmp"  # /tmp may be in memory
 
-Member = tuple[Stat, tarfile.TarInfo]
+type Member = tuple[Stat, tarfile.TarInfo]
 
 
 async def send_archive(call: Any, archive: AsyncIterator[bytes]) -> None:

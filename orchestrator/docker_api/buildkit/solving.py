@@ -22,7 +22,7 @@ MAX_FILE_BYTES = 1 << 20  # of a Dockerfile or an ignore file
 IGNORE_FILE = ".dockerignore"
 _DOCKERFILE_STEP = 0  # the node counts from 1
 
-Emit = Callable[[StatusResponse], Awaitable[None]]
+type Emit = Callable[[StatusResponse], Awaitable[None]]
 
 
 async def build(

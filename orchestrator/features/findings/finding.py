@@ -47,7 +47,7 @@ Kind = Literal[
 ]  # fmt: skip
 OpenKind = NewType("OpenKind", str)  # one that has a port or a role in it, or that an agent or an issuer reports
 
-Answers = Mapping[str, Running | None]  # what agents run, by node id; None: the node does not answer
+type Answers = Mapping[str, Running | None]  # what agents run, by node id; None: the node does not answer
 
 
 class Requests(NamedTuple):
@@ -124,7 +124,7 @@ class Observed:
     compared: Mapping[Member, Compared] = field(default_factory=dict)  # only on the leader
 
 
-Key = tuple[str, str, str]
+type Key = tuple[str, str, str]
 # One outage of a service may pass through several of these kinds.
 _OUTAGE = frozenset(
     ("down", "lacks-tasks", "stalled", "crashing", "waits-for-data", "update-paused", "not-listening", "server-errors")

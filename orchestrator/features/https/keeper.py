@@ -33,7 +33,7 @@ MAX_CHECKS = 64  # domains in one process
 CHECK_TIMEOUT = 600.0  # seconds
 ORDER_TIMEOUT = 2700.0  # seconds; a DNS provider may take 30 minutes
 
-Client = Callable[[AcmeJob], Awaitable[Mapping[str, AcmeResult]]]  # the results are by domain; raises SwarmError
+type Client = Callable[[AcmeJob], Awaitable[Mapping[str, AcmeResult]]]  # the results are by domain; raises SwarmError
 
 
 async def run_client(job: AcmeJob) -> Mapping[str, AcmeResult]:

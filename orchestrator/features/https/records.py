@@ -29,7 +29,7 @@ TIMEOUT = 3.0  # seconds for a check
 AGREEING = 3  # equal results in a row that decide
 REFRESH_PERIOD, RETRY_PERIOD = 600.0, 60.0  # seconds between two updates with the same addresses
 
-Results = Mapping[str, Sequence[bool]]  # of the last checks, by address
+type Results = Mapping[str, Sequence[bool]]  # of the last checks, by address
 
 
 def dns_names(snapshot: Snapshot) -> Sequence[str]:

@@ -25,7 +25,7 @@ from orchestrator.features.https.issuers import INTERNAL, issuer_of, wildcard_of
 SHORT_LIFE = 10 * DAY  # such a certificate is renewed with half of its life left, others with a third
 RATE_LIMIT = "rate-limit"  # the kind of a failure whose delay nothing shortens
 
-Sign = Callable[[Iterable[str]], Mapping[str, Issued]]  # with the internal CA, by domain
+type Sign = Callable[[Iterable[str]], Mapping[str, Issued]]  # with the internal CA, by domain
 
 
 def upkeep(snapshot: Snapshot, directory: str, now: float, *, sign: Sign, ids: IdSource) -> list[Change]:  # noqa: C901

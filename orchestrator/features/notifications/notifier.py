@@ -39,7 +39,7 @@ MIN_INTERVAL = 60.0  # seconds between two messages
 LEADERLESS_DELAY = 60.0  # seconds without a leader after which a manager reports it
 _BACKOFF = Backoff(first=10.0, maximum=300.0)
 
-Post = Callable[[str, bytes], Awaitable[None]]
+type Post = Callable[[str, bytes], Awaitable[None]]
 Owner = types.Cluster | Team  # of a webhook
 
 

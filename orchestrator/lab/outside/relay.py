@@ -15,7 +15,7 @@ NOBODY = 65534
 TIMEOUT = 10.0  # seconds for a connection or a reply
 MAX_QUERIES = 200  # at a time
 CHUNK_BYTES = 65536
-Address = tuple[str, int]
+type Address = tuple[str, int]
 
 
 async def relay_queries(listener: socket.socket, server: Address) -> None:

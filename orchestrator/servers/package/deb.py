@@ -9,7 +9,7 @@ from compression import zstd
 from pathlib import PurePosixPath
 from typing import IO
 
-Tree = Mapping[str, bytes | PurePosixPath]  # by path without the first slash: a file's content, or a link's target
+type Tree = Mapping[str, bytes | PurePosixPath]  # by path without the first slash: a file's content, or a link's target
 
 _START = b"!<arch>\n"
 _FORMAT = b"2.0\n"

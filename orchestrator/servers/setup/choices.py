@@ -15,7 +15,7 @@ MOST_MANAGERS = 3  # unless the user asks for more
 # The bridges and tunnels of containers and virtual machines, ours included. They lead to no other host.
 _LOCAL = re.compile(r"(docker|br-[0-9a-f]{12}$|sw[0-9a-fl]|virbr|lx[cd]br|incusbr|podman|cni|flannel|cali|kube-|lo$)")
 
-_Offers = Mapping[str, Sequence[Address]]  # by host
+type _Offers = Mapping[str, Sequence[Address]]  # by host
 
 
 def address_choices(hosts: _Offers, fixed: Sequence[IpAddress]) -> list[dict[str, IpAddress]]:

@@ -9,6 +9,7 @@ and pip installations report only RELEASE, which matches each of its builds. Onl
 import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import batched
 
 from swarm.basics.errors import FailedPrecondition
 from swarm.basics.names import some_of
@@ -259,7 +260,7 @@ def _batches(
             if step.node.is_up:
                 check_quorum(swarm, step.node, [each.node for each in managers])
     size = parallelism or len(swarm.nodes)
-    return [*([step] for step in managers), *(workers[at : at + size] for at in range(0, len(workers), size))]
+    return [*([step] for step in managers), *map(list, batched(workers, size, strict=False))]
 
 
 def _notes(swarm: ListedSwarm, hosts: Mapping[str, InspectedHost], steps: Sequence[UpgradeStep]) -> list[str]:

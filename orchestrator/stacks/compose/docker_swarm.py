@@ -20,7 +20,7 @@ from orchestrator.docker.table import FIELDS, MODES, UPDATE_DEFAULTS, DockerFiel
 
 SHARED = "shared"
 _DOCKERS_POOL = ipaddress.ip_network("10.0.0.0/8")  # for overlay networks without a subnet of their own
-Spec = dict[str, Any]
+type Spec = dict[str, Any]
 
 
 @dataclass

@@ -26,7 +26,7 @@ from orchestrator.stacks.sops import formats
 from orchestrator.stacks.sops.decryption import decrypted_values, with_values
 from orchestrator.stacks.sops.formats import MARK, METADATA, KeyPath, SopsFile, as_bytes, is_comment, is_encrypted
 
-DataKey = Callable[[SopsFile, bool], bytes | None]
+type DataKey = Callable[[SopsFile, bool], bytes | None]
 """Takes a file, and whether the user's own keys count. Raises NotFound if no key fits. None: leave the file encrypted."""
 
 _DIGEST = 8  # characters that keep the name of a variable's secret unique

@@ -13,7 +13,9 @@ from orchestrator.stacks.compose.nodes import Node, Problems
 from orchestrator.stacks.model import in_order, short_name
 
 NAMED = ("networks", "volumes", "secrets", "configs")
-ReadEnv = Callable[[str, str], str | None]  # the text of an env file, by its path and format; None if it is missing
+type ReadEnv = Callable[
+    [str, str], str | None
+]  # the text of an env file, by its path and format; None if it is missing
 
 
 def finished(

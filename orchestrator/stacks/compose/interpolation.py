@@ -11,7 +11,7 @@ from swarm.text.escaping import quoted
 
 from orchestrator.stacks.compose.nodes import Node, Problems
 
-Unset = Callable[[str], None]  # gets the name of each variable that is used but not set
+type Unset = Callable[[str], None]  # gets the name of each variable that is used but not set
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _EXPRESSION = re.compile(r"([A-Za-z_][A-Za-z0-9_]*)(?:(:?[-+?])(.*))?", re.DOTALL)
 _BRACE = re.compile("[{}]")

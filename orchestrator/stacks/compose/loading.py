@@ -27,7 +27,7 @@ from orchestrator.stacks.model import short_name
 FILE_NAMES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 OVERRIDE_NAMES = tuple(name.replace(".", ".override.") for name in FILE_NAMES)  # any of them fits any of the others
 NAME_VARIABLE = "COMPOSE_PROJECT_NAME"
-ReadText = Callable[[str], str | None]  # of a path; None if no such file is there
+type ReadText = Callable[[str], str | None]  # of a path; None if no such file is there
 _NAME = re.compile(r"[a-z0-9][a-z0-9_-]*")
 
 

@@ -21,7 +21,7 @@ from orchestrator.stacks.compose.nodes import Node, Problems
 from orchestrator.stacks.compose.variables import variable_words
 
 _FLAGS = {"image": "image", "user": "user", "working_dir": "workdir"}
-Convert = Callable[[str, Node], types.ServiceSpec | None]  # takes the key of a service and its settings
+type Convert = Callable[[str, Node], types.ServiceSpec | None]  # takes the key of a service and its settings
 
 
 def with_steps(

@@ -21,7 +21,7 @@ from orchestrator.stacks.compose.loading import NAME_VARIABLE, Project, Workspac
 from orchestrator.stacks.compose.nodes import Node, Problems
 from orchestrator.stacks.compose.openings import blank_variable
 
-Load = Callable[[Workspace, Problems], Project]
+type Load = Callable[[Workspace, Problems], Project]
 _MARK = "\ufdd0"  # Unicode reserves this character for use inside programs
 
 

@@ -38,7 +38,7 @@ MAX_NAMED = 8  # files in a warning
 PREFIX = 20  # characters of the stack's name in the names of its volumes and copies
 _HIDDEN_FILE = re.compile(r"\.(env|ht\w+|\w+rc)")  # as .htpasswd and .npmrc
 
-Flags = Iterator[tuple[str, Sequence[str]]]  # of `service create`
+type Flags = Iterator[tuple[str, Sequence[str]]]  # of `service create`
 
 
 @dataclass(frozen=True)

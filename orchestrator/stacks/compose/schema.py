@@ -10,7 +10,7 @@ from swarm.specs import services
 
 from orchestrator.stacks.compose import keys, shapes, syntaxes
 
-Schema = dict[str, Any]
+type Schema = dict[str, Any]
 _SCALAR = ("string", "number", "boolean", "null")
 
 

@@ -24,8 +24,8 @@ TRUTHS = {
     **dict.fromkeys(("true", "yes", "on", "y", "1"), True),
     **dict.fromkeys(("false", "no", "off", "n", "0"), False),
 }
-Names = Callable[[str, str], str]  # ("volumes", "data") → what the swarm calls it
-Words = Callable[[Any, Names], Any]  # of the plain value
+type Names = Callable[[str, str], str]  # ("volumes", "data") → what the swarm calls it
+type Words = Callable[[Any, Names], Any]  # of the plain value
 
 
 @dataclass

@@ -18,7 +18,7 @@ _FLOAT = re.compile(r"-?[0-9]+(\.[0-9]+|(\.[0-9]+)?e[-+][0-9]+)")
 _TIME = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]+(Z|[-+][0-9:]+)")
 _RECIPIENT = re.compile(r"-----BEGIN AGE ENCRYPTED FILE-----([^-]*)|recipient\W+(age1\w+)")
 
-KeyPath = tuple[str, ...]  # the keys that lead to a value; lists add nothing
+type KeyPath = tuple[str, ...]  # the keys that lead to a value; lists add nothing
 
 
 class Time(str):

@@ -16,7 +16,7 @@ from swarm.basics.errors import NotFound, PermissionDenied, Unauthenticated
 from swarm.identity.peers import Peer, Role
 from swarm.v1.audit_pb2 import Actor, AuditRecord
 
-Record = Callable[[AuditRecord], None]
+type Record = Callable[[AuditRecord], None]
 _MAX_TARGETS = 20  # of one request that are looked up
 
 

@@ -13,7 +13,7 @@ _ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyz"
 _PAIRS = [first + second for first in _ALPHABET for second in _ALPHABET]
 _STOCK = 256  # ids
 
-IdSource = Callable[[], str]
+type IdSource = Callable[[], str]
 
 
 def format_id(number: int) -> str:

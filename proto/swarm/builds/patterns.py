@@ -21,7 +21,7 @@ from pathlib import Path
 from swarm.basics.errors import InvalidArgument
 from swarm.text.decoding import decoded, unix_lines
 
-Entry = tuple[str, os.stat_result]  # a path and its lstat
+type Entry = tuple[str, os.stat_result]  # a path and its lstat
 
 MAX_PATTERN_LENGTH = 4096
 _MAX_LINKS = 40  # followed in one path, as in Linux

@@ -23,8 +23,8 @@ from swarm.v1.types_pb2 import HostProblem
 
 log = logging.getLogger(__name__)
 
-Loop = Callable[[], Awaitable[object]]
-Errors = tuple[type[Exception], ...]
+type Loop = Callable[[], Awaitable[object]]
+type Errors = tuple[type[Exception], ...]
 
 BACKOFF = Backoff(first=0.2, maximum=30.0)
 RECOVERED_AFTER = 60.0  # seconds that a loop must run until its failures are forgotten

@@ -35,7 +35,7 @@ REQUEST_INTERVAL = 5.0
 LONGEST_SLEEP = 3600.0  # seconds; afterwards the clock is read again, because the host may have slept
 _BACKOFF = Backoff(first=1.0, maximum=300.0)
 
-Call = Callable[[str, TlsMaterial, bytes], Awaitable[enrolment_pb2.RenewResponse]]
+type Call = Callable[[str, TlsMaterial, bytes], Awaitable[enrolment_pb2.RenewResponse]]
 
 
 def renewal_time(peer: Peer, draw: float) -> float:

@@ -16,8 +16,8 @@ from swarm.host.python import python
 TIMEOUT = 120.0  # seconds for one call; a slow host can take long to start Python
 MAX_INPUT_BYTES = 1 << 20
 
-Values = Mapping[str, Any]  # values that JSON can hold
-Operations = Mapping[str, Callable[[Values], Values]]
+type Values = Mapping[str, Any]  # values that JSON can hold
+type Operations = Mapping[str, Callable[[Values], Values]]
 
 
 async def call(module: str, operation: str, values: Values, *, timeout: float = TIMEOUT) -> Values:

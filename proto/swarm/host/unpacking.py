@@ -16,7 +16,7 @@ import stat
 import tarfile
 from typing import IO, Any
 
-Owner = tuple[int, int]  # uid and gid
+type Owner = tuple[int, int]  # uid and gid
 
 # Permissions that a file may bring along.
 PLAIN = 0o755  # like `cp` with an ordinary umask

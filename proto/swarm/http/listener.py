@@ -19,7 +19,7 @@ from swarm.network.addresses import join_address, split_address
 
 MIN_TOKEN = 16  # characters
 
-Page = Callable[[Mapping[str, str]], Awaitable[Document]]  # gets the parameters of the query
+type Page = Callable[[Mapping[str, str]], Awaitable[Document]]  # gets the parameters of the query
 
 
 class HttpListener:

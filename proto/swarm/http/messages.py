@@ -94,7 +94,7 @@ class RawStream:
                 self._writer.write_eof()
 
 
-Takeover = Callable[[RawStream], Awaitable[None]]
+type Takeover = Callable[[RawStream], Awaitable[None]]
 
 
 @dataclass(frozen=True)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-Handler = Callable[[Request], Awaitable[Document]]
+type Handler = Callable[[Request], Awaitable[Document]]
 
 POLL_PERIOD = 5.0  # seconds between checks whether all connections are closed
 BACKLOG = 1024  # clients that may wait until they are accepted

@@ -9,7 +9,7 @@ from compression import zstd
 from typing import IO, Any
 
 DAMAGED = (EOFError, gzip.BadGzipFile, zlib.error, lzma.LZMAError, zstd.ZstdError)  # what reading may raise
-Formats = Mapping[bytes, Callable[[IO[bytes]], Any]]  # by their first bytes
+type Formats = Mapping[bytes, Callable[[IO[bytes]], Any]]  # by their first bytes
 # These need little memory, whatever the file says. A file in xz can demand gigabytes, so no daemon reads one.
 BOUNDED: Formats = {b"\x1f\x8b\x08": gzip.open, b"\x28\xb5\x2f\xfd": zstd.open, b"BZh91AY&SY": bz2.open}
 EVERY: Formats = {**BOUNDED, b"\xfd7zXZ\x00": lzma.open}

@@ -52,7 +52,7 @@ class SilenceCause:
         )
 
 
-Examine = Callable[[str], Awaitable[SilenceCause]]  # `examine` with its clock
+type Examine = Callable[[str], Awaitable[SilenceCause]]  # `examine` with its clock
 
 
 async def examine(address: str, clock: Clock) -> SilenceCause:

@@ -9,8 +9,8 @@ from swarm.basics.errors import InvalidArgument
 from swarm.specs.syntax.fields import label_matches
 from swarm.text.regular_expressions import any_of
 
-Filters = dict[str, list[str]]
-Fits = Callable[[str], bool]
+type Filters = dict[str, list[str]]
+type Fits = Callable[[str], bool]
 
 _WILDCARDS = {"*": "[^/]*", "?": "[^/]"}
 

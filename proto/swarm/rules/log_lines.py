@@ -46,7 +46,7 @@ class Line(NamedTuple):
     text: bytes
 
 
-Filter = Callable[[list[Line]], list[Line]]
+type Filter = Callable[[list[Line]], list[Line]]
 
 
 def grep_filter(grep: str) -> Filter:

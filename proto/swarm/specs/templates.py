@@ -47,7 +47,7 @@ _OF_SERVICE = re.compile(
 )
 _ESCAPE = "to pass the application's own template on, put it into {{`…`}}"
 
-Lookup = Callable[
+type Lookup = Callable[
     [str, str], bytes | None
 ]  # for `secret "NAME"`, `config "NAME"` and `env "NAME"`; None if it has none
 

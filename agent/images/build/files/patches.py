@@ -32,7 +32,7 @@ class PatchFile(NamedTuple):
         return stat.S_IFMT(self.mode)
 
 
-Listing = dict[str, PatchFile]  # by their paths in the copied directory, parents first
+type Listing = dict[str, PatchFile]  # by their paths in the copied directory, parents first
 
 
 class Patch(NamedTuple):

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
-Checkpoint = Callable[[], None]  # raises if the work must stop
+type Checkpoint = Callable[[], None]  # raises if the work must stop
 
 
 class _Stopped(Exception):

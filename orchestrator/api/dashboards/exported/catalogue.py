@@ -32,7 +32,7 @@ class Description(NamedTuple):
     help: str = ""
 
 
-Metadata = Mapping[str, Description]  # by the name in the exporter's comments
+type Metadata = Mapping[str, Description]  # by the name in the exporter's comments
 _DECLARED = {
     **{each.value: each for each in (Type.COUNTER, Type.GAUGE, Type.HISTOGRAM, Type.SUMMARY)},
     "info": Type.GAUGE,

@@ -35,7 +35,7 @@ ALL_NODES_TIMEOUT = 3 * CALL_TIMEOUT
 MAX_COMMAND = 20  # characters
 _KINDS = ("C", "A", "D")  # changed, added, deleted
 
-ByNode = list[tuple[str, Sequence[containers.LocalContainer]]]  # the names of nodes, each with its containers
+type ByNode = list[tuple[str, Sequence[containers.LocalContainer]]]  # the names of nodes, each with its containers
 
 
 @dataclass

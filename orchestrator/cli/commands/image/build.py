@@ -26,7 +26,7 @@ from orchestrator.cli.invocation import session
 from orchestrator.cli.startup.lazy import takes
 
 _PROGRESS = ("auto", "plain", "quiet")
-Words = list[str] | None
+type Words = list[str] | None
 
 
 @dataclass

@@ -111,7 +111,7 @@ def with_password(creds: str | None) -> str | None:
     return f"{creds}:{read_line().rstrip()}"
 
 
-ImageLine = tuple[node.ImageInfo, Sequence[str | Cell]]
+type ImageLine = tuple[node.ImageInfo, Sequence[str | Cell]]
 
 
 @dataclass

@@ -7,7 +7,7 @@ from swarm.rules.assignment_digests import digest
 from orchestrator.core.dispatcher.assignments import wire
 from orchestrator.core.dispatcher.assignments.wire import Fragments
 
-Digests = Mapping[str, bytes]  # of the sections that an agent holds, by name
+type Digests = Mapping[str, bytes]  # of the sections that an agent holds, by name
 
 PACK_FROM = 16  # objects; compression saves little for fewer
 

@@ -40,7 +40,7 @@ class Key(NamedTuple):
     key: str
 
 
-Fragments = dict[Key, bytes]
+type Fragments = dict[Key, bytes]
 
 MESH = Key(dispatcher.ASSIGNED_KIND_MESH, MESH_KEY)
 

@@ -19,7 +19,7 @@ RETRY_DELAY = 0.2  # seconds after a failed check
 
 log = logging.getLogger(__name__)
 
-Reply = Callable[[dispatcher.Leases], None]
+type Reply = Callable[[dispatcher.Leases], None]
 
 
 def leased_volumes(snapshot: Snapshot, node_id: str) -> Sequence[str]:

@@ -25,7 +25,7 @@ from orchestrator.core.dispatcher.assignments.wire import Fragments
 
 LIMIT_BYTES = 4 << 20
 
-CompleteMirror = Callable[[], tuple[int, int, Sequence[bytes]]]  # → (epoch, index, fragments)
+type CompleteMirror = Callable[[], tuple[int, int, Sequence[bytes]]]  # → (epoch, index, fragments)
 
 
 class Outbox:

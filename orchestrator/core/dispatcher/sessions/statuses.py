@@ -24,7 +24,7 @@ _AGENT_STATES = frozenset(  # managers write the other states; unknown numbers a
     state for state in types.TaskState.values() if types.TASK_STATE_ACCEPTED <= state <= types.TASK_STATE_REJECTED
 )
 
-Statuses = dict[tuple[str, str], types.TaskStatus]  # by the ids of the task and of the reporting node
+type Statuses = dict[tuple[str, str], types.TaskStatus]  # by the ids of the task and of the reporting node
 
 
 @dataclass

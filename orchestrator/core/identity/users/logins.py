@@ -23,7 +23,7 @@ from orchestrator.core.identity.users.rights import granted, users_of
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds
 from orchestrator.validation.users import NAME_CHARACTERS, check_user_name
 
-Claims = Mapping[str, Any]
+type Claims = Mapping[str, Any]
 MAX_JOB_TOKEN_VALIDITY = 31 * DAY  # the store remembers a token until it expires
 MAX_QUOTED = 100  # characters of a claim in a message
 

@@ -35,7 +35,7 @@ LOGIN_SECONDS = 600  # for the user to log in
 POLL_SECONDS = 5  # the default of RFC 8628
 _CLIENT_ERRORS = ("invalid_client", "unauthorized_client")  # Keycloak sends the second for wrong credentials
 
-Json = dict[str, Any]
+type Json = dict[str, Any]
 
 
 @dataclass

@@ -44,8 +44,8 @@ MAX_SLEEP = 60.0  # seconds, because the wall clock may jump
 REPORT_TIMEOUT = 60.0  # seconds until a node reports a new volume
 KEPT_AFTER_FAILURE = 5.0  # seconds in which the client reads why a clone is abandoned
 
-OnProgress = Callable[[node_pb2.CloneVolumesResponse], Awaitable[object]]
-ChooseImages = Callable[[Iterable[node_pb2.ImageInfo]], Iterable[str]]  # returns names and ids
+type OnProgress = Callable[[node_pb2.CloneVolumesResponse], Awaitable[object]]
+type ChooseImages = Callable[[Iterable[node_pb2.ImageInfo]], Iterable[str]]  # returns names and ids
 
 
 class Nodes(Protocol):

@@ -40,7 +40,7 @@ MAX_REASONS = 3  # a route may answer in turn with several statuses; each of the
 MAX_DURATION = 6 * 3600.0  # seconds
 
 # Gets a rehearsal that has taken its last stage, and stores it with what follows: see `delivery.requests.approval`.
-Conclude = Callable[[Snapshot, Release, float, IdSource], Commits]
+type Conclude = Callable[[Snapshot, Release, float, IdSource], Commits]
 
 _IF_INTENDED = "; if that status is intended, set `x-route-check: false`"
 _AS_BEFORE = (

@@ -45,7 +45,7 @@ TRANSACTION_BYTES = 900 << 10
 TRANSACTION_CHANGES = 2000  # the event loop follows a transaction in one callback
 MAX_ERROR = 2000  # characters
 
-Commits = list[list[Change]]  # transactions in order; the state is valid after each
+type Commits = list[list[Change]]  # transactions in order; the state is valid after each
 
 
 class ReleaseHistory:

@@ -119,7 +119,8 @@ def hold(snapshot: Snapshot, request: StackRequest, record: Release, risks: list
 
 def _release(ledger: Ledger, record: Release, risks: list[str], now: float, ids: IdSource) -> Commits:
     """Ends the record as passed, unless it has to wait. The commits begin its release, if one follows."""
-    snapshot, state, commits = ledger.snapshot, record.rehearsal, Commits()
+    snapshot, state = ledger.snapshot, record.rehearsal
+    commits: Commits = []
     if not state.spec.only:
         request, stack = ledger.get(record.request), stack_of(snapshot, record)
         stack.uncounted = list(record.uncounted)

@@ -28,7 +28,7 @@ DEPLOY_TIMEOUT = 3600.0  # seconds for all builds; also the validity of the cert
 LOG_PERIOD = 2.0  # seconds between two writes of a growing log
 MAX_ERROR_BYTES = 8 << 10
 
-OnLog = Callable[[str, int], Awaitable[object]]  # gets the end of the output, and the number of bytes before it
+type OnLog = Callable[[str, int], Awaitable[object]]  # gets the end of the output, and the number of bytes before it
 
 
 class Workers(Protocol):

@@ -17,7 +17,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_serving
 from orchestrator.features.findings.finding import CRITICAL, WARNING, finding
 
-Reports = list[tuple[types.Task, types.ClosedTask]]
+type Reports = list[tuple[types.Task, types.ClosedTask]]
 
 
 def listener_findings(snapshot: Snapshot) -> Iterator[Finding]:

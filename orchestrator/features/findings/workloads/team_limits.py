@@ -23,7 +23,7 @@ NAMED = 3  # destinations
 FULL = 0.98  # of a limit; a write fails before the last byte is used
 _DESTINATION = re.compile(r"[0-9]{1,3}(\.[0-9]{1,3}){3}:[0-9]{1,5}")  # one port of one address, and never a subnet
 
-Reports = list[tuple[types.Node, types.LimitReport]]
+type Reports = list[tuple[types.Node, types.LimitReport]]
 
 
 def team_limit_findings(snapshot: Snapshot) -> Iterator[Finding]:

@@ -31,7 +31,7 @@ _APEX_IS_AT = ("digitalocean", "hetzner")  # they call a bare domain "@", and le
 _LABEL = "_acme-challenge"
 _EXPLANATION = re.compile(r'"(?:message|error|detail)"\s*:\s*"((?:[^"\\]|\\.)+)"')  # in the JSON of a refusal
 
-Record = Mapping[str, Any]  # as lexicon lists it
+type Record = Mapping[str, Any]  # as lexicon lists it
 
 
 def check_settings(job: AcmeJob, domain: str) -> None:

@@ -16,7 +16,7 @@ from orchestrator.stacks.compose.interpolation import MAX_VALUES
 from orchestrator.stacks.compose.kubernetes.fields import Field
 from orchestrator.stacks.compose.nodes import MAX_NODES, Node
 
-Keys = dict[str, Any]  # of a Compose file
+type Keys = dict[str, Any]  # of a Compose file
 _DIGEST = 6  # characters that keep a changed name unique
 
 

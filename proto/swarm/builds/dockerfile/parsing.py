@@ -13,7 +13,7 @@ from swarm.builds.dockerfile.limits import MAX_INSTRUCTIONS, MAX_SOURCES
 from swarm.builds.dockerfile.reading import DockerfileReader, check_text, decode
 from swarm.text.escaping import quoted
 
-_Flags = Mapping[str, Literal["value", "values", "switch"]]
+type _Flags = Mapping[str, Literal["value", "values", "switch"]]
 _COPY_FLAGS: _Flags = {"chown": "value", "chmod": "value", "link": "switch", "exclude": "values"}
 _FLAGS: Mapping[str, _Flags] = {
     "ADD": {**_COPY_FLAGS, "checksum": "value", "keep-git-dir": "switch", "unpack": "switch"},

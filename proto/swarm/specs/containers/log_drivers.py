@@ -29,7 +29,7 @@ FACILITIES = (
 )  # fmt: skip
 SYSLOG_FORMATS = ("rfc3164", "rfc5424", "rfc5424micro")
 
-Check = Callable[[str, str], object]  # (value, name of the option) → raises InvalidArgument
+type Check = Callable[[str, str], object]  # (value, name of the option) → raises InvalidArgument
 
 
 def _text(value: str, where: str) -> None:

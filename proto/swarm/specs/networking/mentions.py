@@ -12,7 +12,7 @@ _PORT = re.compile(rb":(?<=[\w.-]:)(\d{1,5})\b")
 _URL = re.compile(rb"://([\w.-]++)(?!:)")
 _NAME = re.compile(rb"[\w.-]+")
 
-Addresses = Mapping[str, Collection[int]]  # the ports with which a text names each host
+type Addresses = Mapping[str, Collection[int]]  # the ports with which a text names each host
 
 
 def service_names(spec: ServiceSpec) -> list[str]:

@@ -21,7 +21,7 @@ from swarm.specs.syntax.setting import Many, SettingContext, unique
 from swarm.v1 import types_pb2 as types
 
 MAX_CONTAINER_PORTS = 1 << 16  # that one container publishes, and that it exposes; each port of a range counts
-PortKey = tuple[str, int]  # protocol and published port
+type PortKey = tuple[str, int]  # protocol and published port
 SWARM_PORTS: Mapping[PortKey, str] = {  # what the swarm uses each port for
     ("tcp", ENROLMENT_PORT): "joining",
     ("tcp", CLUSTER_PORT): "its managers",

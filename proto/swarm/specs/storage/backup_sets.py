@@ -16,7 +16,7 @@ MAX_KEPT_SETS = 100  # of one volume; each one also keeps its release
 PARTIAL = "partial"  # a tag. For the swarm's state it means that images are missing
 _PERIODS = {"last": "%Y%j%H%M%S", "daily": "%Y%j", "weekly": "%G%V", "monthly": "%Y%m"}
 
-Listed = Mapping[str, Sequence[Backup]]  # by volume, the oldest first
+type Listed = Mapping[str, Sequence[Backup]]  # by volume, the oldest first
 
 
 class Found(NamedTuple):

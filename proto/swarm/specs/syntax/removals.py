@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, MutableMapping
 from swarm.basics.errors import NotFound
 from swarm.basics.names import some_of
 
-Warn = Callable[[str], object]  # shows the user a warning
+type Warn = Callable[[str], object]  # shows the user a warning
 MAX_SHOWN = 5  # entries
 MAX_WORD = 80  # characters
 _SEPARATORS = re.compile(r"[=!,:\s]+")

@@ -24,7 +24,7 @@ from swarm.v1.types_pb2 import ServiceSpec
 MAX_ITEMS = 1024  # in one list
 
 # A string, a list of strings or a bool, by the flag's name: {"limit-memory": "64m", "env-add": ["A=1"]}
-Given = Mapping[str, Any]
+type Given = Mapping[str, Any]
 
 
 class Flag(NamedTuple):

@@ -16,7 +16,7 @@ MIN_MEMORY = 4 << 20  # containers do not start with less; Docker has the same l
 MAX_TEXT = 128 << 10  # characters of one argument or variable, the limit of Linux
 MAX_UINT32 = 2**32 - 1
 
-Check = Callable[[str, Any], None]  # (field, value): raises InvalidArgument, see `refuse`
+type Check = Callable[[str, Any], None]  # (field, value): raises InvalidArgument, see `refuse`
 
 
 class Text:

@@ -11,7 +11,7 @@ from typing import Any
 
 from swarm.text.go_templates.printing import as_bytes, from_bytes, sprint, sprintf, sprintln, type_of
 
-Functions = Mapping[str, Callable[..., Any]]
+type Functions = Mapping[str, Callable[..., Any]]
 _NUMBERS = {"int", "float64"}
 _URL_SAFE = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.~"
 _IN_QUERY = {code: f"%{code:02X}" for code in range(256) if code not in _URL_SAFE} | {ord(" "): "+"}

@@ -20,7 +20,7 @@ from orchestrator.client.objects import get_node, get_object, list_nodes
 from orchestrator.client.session import Session
 from orchestrator.wording.words import about
 
-Say = Callable[[str], None]
+type Say = Callable[[str], None]
 
 
 class CheckReport(NamedTuple):
