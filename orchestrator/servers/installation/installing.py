@@ -9,6 +9,7 @@ import contextlib
 import os
 import shutil
 import sysconfig
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -69,9 +70,11 @@ async def install(directory: Path, *, restart: bool) -> bool:
     directory = _version_directory(directory)
     if not all((directory / "bin" / name).is_file() for name in ("swarmd", "swarmctl")):
         raise InvalidArgument(f"{directory} is no installation of swarmctl: it lacks bin/swarmd or bin/swarmctl")
-    if directory == _version_directory(own_directory()):  # another one may be the way back
+    if directory == _version_directory(own_directory()):
         await _check_running()
-        await _check_loads(directory)
+        await _check_loads(directory, daemon_trial())
+    else:
+        await _check_way_back(directory)
     await durable.sync_trees(directory)  # neither pip nor the package's script does
     os.umask(0o022)
     for group in GROUPS:
@@ -104,14 +107,29 @@ async def _check_running() -> None:
         raise refusal(reason)
 
 
-async def _check_loads(directory: Path) -> None:
-    """Raises FailedPrecondition if this version's daemon cannot be loaded on this host."""
-    done = await run(daemon_trial(), timeout=START_TIMEOUT, check=False)
-    if done.exit_code != 0:
+async def _check_loads(directory: Path, trial: Sequence[str]) -> None:
+    """Raises FailedPrecondition if the version in `directory` fails this command."""
+    python = directory / "bin" / "python"
+    if python.is_symlink() and not python.exists():
+        problem = f"needs {python.resolve()}; install that Python again"
+    elif (done := await run(trial, timeout=START_TIMEOUT, check=False)).exit_code != 0:
         reason = done.stderr.decode(errors="replace").strip().rpartition("\n")[2] or f"exit code {done.exit_code}"
+        problem = f"cannot be loaded ({reason}); install it again, or another version"
+    else:
+        return
+    raise FailedPrecondition(f"swarmd was left as it is, because the version in {directory} {problem}")
+
+
+async def _check_way_back(directory: Path) -> None:
+    """Raises FailedPrecondition if that other version does not start, or is too old for this host's running manager."""
+    swarmctl = str(directory / "bin" / "swarmctl")
+    await _check_loads(directory, [swarmctl, "--version"])
+    versions = await asyncio.to_thread(running.ask, swarmctl, str(_run_directory()), "version")
+    known, needed = ((versions.get(side) or {}).get("feature_level") or 0 for side in ("client", "server"))
+    if known < needed:
         raise FailedPrecondition(
-            f"swarmd was left as it is, because the one in {directory} cannot be loaded ({reason}); "
-            "install the package again, or another version"
+            f"swarmd was left as it is, because the swarm is at feature level {needed}, which the version in {directory} "
+            "does not know; to go back, restore the snapshot that the upgrade saved"
         )
 
 

@@ -18,14 +18,13 @@ TIMEOUT = 60.0  # seconds for each command
 
 def obstacle(swarmctl: str, run_dir: str, oldest: int) -> str:
     """What is below the feature level `oldest`, or "". A daemon that does not answer counts as stopped."""
-    command = [swarmctl, "--host", f"unix://{run_dir}/control.sock"]
-    versions = _ask([*command, "version"])
+    versions = ask(swarmctl, run_dir, "version")
     swarm_level = (versions.get("server") or {}).get("feature_level")  # only managers with a leader know it
     if swarm_level and swarm_level < oldest:
         return f"the swarm is at feature level {swarm_level}"
     if versions.get("client", {}).get("feature_level", 0) >= oldest:
         return ""
-    info = _ask([*command, "info"])
+    info = ask(swarmctl, run_dir, "info")
     daemon = (info.get("nodes") or [{}])[0]
     if (info.get("swarm") or {}).get("version") or daemon.get("role") == "manager":
         return f"this host is a running manager below feature level {oldest}"
@@ -35,12 +34,13 @@ def obstacle(swarmctl: str, run_dir: str, oldest: int) -> str:
     return ""
 
 
-def _ask(command: list[str]) -> dict[str, Any]:
-    """Runs a command and returns its JSON, or nothing if that fails.
+def ask(swarmctl: str, run_dir: str, command: str) -> dict[str, Any]:
+    """Runs a command on this host and returns its JSON, or nothing if that fails.
 
     The environment is empty, so that no variable names another swarm."""
+    words = [swarmctl, "--host", f"unix://{run_dir}/control.sock", command, "--format", "json"]
     try:
-        done = subprocess.run([*command, "--format", "json"], capture_output=True, timeout=TIMEOUT, env={}, check=False)
+        done = subprocess.run(words, capture_output=True, timeout=TIMEOUT, env={}, check=False)
         return dict(json.loads(done.stdout))
     except (OSError, subprocess.TimeoutExpired, ValueError):
         return {}

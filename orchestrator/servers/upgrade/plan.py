@@ -129,7 +129,9 @@ def plan_upgrade(
             f"the upgrade to {swarm.unfinished} is not finished; run `swarmctl swarm upgrade` with --finish or --rollback first"
         )
     if newer := [f"{node.name} ({node.version})" for node in swarm.nodes if _is_older(version, node.version)]:
-        raise FailedPrecondition(f"{version} is older than {some_of(newer)}; use a newer swarmctl, or --package")
+        raise FailedPrecondition(
+            f"{version} is older than {some_of(newer)}; use a newer swarmctl, or a newer --package"
+        )
     steps = [
         UpgradeStep(node, version)
         for node in swarm.nodes

@@ -137,7 +137,7 @@ async def _output_until(process: asyncio.subprocess.Process, kill_on: re.Pattern
 def missing_program(program: str) -> SwarmError:
     """The error if a program is not installed."""
     return FailedPrecondition(
-        f"the program `{program}` is not installed on this host; `./dev setup` installs what is needed"
+        f"the program `{program}` is not installed on this host; install its package, or in a checkout run `./dev setup`"
     )
 
 

@@ -103,15 +103,14 @@ def test_the_package_adopts_a_pip_installation_and_keeps_its_containers(site: Si
     eventually(lambda: too_old in host.swarmctl("status", check=False).stdout, timeout=300)
     eventually(lambda: too_old in host.run("journalctl -u swarmd").stdout, timeout=300)
 
-    host.run(f"{ROOT}/package/bin/swarmctl system install --use {ROOT}/previous --no-restart")
-    assert links(host) == ["/opt/swarmctl", first]
-    host.run(f"{ROOT}/package/bin/swarmctl system install --no-restart")
-    assert links(host) == [first, "/opt/swarmctl"]
-
     host.run(f"mkdir {ROOT}/1.0+unused")
     older = install(host, version="20.101.1")
     assert links(host) == [older, first]
     assert daemon(host)[0] == f"{older}/bin/python"
+    host.run(f"{ROOT}/package/bin/swarmctl system install --use {ROOT}/previous --no-restart")
+    assert links(host) == [first, older]
+    host.run(f"{ROOT}/package/bin/swarmctl system install --no-restart")
+    assert links(host) == [older, first]
     assert host.run(f"{first}/bin/swarmctl --version; ls -d {ROOT}/[0-9]*").stdout.split()[3:] == [older, first]
     assert host.run("pgrep -fx 'sleep 1000'").stdout == containers
 

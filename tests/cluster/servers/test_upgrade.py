@@ -78,6 +78,16 @@ def upgrade(site: Site, *flags: str, code: int = 0) -> str:
     return done.stdout + done.stderr
 
 
+def refused_way_back(host: Host) -> str:
+    """The error of the guide's command for one host."""
+    before = current(host)
+    done = host.run(
+        "/usr/lib/swarmctl/package/bin/swarmctl system install --use /usr/lib/swarmctl/previous", check=False
+    )
+    assert (done.returncode, current(host)) == (10, before), done
+    return " ".join(done.stderr.split())
+
+
 def cluster(site: Site) -> dict[str, Any]:
     """The swarm's spec, as Docker's API shows it."""
     return json.loads(site.hosts[0].run("curl -sf --unix-socket /run/docker.sock http://docker/swarm").stdout)["Spec"]
@@ -210,6 +220,7 @@ def test_the_package_of_the_previous_release_is_upgraded_taken_back_and_finished
             upgrade(site, "--finish")
 
         assert level(site) == SUPPORTED
+        assert f"the swarm is at feature level {SUPPORTED}" in refused_way_back(host)
         assert cluster(site) == settings
         assert requests.answered and not requests.lost
         assert containers(site) == started
@@ -239,6 +250,7 @@ def test_a_broken_version_reaches_at_most_one_host_and_the_way_back_needs_its_py
         manager.run("apt-get autoremove --yes; test -e /usr/bin/python3.11")
         manager.run("apt-get remove --yes python3.11-minimal")
         assert f"does not start on {manager.name} ({before})" in upgrade(site, "--rollback", code=10)
+        assert "needs /usr/bin/python3.11" in refused_way_back(manager)
         manager.install("python3.11")
         assert "Rolled back" in upgrade(site, "--rollback")
         check_code(manager, before)

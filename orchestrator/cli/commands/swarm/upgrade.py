@@ -57,7 +57,8 @@ class UpgradeFlags:
         typer.Option("--package", metavar="FILE", help="Install this package; repeat it for other processors"),
     ] = None
     parallelism: Annotated[
-        str | None, typer.Option("--parallelism", metavar="N", help="Workers that restart at once (default 1)")
+        str | None,
+        typer.Option("--parallelism", metavar="N", help="Workers that restart at once (default 1; 0 means 100)"),
     ] = None
     wait_timeout: Annotated[
         str, typer.Option("--wait-timeout", metavar="DURATION", help="Time for each host to return (exit code 7)")
@@ -241,7 +242,8 @@ class _Command:
         for note in planned.notes:
             output.line(note)
         if self.options.dry_run:
-            output.line("Dry run: nothing was changed." if planned.batches else "No host needs a change.")
+            is_done = not (planned.batches or planned.failure)
+            output.line("No host needs a change." if is_done else "Dry run: nothing was changed.")
         return not self.options.dry_run
 
     def _save_snapshot(self, version: str) -> None:
