@@ -26,7 +26,7 @@ from orchestrator.cli.objects.generic import ChangeFlags, NewFlags, ObjectComman
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.wording.teams import usage_rows
 
-type _Many = list[str] | None
+_Many = list[str] | None  # typer cannot read a `type` statement
 _SETTING = "SETTING[=VALUE]"
 
 

@@ -26,7 +26,7 @@ from orchestrator.cli.invocation import session
 from orchestrator.cli.startup.lazy import takes
 
 _PROGRESS = ("auto", "plain", "quiet")
-type Words = list[str] | None
+Words = list[str] | None  # typer cannot read a `type` statement
 
 
 @dataclass

@@ -25,7 +25,7 @@ from orchestrator.cli.startup.lazy import takes
 from orchestrator.validation.sources import DEFAULT_INTERVAL, check_source_spec, is_ssh
 from orchestrator.wording.sources import place_of
 
-type _Many = list[str] | None
+_Many = list[str] | None  # typer cannot read a `type` statement
 
 
 @dataclass

@@ -18,7 +18,7 @@ from orchestrator.cli.objects.generic import ChangeFlags, change_labels
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.wording.sources import place_of
 
-type _Many = list[str] | None
+_Many = list[str] | None  # typer cannot read a `type` statement
 
 
 @dataclass
