@@ -6,7 +6,6 @@ in a fork of it, with its own arguments, environment, input and output.
 
 import multiprocessing
 import os
-import pkgutil
 import subprocess
 import sys
 import tempfile
@@ -15,19 +14,8 @@ from collections.abc import Mapping, Sequence
 from multiprocessing.connection import wait
 from pathlib import Path
 
-from orchestrator.cli import commands
-
 _context = multiprocessing.get_context("forkserver")
-_context.set_forkserver_preload(
-    [
-        __name__,
-        "orchestrator.swarmctl",
-        "orchestrator.cli.main",
-        *(module.name for module in pkgutil.walk_packages(commands.__path__, f"{commands.__name__}.")),
-        "swarm.v1.control_pb2_grpc",  # nearly every command imports these late
-        "grpc._channel",
-    ]
-)
+_context.set_forkserver_preload([__name__, "orchestrator.swarmctl", "tests.support.preloaded_client"])
 # `start` and `join` collect the exit codes of all processes that have exited. No two threads may collect the same one.
 _exit_codes = threading.Lock()
 

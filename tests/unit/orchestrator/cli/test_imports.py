@@ -54,6 +54,15 @@ def test_a_short_command_loads_nothing_that_it_does_not_use(script: Script, serv
     assert output == "web"
 
 
+def test_an_object_is_unpacked_although_nothing_has_loaded_its_type() -> None:
+    code = """
+from google.protobuf.any_pb2 import Any
+from swarm.basics.packing import unpacked
+print(*(type(unpacked(Any(type_url=f"type.googleapis.com/swarm.v1.{name}"))).__name__ for name in ("User", "Unknown")))
+"""
+    assert python(code) == "User NoneType\n"
+
+
 @pytest.mark.parametrize("words", [["--help"], ["service", "--help"]])
 def test_the_help_of_a_group_loads_no_command(words: list[str]) -> None:
     output, modules = loaded_by(*words)
