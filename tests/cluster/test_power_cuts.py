@@ -264,13 +264,17 @@ async def test_an_upgrade_survives(base: Path, monkeypatch: pytest.MonkeyPatch) 
         (base / program).symlink_to("/bin/true")
     monkeypatch.setenv("PATH", str(base), prepend=os.pathsep)
 
+    def script(version: str) -> str:
+        return f"#!/bin/sh\n# {version}\n"
+
     for version in ("1", "2"):
         expose_missing_syncs(disk.directory)
         (layout.ROOT / version / "bin").mkdir(parents=True)
         for program in ("swarmd", "swarmctl"):
-            (layout.ROOT / version / "bin" / program).write_text(version)
+            (layout.ROOT / version / "bin" / program).write_text(script(version))
+            (layout.ROOT / version / "bin" / program).chmod(0o755)
         await installing.install(layout.ROOT / version, restart=False)
         await disk.cut_power()
         await disk.mount()
-        assert (layout.CURRENT / "bin/swarmd").read_text() == layout.COMMAND.read_text() == version
-    assert (layout.PREVIOUS / "bin/swarmd").read_text() == "1"
+        assert (layout.CURRENT / "bin/swarmd").read_text() == layout.COMMAND.read_text() == script(version)
+    assert (layout.PREVIOUS / "bin/swarmd").read_text() == script("1")
