@@ -13,6 +13,8 @@ def test_a_server_goes_only_after_its_idle_volumes_have_moved(provide_web_image)
             start(lab, name, "w1")
             write(lab, name, "homework")
         start(lab, "blank", "w2")
+        # Otherwise its next task may use a volume on another node before the drain ends.
+        lab.swarmctl("service", "update", "--quiet", "--constraint-add", "node.hostname==w2", "blank")
         lab.swarmctl("service", "rm", "ann", "bob")
         eventually(lambda: "volume ann does not return" in lab.swarmctl("status", "--without", "w1"))
 
