@@ -1,0 +1,87 @@
+"""Says whether a service is a database, an application or undeclared, and why. Pure.
+
+It reads only what the user has declared, and what nodes have seen. The manual's table of data says what follows from it.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from swarm.basics.names import DATABASE_LABEL
+from swarm.specs.scheduling.declarations import label_of
+from swarm.specs.scheduling.modes import is_job
+from swarm.specs.storage.roles import database_port
+from swarm.specs.storage.writers import written_data
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.store import Snapshot
+
+_NAMES = {
+    types.DATA_ROLE_DATABASE: "a database",
+    types.DATA_ROLE_APPLICATION: "an application",
+    types.DATA_ROLE_UNDECLARED: "undeclared",
+}
+
+
+class Role(NamedTuple):
+    kind: types.DataRole.ValueType
+    reason: str
+    is_recorded: bool = False  # an upgrade has kept it; see `Service.earlier_role`
+
+    @property
+    def is_database(self) -> bool:
+        return self.kind == types.DATA_ROLE_DATABASE
+
+    @property
+    def is_application(self) -> bool:
+        return self.kind == types.DATA_ROLE_APPLICATION
+
+    @property
+    def is_undeclared(self) -> bool:
+        return self.kind == types.DATA_ROLE_UNDECLARED
+
+    def __str__(self) -> str:
+        return f"{_NAMES[self.kind]}: {self.reason}"
+
+
+def role_of(snapshot: Snapshot, service: types.Service) -> Role:
+    """The label wins, then the port of a database, then what an upgrade has recorded, and then a domain."""
+    spec, original = service.spec, _original_of(snapshot, service)
+    label = label_of(spec, DATABASE_LABEL)
+    if label is False:
+        return Role(types.DATA_ROLE_APPLICATION, f"its label {DATABASE_LABEL} says so")
+    if may_keep_data(snapshot, service):
+        if label:
+            return Role(types.DATA_ROLE_DATABASE, f"its label {DATABASE_LABEL} says so")
+        seen = (*_seen_ports(snapshot, service), *(port.target_port for port in original.spec.ports))
+        if port := database_port(spec, seen):
+            return Role(types.DATA_ROLE_DATABASE, f"it uses port {port}")
+        if (earlier := original.earlier_role).role:
+            return Role(earlier.role, f"an upgrade has recorded that, because {earlier.sign}", is_recorded=True)
+    if spec.routes or original.spec.routes:
+        return Role(types.DATA_ROLE_APPLICATION, "it has a domain")
+    return Role(types.DATA_ROLE_UNDECLARED, f"it has no domain, no port of a database, and no label {DATABASE_LABEL}")
+
+
+def is_database(snapshot: Snapshot, service: types.Service) -> bool:
+    return role_of(snapshot, service).is_database
+
+
+def may_keep_data(snapshot: Snapshot, service: types.Service) -> bool:
+    """Whether the service is no job, and has a writable mount or a `VOLUME` outside the system's paths."""
+    if is_job(service.spec):
+        return False
+    tasks = snapshot.tasks.of_service(service.id)
+    return bool(written_data(service.spec)) or any(task.status.anonymous_volumes for task in tasks)
+
+
+def _seen_ports(snapshot: Snapshot, service: types.Service) -> Iterator[int]:
+    for task in snapshot.tasks.of_service(service.id):
+        yield from (*task.status.open_ports, *task.status.exposed_ports, *task.expected.ports)
+
+
+def _original_of(snapshot: Snapshot, service: types.Service) -> types.Service:
+    """The service itself, unless it is in a clone whose original has that service. A clone loses its domains and ports."""
+    if (clone := clone_owning(snapshot, service.spec.name)) is None:
+        return service
+    return snapshot.services.by_name(clone.copy.source + service.spec.name.removeprefix(clone.spec.name)) or service

@@ -1,0 +1,32 @@
+"""Says whether a service with data is a database, an application or undeclared. Pure.
+
+Only three facts decide: the label `swarm.database`, a standard port of a database, and a domain. Managers and nodes use the same
+rule, each with the ports that they know.
+"""
+
+from collections.abc import Iterable
+
+from swarm.basics.names import DATABASE_LABEL
+from swarm.specs.scheduling.declarations import label_of
+from swarm.v1.types_pb2 import DATA_ROLE_DATABASE, ServiceSpec, Task
+
+# SQL Server, Oracle, MQTT, ZooKeeper, etcd, MySQL, NATS, PostgreSQL, AMQP, CouchDB, Redis, Neo4j, Cassandra, Kafka,
+# Elasticsearch, Memcached, Beanstalk, CockroachDB, MongoDB
+DATABASE_PORTS = frozenset(
+    (1433, 1521, 1883, 2181, 2379, 3306, 4222, 5432, 5672, 5984, 6379, 7687, 9042, 9092, 9200, 11211, 11300, 26257, 27017)
+)  # fmt: skip
+
+
+def database_port(spec: ServiceSpec, seen: Iterable[int]) -> int:
+    """The lowest standard port of a database that the service publishes, that its image exposes, or that was `seen`. Or 0."""
+    ports = {*seen, *spec.image_ports, *(port.target_port for port in spec.ports)}
+    return min(DATABASE_PORTS & ports, default=0)
+
+
+def runs_database(task: Task, spec: ServiceSpec, seen: Iterable[int]) -> bool:
+    """Whether a task's node treats it as a database. `seen` are the ports that it has opened, or that its image exposes.
+
+    The managers know these ports only from a service's second task on."""
+    if (label := label_of(spec, DATABASE_LABEL)) is not None:
+        return label
+    return task.role == DATA_ROLE_DATABASE or task.is_database or bool(database_port(spec, seen))
