@@ -13,7 +13,7 @@ from pathlib import Path
 
 from swarm.basics.errors import SwarmError
 from swarm.host.paths import is_dir
-from swarm.specs.storage.writers import holds_data, image_volume
+from swarm.specs.storage.writers import holds_data, image_volume, is_data_file
 
 from agent.containers.backends import Backends
 from agent.containers.container import Container
@@ -54,14 +54,10 @@ def written_file(rootfs: Path, path: str, since: float) -> str:
 
 def _data_files(top: int, path: Path) -> Iterator[tuple[Path, os.stat_result]]:
     """Yields the files that may hold data. It follows no link, because the container can change them meanwhile."""
-
-    def is_data(inside: Path) -> bool:
-        return inside.name != "__pycache__" and inside.suffix != ".pid" and holds_data(image_volume(_text(inside)))
-
     for relative, below, names, directory in os.fwalk(dir_fd=top):
-        below[:] = sorted(name for name in below if is_data(path / relative / name))
+        below[:] = sorted(name for name in below if holds_data(image_volume(_text(path / relative / name))))
         for name in sorted(names):
-            if is_data(inside := path / relative / name):
+            if is_data_file(_text(inside := path / relative / name)):
                 with suppress(FileNotFoundError):
                     yield inside, os.stat(name, dir_fd=directory, follow_symlinks=False)
 

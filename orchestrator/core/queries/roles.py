@@ -10,7 +10,7 @@ from swarm.basics.names import DATABASE_LABEL
 from swarm.specs.scheduling.declarations import label_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.roles import database_port
-from swarm.specs.storage.writers import written_data
+from swarm.specs.storage.writers import has_writable_mount
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.clones import clone_owning
@@ -72,7 +72,7 @@ def may_keep_data(snapshot: Snapshot, service: types.Service) -> bool:
     if is_job(service.spec):
         return False
     tasks = snapshot.tasks.of_service(service.id)
-    return bool(written_data(service.spec)) or any(task.status.anonymous_volumes for task in tasks)
+    return has_writable_mount(service.spec) or any(task.status.anonymous_volumes for task in tasks)
 
 
 def _seen_ports(snapshot: Snapshot, service: types.Service) -> Iterator[int]:

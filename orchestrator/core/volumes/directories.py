@@ -9,7 +9,7 @@ from pathlib import PurePosixPath
 from typing import NamedTuple
 
 from swarm.specs.storage.volumes import is_fresh_service
-from swarm.specs.storage.writers import holds_data
+from swarm.specs.storage.writers import may_hold_data
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, Mount, Service, SlotData, Task
 
@@ -62,4 +62,4 @@ def binds_slot(service: Service, data: SlotData) -> bool:
 def data_mounts(service: Service) -> list[Mount]:
     """The mounts of directories that may bind the service's slots."""
     mounts = () if is_fresh_service(service.spec) else service.spec.task.container.mounts
-    return [each for each in mounts if each.type == MOUNT_TYPE_BIND and holds_data(each)]
+    return [each for each in mounts if each.type == MOUNT_TYPE_BIND and may_hold_data(each)]

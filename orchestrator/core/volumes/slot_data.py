@@ -10,7 +10,7 @@ from copy import deepcopy
 from posixpath import normpath
 
 from swarm.specs.storage.volumes import is_directory, volume_mounts
-from swarm.specs.storage.writers import written_paths
+from swarm.specs.storage.writers import writable_paths
 from swarm.specs.templates import expanded, in_slot, values_of
 from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, Node, Service, SlotData, Task
 
@@ -92,7 +92,7 @@ def _shown_by(snapshot: Snapshot, task: Task) -> Iterator[SlotData]:
         yield from (entry(SlotData.KIND_VOLUME, each.source) for each in mounts if is_directory(each.volume.spec))
     if changed := set(map(normpath, task.status.changed_directories)):
         values = values_of(task, pod.spec, node.description)
-        paths = (each for each in sorted(written_paths(pod.spec)) if normpath(expanded(each, values)) in changed)
+        paths = (each for each in sorted(writable_paths(pod.spec)) if normpath(expanded(each, values)) in changed)
         yield from (entry(SlotData.KIND_DIRECTORY, normpath(each)) for each in paths)
 
 

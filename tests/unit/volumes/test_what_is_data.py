@@ -2,7 +2,15 @@
 
 import pytest
 from swarm.basics.names import FRESH_LABEL
-from swarm.specs.storage.writers import holds_data, image_volume, keeps_data, shared_mounts, written_data
+from swarm.specs.storage.writers import (
+    has_writable_mount,
+    holds_data,
+    image_volume,
+    is_data_file,
+    keeps_data,
+    shared_mounts,
+    written_data,
+)
 from swarm.v1 import types_pb2 as types
 
 CACHE = types.VolumeSpec(labels={FRESH_LABEL: "true"})
@@ -24,6 +32,8 @@ def mount(text: str) -> types.Mount:
         "/srv/a.db:/a.db",
         ":/var/lib/catalog",
         ":/tmpl",
+        "/etc/letsencrypt:/etc/letsencrypt",
+        "/etc/letsencrypt/live:/certs",
     ],
 )
 def test_mounts_with_data(text: str) -> None:
@@ -57,3 +67,51 @@ def test_a_socket_is_no_data_and_logs_come_after_data() -> None:
     assert written_data(types.ServiceSpec(task={"container": {"mounts": mounts}})) == {"hub"}
     assert [each.source for each in shared_mounts(mounts)] == ["hub", "/srv/logs"]
     assert not keeps_data(types.TaskSpec(container={"mounts": mounts[:2]}))
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "/app/acme.json",
+        "/db/000003.log",
+        "/db/log.100000001",
+        "/data/catalog",
+        "/data/blog/a",
+        "/data/a.log.db",
+        "/d/log",
+    ],
+)
+def test_files_with_data(path: str) -> None:
+    assert is_data_file(path)
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        *("/app/logs/today", "/app/app.log", "/app/app.log.2.gz", "/app/error_log", "/app/app.log-2027-01-09"),
+        *("/app/tmp/pids/server.pid", "/app/a.pid", "/app/a.lock", "/app/var/cache/a/b", "/app/__pycache__/a.pyc"),
+        *("/app/storage/sessions/a", "/app/sess_1f", "/tmp/kafka-logs/meta.properties", "/var/opt/mssql/log/a.ldf"),
+    ],
+)
+def test_files_that_are_data_only_for_a_database(path: str) -> None:
+    assert not is_data_file(path) and is_data_file(path, is_database=True)
+
+
+@pytest.mark.parametrize("path", ["/var/log/1.log", "/run/a", "/dev/shm/a", "/data/a.sock"])
+def test_the_paths_of_the_system_have_no_data(path: str) -> None:
+    assert not is_data_file(path, is_database=True)
+
+
+@pytest.mark.parametrize(
+    ("text", "is_writable"),
+    [
+        *((text, True) for text in ("/srv/k:/tmp/kafka-logs", ":/var/opt/mssql/log", "rows:/data")),
+        *((text, False) for text in ("rows:/data:ro", "/srv/x:/var/log", "/etc/mysql:/etc/mysql", ":/run/mysqld")),
+    ],
+)
+def test_a_database_has_data_in_each_writable_mount_outside_the_paths_of_the_system(
+    text: str, is_writable: bool
+) -> None:
+    spec = types.ServiceSpec(task={"container": {"mounts": [mount(text)]}})
+    assert has_writable_mount(spec) == is_writable
+    assert bool(written_data(spec, is_database=True)) == (is_writable and not text.startswith(":"))

@@ -1,8 +1,8 @@
-"""Which mounts hold data, and the volumes and host paths that the tasks of a service write to. Pure."""
+"""Which files and mounts hold data, and the volumes and host paths that the tasks of a service write to. Pure."""
 
 import re
 from collections.abc import Iterable
-from posixpath import normpath
+from posixpath import basename, normpath
 
 from swarm.basics.names import PROJECT_PATHS_LABEL
 from swarm.specs.storage.volumes import is_cache, volume_mounts
@@ -20,25 +20,52 @@ from swarm.v1.types_pb2 import (
 )
 
 _PER_TASK = (".Task.ID", ".Task.Name", ".Service.ID")  # no other service gets a volume with these in its name
-_OF_THE_HOST = re.compile(r"/|/(dev|etc|proc|run|sys|var/log|var/run)(/.*)?|.*\.sock")
-_DISPOSABLE = re.compile(  # in a container
-    r"/(dev|run|tmp|var/(cache|log|run|tmp))(/.*)?|.*/\.cache(/.*)?|.*/(cache|logs?|te?mp)|.*\.(log|sock)"
+_SYSTEM_OF_HOST = re.compile(r"/|/(dev|etc(?!/letsencrypt(/|$))|proc|run|sys|var/log|var/run)(/.*)?|.*\.sock")
+_SYSTEM_OF_CONTAINER = re.compile(r"/(dev|proc|run|sys|var/(lock|log|run))(/.*)?|.*\.sock")
+_DISPOSABLE_DIRECTORIES = frozenset(
+    ("cache", ".cache", "__pycache__", "log", "logs", "session", "sessions", "temp", "tmp")
 )
+_DISPOSABLE_FILE = re.compile(r".*[._]log([.-][\d-]+)?(\.gz)?|.*\.(lock|pid)|lock|LOCK|sess_.*")
+_NUMBERED_LOG = re.compile(r"\d+\.log")  # the journal of a store
 
 
-def holds_data(mount: Mount, *declared: VolumeSpec) -> bool:
-    """Whether a mount holds data, which a task must not lose. It may be read-only.
+def is_data_file(path: str, *, is_database: bool = False) -> bool:
+    """Whether a file that a task writes outside of named volumes is data. `path` is the one in the container.
 
-    A named volume does, unless it is a cache. Other mounts do, except the host's system paths, and the container's logs,
-    caches, sockets and temporary directories. `declared` is the declaration of the volume, if it has one."""
-    is_volume = mount.type == MOUNT_TYPE_VOLUME
+    Logs, caches, sockets, and temporary, pid, lock and session files are not, unless a database writes them."""
+    path = normpath(path)
+    *directories, name = path.split("/")
+    if _SYSTEM_OF_CONTAINER.fullmatch(path):
+        return False
+    if is_database or _NUMBERED_LOG.fullmatch(name):
+        return True
+    return _DISPOSABLE_DIRECTORIES.isdisjoint(directories) and not _DISPOSABLE_FILE.fullmatch(name)
+
+
+def may_hold_data(mount: Mount, *declared: VolumeSpec) -> bool:
+    """Whether a mount is a named volume, or lies outside the system's paths. Memory and caches hold no data.
+
+    It may be read-only. `declared` is the declaration of the volume, if it has one."""
     if mount.type == MOUNT_TYPE_TMPFS or is_cache(mount.volume.spec, *declared):
         return False
-    if is_volume and mount.source:
+    if mount.type == MOUNT_TYPE_VOLUME and mount.source:
         return True
-    return not _DISPOSABLE.fullmatch(normpath(mount.target)) and (
-        is_volume or not _OF_THE_HOST.fullmatch(normpath(mount.source))
-    )
+    is_of_host = mount.type != MOUNT_TYPE_VOLUME and _SYSTEM_OF_HOST.fullmatch(normpath(mount.source))
+    return not is_of_host and not _SYSTEM_OF_CONTAINER.fullmatch(normpath(mount.target))
+
+
+def holds_data(mount: Mount, *declared: VolumeSpec, is_database: bool = False) -> bool:
+    """Like `may_hold_data`, but without the mounts whose paths are those of logs, caches and the like."""
+    if not may_hold_data(mount, *declared):
+        return False
+    if is_database or (mount.type == MOUNT_TYPE_VOLUME and mount.source):
+        return True
+    return is_data_file(mount.target) and basename(normpath(mount.target)) not in _DISPOSABLE_DIRECTORIES
+
+
+def has_writable_mount(spec: ServiceSpec) -> bool:
+    """Whether the spec has a writable mount outside the system's paths. Only nodes know an image's `VOLUME`."""
+    return any(_is_written(each) and may_hold_data(each) for each in spec.task.container.mounts)
 
 
 def image_volume(path: str) -> Mount:
@@ -46,10 +73,10 @@ def image_volume(path: str) -> Mount:
     return Mount(type=MOUNT_TYPE_VOLUME, target=path)
 
 
-def data_directories(container: ContainerSpec) -> list[Mount]:
+def data_directories(container: ContainerSpec, *, is_database: bool = False) -> list[Mount]:
     """The writable bind mounts that hold data."""
     binds = (each for each in container.mounts if each.type in (MOUNT_TYPE_BIND, MOUNT_TYPE_UNSPECIFIED))
-    return [each for each in binds if not each.read_only and holds_data(each)]
+    return [each for each in binds if not each.read_only and holds_data(each, is_database=is_database)]
 
 
 def written_volumes(spec: ServiceSpec) -> set[str]:
@@ -57,15 +84,21 @@ def written_volumes(spec: ServiceSpec) -> set[str]:
     return {source_of(spec, mount) for mount in volume_mounts(spec.task) if _is_written(mount)}
 
 
-def written_paths(spec: ServiceSpec) -> set[str]:
+def written_paths(spec: ServiceSpec, *, is_database: bool = False) -> set[str]:
     """The paths on the host that hold data."""
-    return {each.source for each in data_directories(spec.task.container) if not _is_for_one_task(each)}
+    mounts = data_directories(spec.task.container, is_database=is_database)
+    return {each.source for each in mounts if not _is_for_one_task(each)}
 
 
-def written_data(spec: ServiceSpec) -> set[str]:
+def writable_paths(spec: ServiceSpec) -> set[str]:
+    """The paths on the host in which a node may find that a task has written data."""
+    return written_paths(spec, is_database=True)
+
+
+def written_data(spec: ServiceSpec, *, is_database: bool = False) -> set[str]:
     """The volumes and the paths on the host that hold data."""
     volumes = (mount for mount in volume_mounts(spec.task) if _is_written(mount) and holds_data(mount))
-    return {source_of(spec, mount) for mount in volumes} | written_paths(spec)
+    return {source_of(spec, mount) for mount in volumes} | written_paths(spec, is_database=is_database)
 
 
 def keeps_data(task: TaskSpec) -> bool:
