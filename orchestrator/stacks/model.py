@@ -51,7 +51,6 @@ class Stack:
     configs: list[types.FileSpec] = field(default_factory=list)
     services: list[types.ServiceSpec] = field(default_factory=list)  # each after those that it depends on
     external: list[tuple[Kind, str]] = field(default_factory=list)
-    variables: Mapping[str, str] = field(default_factory=dict, repr=False)  # of .env and the shell; diffs hide them
     uncounted: Collection[str] = ()  # the services for which the files state no number of replicas
     joined_commands: Sequence[str] = ()  # the places in the files of checks and restores that have several lines
     has_manifests: bool = False  # of Kubernetes

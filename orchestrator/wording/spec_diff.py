@@ -1,28 +1,29 @@
 """The differences between two service specs, in the terms of `inspect --pretty`, and their effect on the tasks.
 
-Diffs end up in the logs of CI. So they name variables without their values, and hide free text that may contain a password.
+Diffs end up in the logs of CI. Any value may be a password, so they only name variables, labels and options, and only say
+that a command has changed.
 """
 
-import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from copy import deepcopy
 from typing import NamedTuple
 
 from google.protobuf.message import Message
 from swarm.basics.names import some_of, task_name
 from swarm.specs.containers.settings import CONTAINER, Environment
-from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.services import SECTIONS
+from swarm.specs.syntax.setting import Pairs
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.wording import words
 
 MAX_NAMED = 20  # tasks that are listed by name
-MIN_PASSWORD = 4  # characters; shorter values, such as 1 or on, occur in any text
 HIDDEN = "(hidden: it may contain a password)"
-_COMMANDS = frozenset({"Entrypoint", "Args", "Health check", "Readiness check", "Pre-start step"})  # titles
-_WITH_OPTIONS = frozenset({"Label", "Labels", "Log driver", "Mount"})
-_CREDENTIAL = re.compile(r"pass|secret|token|auth|key\b|://[^/\s]*@", re.IGNORECASE)
+_COMMANDS = frozenset(  # titles
+    {"Entrypoint", "Args", "Health check", "Readiness check", "Pre-start step", "Pre-stop", "Pre-stop URL"}
+)
+_LABELS = frozenset({"Label", "Labels"})  # titles
 
 
 class Difference(NamedTuple):
@@ -34,34 +35,24 @@ class Difference(NamedTuple):
     changed: Sequence[str] = ()  # what differs, if its values are hidden
 
 
-def differences(
-    old: types.ServiceSpec, new: types.ServiceSpec, names: Mapping[str, str], private: Iterable[str] = ()
-) -> Iterator[Difference]:
-    """The settings in which two specs differ.
-
-    `names` maps the ids of the objects in the specs to their names. `private`: further values that must not appear."""
-    entries = [entry for spec in (old, new) for each in containers_of(spec.task) for entry in each.env]
-    own = (entry.partition("=")[2] for entry in (*entries, *old.clone.env, *new.clone.env))
-    values = [value for value in (*own, *private) if len(value) >= MIN_PASSWORD]
+def differences(old: types.ServiceSpec, new: types.ServiceSpec, names: Mapping[str, str]) -> Iterator[Difference]:
+    """The settings in which two specs differ. `names` maps the ids of the objects in the specs to their names."""
+    masked_old, masked_new = _mask_options(old), _mask_options(new)
     for section in SECTIONS:
         for setting in section.settings:
-            if not setting.title:
-                continue
+            before, after = list(setting.show(old, names)), list(setting.show(new, names))
             title = f"{section.title}: {setting.title}" if section.title and section is not CONTAINER else setting.title
             if isinstance(setting, Environment):
                 yield from _of_variables(title, old.task.container, new.task.container)
+            elif before == after or not setting.title:
                 continue
-            before, after = list(setting.show(old, names)), list(setting.show(new, names))
-            if before == after:
-                continue
-            gone = [text for text in before if text not in after]
-            fresh = [text for text in after if text not in before]
-            if gone or fresh:
-                before, after = gone, fresh
-            if any(_may_have_password(setting.title, text, values) for text in (*before, *after)):
-                yield Difference(title, [], [], [HIDDEN])  # both sides, because the old password may be unknown
+            elif setting.title in _COMMANDS:
+                yield Difference(title, [], [], [HIDDEN])
+            elif isinstance(setting, Pairs) and setting.title in _LABELS:
+                yield _compare_keys(title, setting.value(old) or {}, setting.value(new) or {})
             else:
-                yield Difference(title, before, after)
+                shown = [*setting.show(masked_old, names), *setting.show(masked_new, names)]
+                yield _compare_texts(title, before, after, dict(zip([*before, *after], shown, strict=True)))
 
 
 def difference_lines(found: Iterable[Difference]) -> Iterator[str]:
@@ -78,19 +69,34 @@ def task_spec(revision: types.ServiceRevision) -> types.ServiceSpec:
     return types.ServiceSpec(name=revision.spec.name, task=revision.spec.task)
 
 
-def _may_have_password(title: str, text: str, values: Iterable[str]) -> bool:
-    if title in _WITH_OPTIONS:
-        text = " ".join(re.findall(r"(?<!\S)[^\s=]+=.*", text, re.DOTALL))
-    elif title not in _COMMANDS:
-        return False
-    return bool(_CREDENTIAL.search(text)) or any(value in text for value in values)
+def _mask_options(spec: types.ServiceSpec) -> types.ServiceSpec:
+    """A copy without the values of the options of its log driver and its volumes."""
+    masked = deepcopy(spec)
+    for owner in (masked.task.log, *(mount.volume.spec for mount in masked.task.container.mounts)):
+        owner.options.update(dict.fromkeys(owner.options, "…"))
+    return masked
+
+
+def _compare_texts(title: str, before: list[str], after: list[str], masked: Mapping[str, str]) -> Difference:
+    """Compares the lines of one setting. `masked` says how to show each of them."""
+    gone = [masked[text] for text in before if text not in after]
+    fresh = [masked[text] for text in after if text not in before]
+    if not (gone or fresh):  # only their order differs
+        return Difference(title, [masked[text] for text in before], [masked[text] for text in after])
+    changed = [text for text in fresh if text in gone]
+    gone, fresh = ([text for text in side if text not in changed] for side in (gone, fresh))
+    return Difference(title, gone, fresh, changed)
+
+
+def _compare_keys(title: str, before: Mapping[str, object], after: Mapping[str, object]) -> Difference:
+    changed = sorted(key for key in after if key in before and before[key] != after[key])
+    return Difference(title, sorted(set(before) - set(after)), sorted(set(after) - set(before)), changed)
 
 
 def _of_variables(title: str, old: types.ContainerSpec, new: types.ContainerSpec) -> Iterator[Difference]:
     before, after = _variables(old), _variables(new)
     if before != after:
-        changed = [name for name in after if name in before and before[name] != after[name]]
-        yield Difference(title, sorted(before.keys() - after.keys()), sorted(after.keys() - before.keys()), changed)
+        yield _compare_keys(title, before, after)
     elif old.env != new.env:
         yield Difference(title, [], [], ["(their order)"])
 

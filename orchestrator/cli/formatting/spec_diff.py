@@ -1,6 +1,6 @@
 """Prints the differences between two service specs, and their effect on the tasks."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -18,12 +18,10 @@ def print_differences(old: types.ServiceSpec, new: types.ServiceSpec, names: Map
         output.finished_line(line)
 
 
-def shown_differences(
-    old: types.ServiceSpec, new: types.ServiceSpec, names: Mapping[str, str], private: Iterable[str] = ()
-) -> Iterator[str]:
+def shown_differences(old: types.ServiceSpec, new: types.ServiceSpec, names: Mapping[str, str]) -> Iterator[str]:
     """Lines that begin with -, + or ~, in colour on a terminal."""
     colours = _COLOURS if output.is_terminal() else {}
-    for title, before, after, changed in differences(old, new, names, private):
+    for title, before, after, changed in differences(old, new, names):
         for sign, texts in (("-", before), ("+", after), ("~", changed)):
             for text in texts:
                 shown = words.visible(f"{sign} {title}: {text}")

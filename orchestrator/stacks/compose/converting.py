@@ -131,7 +131,6 @@ def converted(  # noqa: C901
     stack.joined_commands = [node.place for node in _own_commands(model) if node.has_lines]
     stack.secrets += mounted.secrets.values()
     stack.configs += mounted.configs.values()
-    stack.variables = environment
     _reserve_addresses(stack)
     return stack
 

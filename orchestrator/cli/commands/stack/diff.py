@@ -67,7 +67,7 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
     lines = [visible(f"Refused: {refusal}") for refusal in refusals]
     steps = [*planned.changes, *([] if options.prune else removals(stack, current))]
     for step in sorted(steps, key=lambda step: KINDS.index(step.kind)):
-        lines += _lines(step, stack, names, prune=options.prune)
+        lines += _lines(step, names, prune=options.prune)
     if stored is not None and takes_policy:
         lines += _policy_lines(stored, stack.policy or stacks.ReleasePolicy())
     for line in lines or ("No difference",):
@@ -113,7 +113,7 @@ def _same_content(
                 yield "config", spec.name
 
 
-def _lines(step: Step, stack: Stack, names: Mapping[str, str], *, prune: bool) -> Iterator[str]:
+def _lines(step: Step, names: Mapping[str, str], *, prune: bool) -> Iterator[str]:
     """The lines that show one step of the plan. `names` has those of networks, by id."""
     match step:
         case Create():
@@ -122,11 +122,7 @@ def _lines(step: Step, stack: Stack, names: Mapping[str, str], *, prune: bool) -
             yield f"Changed {step.kind} {step.spec.name}: it has new content, and the tasks that use it are replaced"
         case Update():
             yield f"Changed {step.kind} {step.spec.name}"
-            shown = (
-                list(shown_differences(step.stored.spec, step.result, names, stack.variables.values()))
-                if step.kind == "service"
-                else []
-            )
+            shown = list(shown_differences(step.stored.spec, step.result, names)) if step.kind == "service" else []
             yield from (f"  {line}" for line in shown)
             for field in changed_fields(step.stored.spec, step.result):
                 if not shown or (field in _SHOWN_IN_PART and f" {_SHOWN_IN_PART[field]}: " not in "".join(shown)):

@@ -24,6 +24,7 @@ from orchestrator.stacks.states import has_served, is_finished
 from orchestrator.wording.spec_diff import HIDDEN, Difference, differences
 
 WIDTH = 80
+_NAMED_BY_KEY = {"Env": "variable", "Label": "label", "Labels": "container label"}  # by the title of the setting
 
 
 def undone_changes(
@@ -117,7 +118,7 @@ def _of_services(
             if _was_removed(history, key):
                 yield f"{key}: its removal"
             continue
-        for text in _undone(deployed, step.stored.spec, step.result, names, list(stack.variables.values())):
+        for text in _undone(deployed, step.stored.spec, step.result, names):
             yield f"{key}: {text}"
         if resolves and _runs_earlier_digest(deployed[0], step.stored, step.result):
             yield f"{key}: its rollback to an earlier image of {step.result.task.container.image}"
@@ -144,12 +145,11 @@ def _undone(
     stored: types.ServiceSpec,
     result: types.ServiceSpec,
     names: Mapping[str, str],
-    private: Sequence[str],
 ) -> Iterator[str]:
     """The changes from `stored` to `result` that touch what `stored` has from none of the `deployed` specs."""
     stored, result = _unpinned(stored), _unpinned(result)
     manual = [{each.title: _values(each) for each in differences(_unpinned(spec), stored, names)} for spec in deployed]
-    for change in differences(stored, result, names, private):
+    for change in differences(stored, result, names):
         if not all(change.title in each for each in manual):
             continue
         touched = _values(change).intersection(
@@ -158,8 +158,10 @@ def _undone(
         title = change.title.lower().replace(":", "")
         if HIDDEN in change.changed:
             yield title
-        elif touched and change.title == "Env":
-            yield f"{'variable' if len(touched) == 1 else 'variables'} {', '.join(sorted(touched))}"
+        elif touched and (noun := _NAMED_BY_KEY.get(change.title)):
+            yield f"{noun}{'' if len(touched) == 1 else 's'} {', '.join(sorted(touched))}"
+        elif not touched.isdisjoint(change.changed):
+            yield f"{title} {', '.join(sorted(touched))}"
         elif touched:
             is_single = len(change.before) == len(change.after) == 1
             old, new = (

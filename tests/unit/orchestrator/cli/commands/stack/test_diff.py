@@ -82,7 +82,7 @@ def test_deploying_the_same_files_changes_nothing(stack: Run, resolve: str) -> N
         ("env_file: .env", "~ Env: PW"),
         ('command: "serve -a ${PW}"', "~ Args: (hidden"),
         ('healthcheck: {test: "ping -p${PW}"}', "~ Health check: (hidden"),
-        ('labels: {users: "ann:${PW}"}', "~ Labels: (hidden"),
+        ('labels: {users: "ann:${PW}"}', "~ Labels: users"),
     ],
 )
 def test_diff_prints_no_passwords(stack: Run, tmp_path: Path, keys: str, line: str) -> None:

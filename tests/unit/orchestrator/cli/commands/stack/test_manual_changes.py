@@ -51,7 +51,7 @@ def test_each_undone_change_is_named_and_no_change_of_the_files(swarm: Swarm) ->
         assert sorted(undone(printed)) == [
             "web: args",
             "web: image web:9 → web:1",
-            "web: label team=blue → none",
+            "web: label team",
             "web: limits memory 64MiB → none",
             "web: replicas 3 → 2",
             "web: variables A, B, D",

@@ -9,13 +9,11 @@ from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.v1 import control_pb2 as control
 from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.control_pb2_grpc import ControlStub
-from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.cli.commands.stack import images
 from orchestrator.cli.formatting import output
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.store import Update, copy_of
-from orchestrator.wording.spec_diff import HIDDEN, difference_lines, differences
 from tests.support.waiting import eventually
 from tests.unit.orchestrator.cli.commands.stack import test_releases
 from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SECOND, Swarm
@@ -179,11 +177,6 @@ def test_the_managers_refuse_a_command_on_several_lines_themselves(swarm: Swarm)
     request = DeployStackRequest(name="s", joined_commands=["x-release.checks.web"])
     with pytest.raises(InvalidArgument, match=r"x-release.checks.web: the command has several lines"):
         swarm.served.session.control().call(lambda stub: stub.DeployStack, request)
-
-
-def test_a_diff_hides_the_values_of_variables_for_clones() -> None:
-    new = ServiceSpec(clone={"env": ["DB=hunter22"]}, task={"container": {"args": ["-phunter22"]}})
-    assert list(difference_lines(differences(ServiceSpec(), new, {}))) == [f"Args changes: {HIDDEN}"]
 
 
 @pytest.mark.slow
