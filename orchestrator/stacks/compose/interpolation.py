@@ -2,7 +2,7 @@
 
 import re
 from collections import ChainMap
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 
 from swarm.basics.errors import InvalidArgument, ResourceExhausted
@@ -88,11 +88,16 @@ def _expression(text: str, variables: Mapping[str, str], unset: Unset, depth: in
     )
 
 
-def interpolated_tree(tree: Node, variables: Mapping[str, str], problems: Problems) -> Node:
-    """Fills the variables into every value of a tree; keys stay as they are.
+def with_other_values(variables: Mapping[str, str], names: Iterable[str]) -> Mapping[str, str]:
+    """The variables, of which these have another value. A text depends on them if that changes it."""
+    return {**variables, **{name: f"{variables[name]}/other" for name in names if variables.get(name)}}
+
+
+def interpolated_tree(tree: Node, variables: Mapping[str, str], problems: Problems, from_pwd: Iterable[str]) -> Node:
+    """Fills the variables into every value of a tree; keys stay as they are. `from_pwd`: PWD and the variables made of it.
 
     Raises ResourceExhausted if the values become too long."""
-    length = 0
+    length, elsewhere = 0, with_other_values(variables, from_pwd)
 
     def filled(node: Node) -> Node:
         nonlocal length
@@ -109,7 +114,7 @@ def interpolated_tree(tree: Node, variables: Mapping[str, str], problems: Proble
                         f"{node.file}:{node.line}: with their variables, the values of this file are longer than "
                         f"{MAX_VALUES >> 20} MiB; put long texts into files"
                     )
-                return made
+                return replace(made, uses_pwd=made.value != interpolated(node.value, elsewhere))
         return node
 
     return filled(tree)

@@ -18,7 +18,12 @@ from swarm.basics.errors import InvalidArgument, NotFound
 from orchestrator.stacks.compose.encrypted import EncryptedValues
 from orchestrator.stacks.compose.finishing import finished
 from orchestrator.stacks.compose.installed import Installed
-from orchestrator.stacks.compose.interpolation import environment_file, interpolated, interpolated_tree
+from orchestrator.stacks.compose.interpolation import (
+    environment_file,
+    interpolated,
+    interpolated_tree,
+    with_other_values,
+)
 from orchestrator.stacks.compose.keys import MODEL, PROJECT_DIRECTORY, SERVICE
 from orchestrator.stacks.compose.nodes import Node, Problems, is_manifest, parse
 from orchestrator.stacks.compose.shapes import ReadContext, without_tags
@@ -38,7 +43,6 @@ class Project:
     name: str
     directory: str
     model: Node
-    local_paths: frozenset[str] = frozenset()  # mounts whose path is relative, so on the user's machine
     variables: Mapping[str, str] = field(default_factory=dict)  # of the environment and of the project's .env
     has_own_name: bool = True  # False: it has the default name
     has_manifests: bool = False
@@ -48,9 +52,9 @@ class Project:
         """What the swarm calls the service with this key."""
         return f"{self.name}_{short_name(key)}"
 
-    def has_path(self, path: str) -> bool:
-        """Whether an absolute path means files of the project, and not a directory of the node."""
-        return path in self.local_paths or f"{path}/".startswith(f"{self.directory}/")
+    def has_path(self, path: Node) -> bool:
+        """Whether a path may mean files of the project: it was written as a relative one, or lies in its directory."""
+        return path.was_relative or f"{path.value}/".startswith(f"{self.directory}/")
 
 
 @dataclass(frozen=True)
@@ -90,10 +94,7 @@ def load(
         chosen = [*profiles, *filter(None, variables.get("COMPOSE_PROFILES", "").split(","))]
         model = finished(model, name, variables=variables, profiles=chosen, read_env=loader.env_text, problems=problems)
         model = loader.encrypted.as_secrets(model, str(directory), variables, problems)
-    local = frozenset(loader.local_paths)
-    return Project(
-        name, str(directory), model, local, variables, bool(own_name), loader.has_manifests, loader.encrypted
-    )
+    return Project(name, str(directory), model, variables, bool(own_name), loader.has_manifests, loader.encrypted)
 
 
 def _paths(files: Sequence[str], workspace: Workspace, variables: Mapping[str, str]) -> list[str]:
@@ -130,7 +131,7 @@ class _Loader:
         self._workspace, self._problems = workspace, problems
         self._parsed: dict[str, list[Node]] = {}
         self._home = Path(workspace.environment.get("HOME", "/"))
-        self.local_paths: set[str] = set()
+        self._from_pwd = {"PWD"}  # and the variables that env files make of it
         self.has_manifests = False
         self.encrypted = EncryptedValues()
 
@@ -140,7 +141,10 @@ class _Loader:
 
     def variables(self, path: Path, known: Mapping[str, str]) -> dict[str, str]:
         """The variables of an optional env file."""
-        found = environment_file(self.env_text(str(path)) or "", str(path), known, self._problems)
+        text = self.env_text(str(path)) or ""
+        found = environment_file(text, str(path), known, self._problems)
+        elsewhere = environment_file(text, str(path), with_other_values(known, self._from_pwd), Problems())
+        self._from_pwd |= {name for name in found if name not in known and found[name] != elsewhere.get(name)}
         return {name: value for name, value in found.items() if value is not None}
 
     def name(self, paths: Sequence[str], variables: Mapping[str, str]) -> str:
@@ -177,7 +181,7 @@ class _Loader:
         from orchestrator.stacks.compose.kubernetes.translation import translated  # most stacks have none
 
         self.has_manifests = True
-        context = ReadContext(directory, self._home, self._problems, self.local_paths)
+        context = ReadContext(directory, self._home, self._problems)
         return MODEL.read(translated(manifests, stack, self._workspace.installed(stack), self._problems), context)
 
     def _documents(self, path: str) -> list[Node]:
@@ -194,20 +198,21 @@ class _Loader:
 
     def _long(self, path: str, directory: Path, variables: Mapping[str, str]) -> list[Node]:
         """The Compose documents of a file, each in the long form."""
-        context = ReadContext(self.directory(path, directory, variables), self._home, self._problems, self.local_paths)
+        context = ReadContext(self.directory(path, directory, variables), self._home, self._problems)
         found = []
         if not self._documents(path) and (path == "-" or not self.has_manifests):  # a manifest may be commented out
             raise InvalidArgument(f"{self._shown(path)} is empty")
         for document in filterfalse(is_manifest, self._documents(path)):
             with self._problems.at(document):
-                found.append(MODEL.read(interpolated_tree(document, variables, self._problems), context))
+                filled = interpolated_tree(document, variables, self._problems, self._from_pwd)
+                found.append(MODEL.read(filled, context))
         return found
 
     def _included(
         self, include: Node, directory: Path, variables: Mapping[str, str], including: tuple[str, ...]
     ) -> Node:
         """A whole project with a directory and variables of its own."""
-        context = ReadContext(directory, self._home, self._problems, self.local_paths)
+        context = ReadContext(directory, self._home, self._problems)
         paths = [context.path(path) for path in include.get("path")]
         own_directory = Path(include.get("project_directory") or Path(paths[0]).parent)
         files = [Path(context.path(path)) for path in include.get("env_file") or ()] or [own_directory / ".env"]

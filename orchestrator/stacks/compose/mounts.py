@@ -12,6 +12,7 @@ from swarm.specs.syntax.fields import propagation
 from swarm.text.advice import swarmctl
 from swarm.v1.types_pb2 import TaskSpec
 
+from orchestrator.stacks.compose.bind_sources import means_project_files
 from orchestrator.stacks.compose.builds import image_of
 from orchestrator.stacks.compose.gaps import UNLESS_RUNNING
 from orchestrator.stacks.compose.loading import Project
@@ -38,10 +39,7 @@ class ComposeMounts:
         service = MountingService(self._key, self._project.service_name(self._key), image, targets)
         for mount in node.value:
             with self._problems.at(mount):
-                is_on_node = (mount.get("bind") or {}).get("x-on-node")
-                is_of_project = (
-                    mount.get("type") == "bind" and not is_on_node and self._project.has_path(mount.get("source"))
-                )
+                is_of_project = mount.get("type") == "bind" and means_project_files(mount, service, self._files)
                 is_replaced = is_of_project and (not self._names_node() or self._files.has_volume(mount, service))
                 if (chosen := _propagation(mount)) and (is_replaced or mount.get("type") != "bind"):
                     raise InvalidArgument(
@@ -83,7 +81,10 @@ class ComposeMounts:
         declared = self._project.model.get("volumes")[source] or {}
         driver_options = declared.get("driver_opts") or {}
         device = driver_options.get("device", "")
-        is_local = not device.startswith("/") or (self._project.has_path(device) and not self._names_node())
+        written = self._project.model.child("volumes").child(source).child("driver_opts").child("device")
+        is_local = not device.startswith("/") or (
+            written.uses_pwd and self._project.has_path(written) and not self._names_node()
+        )
         has_plugin = declared.get("driver") not in (None, "", "local")
         if "bind" in driver_options.get("o", "").split(",") and is_local and not has_plugin:
             raise InvalidArgument(

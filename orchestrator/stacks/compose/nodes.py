@@ -35,6 +35,8 @@ class Node:
     has_anchor: bool = False  # the file defines a YAML anchor in this value
     has_lines: bool = False  # the words of this command were written on several lines
     unset: tuple[str, ...] = ()  # the variables of this value that are not set
+    uses_pwd: bool = False  # the value depends on the variable PWD
+    was_relative: bool = False  # the files have this absolute path as a relative one
     is_derived: bool = False  # the files do not have this name; it is made of the stack's name
 
     @property

@@ -7,7 +7,7 @@ the name, and the two models are compared.
 """
 
 import os.path
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, NamedTuple
@@ -59,20 +59,16 @@ def escaped(value: Any) -> Any:
 
 
 def _document(project: Project) -> dict[str, Any]:
-    document: dict[str, Any] = _without(project.model, {id(node) for node in _left_out(project)})
-    services = document["services"].values()
-    steps = [step for service in services for step in service.get("pre_start", ())]
-    containers = [*services, *(step["x-container"] for step in steps if "x-container" in step)]
     binds = [
-        mount
-        for container in containers
-        for mount in container.get("volumes", ())
-        if mount["type"] == "bind" and not mount.get("bind", {}).get("x-on-node")
+        mount for mount in _mounts(project) if mount.get("type") == "bind" and not mount.child("bind").get("x-on-node")
     ]
-    for mount in binds:
-        if project.has_path(mount["source"]):
-            relative = os.path.relpath(mount["source"], project.directory)
-            mount["source"] = relative if relative.partition("/")[0] in (".", "..") else f"./{relative}"
+    sources = (mount.child("source") for mount in binds)
+    relative = {
+        id(source): _relative_path(source.value, project.directory)
+        for source in sources
+        if source.was_relative or (source.uses_pwd and project.has_path(source))
+    }
+    document: dict[str, Any] = _plain(project.model, {id(node) for node in _left_out(project)}, relative)
     for key, service in document["services"].items():
         _keep_blank_addresses(service, project.model.child("services").child(key))
         for variables in _variable_tables(service):
@@ -93,13 +89,28 @@ def _left_out(project: Project) -> Iterator[Node]:
     yield from (node for node in model.value.values() if node.value is None)
 
 
-def _without(node: Node, left_out: set[int]) -> Any:
-    """The plain value, without the nodes that have these ids."""
+def _mounts(project: Project) -> Iterator[Node]:
+    """The mounts of all services and their steps."""
+    for service in project.model.child("services").value.values():
+        steps = (step.child("x-container") for step in service.child("pre_start").value or ())
+        for container in (service, *steps):
+            yield from container.child("volumes").value or ()
+
+
+def _relative_path(path: str, directory: str) -> str:
+    relative = os.path.relpath(path, directory)
+    return relative if relative.partition("/")[0] in (".", "..") else f"./{relative}"
+
+
+def _plain(node: Node, left_out: set[int], replaced: Mapping[int, str]) -> Any:
+    """The plain value, in which some nodes are left out or have another text. Both are given by their ids."""
     if isinstance(node.value, dict):
-        return {key: _without(child, left_out) for key, child in node.value.items() if id(child) not in left_out}
+        return {
+            key: _plain(child, left_out, replaced) for key, child in node.value.items() if id(child) not in left_out
+        }
     if isinstance(node.value, list):
-        return [_without(child, left_out) for child in node.value]
-    return node.value
+        return [_plain(child, left_out, replaced) for child in node.value]
+    return replaced.get(id(node), node.value)
 
 
 def _keep_blank_addresses(service: dict[str, Any], source: Node) -> None:

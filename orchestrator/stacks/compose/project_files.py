@@ -83,6 +83,16 @@ class Deployed:
         mounts = (mount for spec in self.services if spec.name == service for mount in spec.task.container.mounts)
         return next((mount for mount in mounts if Path(mount.target) == Path(target)), types.Mount())
 
+    def node_paths(self, service: str) -> set[str]:
+        """The paths of its nodes that the service mounts."""
+        mounts = (mount for spec in self.services if spec.name == service for mount in spec.task.container.mounts)
+        return {mount.source for mount in mounts if mount.type == types.MOUNT_TYPE_BIND}
+
+    def files(self, service: str) -> dict[Path, str]:
+        """The names of the service's secrets and configs, by their paths."""
+        containers = (spec.task.container for spec in self.services if spec.name == service)
+        return {Path(path): file.name for container in containers for path, file in files_of(container)}
+
     def has_data(self, volume: str, copies: Collection[str]) -> bool:
         """Whether the volume may have data to keep.
 
@@ -154,6 +164,22 @@ class ProjectFiles:
         source, target = mount.get("source"), mount.get("target")
         return self._is_written(source) and self.deployed().mount(service.name, target).source == self._name(source)
 
+    def has_replaced(self, mount: Node, service: MountingService) -> bool:
+        """Whether an earlier deployment gave the service a volume, a copy or its image's files for this mount."""
+        source, target, deployed = mount.get("source"), Path(mount.get("target")), self.deployed()
+        if (old := deployed.mount(service.name, str(target))).target:
+            is_volume = old.type == types.MOUNT_TYPE_VOLUME and bool(project_path(old.source))
+            return is_volume or (old.type == types.MOUNT_TYPE_TMPFS and old.read_only)
+        if copy := deployed.files(service.name).get(target):
+            return copy.removesuffix(".gz") == self._name(source)
+        is_built = any(Path(each.context) == Path(source) for each in self.builds)
+        is_deployed = any(spec.name == service.name for spec in deployed.services)
+        return is_built and is_deployed and deployed.runs_without(service.name, str(target))
+
+    def has_data_for(self, source: str) -> bool:
+        """Whether a volume stands for this written path already, and may have data."""
+        return self._is_written(source) and self.deployed().has_data(self._name(source), ())
+
     def mount(self, mount: Node, service: MountingService) -> Flags:
         """Shows the source of a bind mount in the container. Raises InvalidArgument."""
         source, target, is_read_only = mount.get("source"), Path(mount.get("target")), mount.get("read_only")
@@ -184,7 +210,9 @@ class ProjectFiles:
             raise type(error)(f"{error}; {self._advice(mount, build, is_context=is_context)}") from error
         if not is_read_only:
             self.problems.warn(
-                mount, "the service gets a read-only copy; if it writes there, name a volume instead of a path"
+                mount,
+                "the service gets a read-only copy; if it writes there, name a volume instead of a path, "
+                "or write bind.x-on-node: true for the node's path",
             )
         yield from self._copy(mount, found, contents, is_compressed=is_compressed)
 

@@ -35,7 +35,6 @@ class ReadContext:
     directory: Path  # where relative paths start
     home: Path
     problems: Problems
-    local_paths: set[str]  # collects the mounts that are on the user's machine
     split_count: int = 0  # of the entries that ranges have become
 
     def path(self, text: str) -> str:

@@ -6,6 +6,7 @@ import io
 import re
 import shlex
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from swarm.basics.errors import InvalidArgument
@@ -102,10 +103,8 @@ class Volume(Record):
         if kind == "bind" and not source:
             raise InvalidArgument("a bind needs a source, the path on the host")
         if kind == "bind":
-            place, path = found.value["source"], context.path(source)
-            if not source.startswith("/"):
-                context.local_paths.add(path)
-            return found.with_value({**found.value, "source": place.with_value(path)})
+            path = replace(found.value["source"], value=context.path(source), was_relative=not source.startswith("/"))
+            return found.with_value({**found.value, "source": path})
         return found
 
 

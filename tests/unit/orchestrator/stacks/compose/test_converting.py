@@ -32,7 +32,7 @@ def stack(text: str, problems: Problems | None = None, files: Mapping[str, bytes
         }
 
     texts = {"/p/a.yaml": textwrap.dedent(text)}
-    project = load(["a.yaml"], Workspace(Path("/p"), {}, texts.get), problems, name="s")
+    project = load(["a.yaml"], Workspace(Path("/p"), {"PWD": "/p"}, texts.get), problems, name="s")
     return converted(project, {"KEY": "sesame"}, FileAccess(present.__getitem__, find, present.__getitem__), problems)
 
 
@@ -261,7 +261,8 @@ def test_mounted_files_of_the_project_reach_every_node() -> None:
         (types.MOUNT_TYPE_TMPFS, "", "/init/", True), (types.MOUNT_TYPE_BIND, "/srv", "/srv", False),
     ]  # fmt: skip
     assert [warning.partition(": ")[2] for warning in problems.warnings] == [
-        "services.web.volumes[2]: the service gets a read-only copy; if it writes there, name a volume instead of a path"
+        "services.web.volumes[2]: the service gets a read-only copy; if it writes there, name a volume instead of a path, "
+        "or write bind.x-on-node: true for the node's path"
     ]
 
 
@@ -273,12 +274,13 @@ def test_a_mount_hides_the_files_of_the_directory_around_it() -> None:
     assert sorted(one.data for one in found.configs) == [b"m", b"new"]
 
 
-@pytest.mark.parametrize("device", ["./data", "/p/data"])
+@pytest.mark.parametrize("device", ["./data", "$PWD/data"])
 def test_a_volume_cannot_be_a_directory_of_the_users_machine(device: str) -> None:
     volume = f"volumes: {{data: {{driver_opts: {{type: none, o: bind, device: {device}}}}}}}"
     with pytest.raises(InvalidArgument, match=r"web.volumes\[0\]: data is the directory .*data of this machine"):
         service("volumes: ['data:/data']", volume)
-    service("volumes: ['data:/data']", volume.replace(device, "/srv/data"))
+    for of_node in ("/srv/data", "/p/data"):
+        service("volumes: ['data:/data']", volume.replace(device, of_node))
 
 
 def test_a_path_without_files_becomes_a_volume() -> None:

@@ -53,6 +53,7 @@ MOUNTS = [
     "./uploads:/uploads",
     "../shared/common.conf:/common.conf:ro",
     "ROOT/checkout/key:/key:ro",
+    "ROOT/checkout/rows:/rows",
     "ROOT/node/data:/node",
     "/anonymous",
     {"type": "bind", "source": "./html", "target": "/on-node", "bind": {"x-on-node": True}},
@@ -101,7 +102,7 @@ def deployed(directory: Path, file: str, name: str, profiles: tuple[str, ...] = 
     problems = Problems()
     project = load([file], Workspace(directory, {}, read_text_if_there), problems, name=name, profiles=profiles)
     stack = converted(project, {}, user_files(), problems, deployed=lambda: Deployed([ServiceSpec(name=running)]))
-    return replace(stack, directory="", variables={}, has_manifests=False)
+    return replace(stack, directory="", has_manifests=False)
 
 
 def check_round_trip(root: Path, name: str = "", profiles: tuple[str, ...] = (), *, as_json: bool = False) -> None:

@@ -50,9 +50,9 @@ class Checkout:
         listed = ", ".join(f"s{number}: {{{keys}}}" for number, keys in enumerate(services))
         texts = {f"{self.directory}/compose.yaml": f"services: {{{listed}}}\nvolumes: {{data: }}"}
         problems, before = Problems(), self.stack.services
-        project = load(
-            (), Workspace(self.directory, {"HOME": "/nonexistent"}, texts.get), problems, name=self.stack.name
-        )
+        texts[f"{self.directory}/.env"] = "HERE=${PWD}\nUPLOADS=$HERE/uploads"
+        environment = {"HOME": "/nonexistent", "PWD": str(self.directory), "ROOT": str(self.directory)}
+        project = load((), Workspace(self.directory, environment, texts.get), problems, name=self.stack.name)
         self.stack = converted(
             project,
             {},
@@ -174,6 +174,62 @@ def test_only_a_service_that_has_the_nodes_directory_gets_it_through_a_constrain
     for services in ([f"{UPLOADS}, {PINNED}"] * 2, [f"image: x, volumes: ['./other:/uploads:ro'], {PINNED}"]):
         with pytest.raises(InvalidArgument, match=r"bind\.x-on-node"):
             checkout.deploy(*services)
+
+
+def node_paths(container: types.ContainerSpec) -> list[Path]:
+    return [Path(mount.source) for mount in container.mounts if mount.type == types.MOUNT_TYPE_BIND]
+
+
+@pytest.mark.parametrize("files", [(), ("uploads/logo",), ("uploads",)], ids=["missing", "directory", "file"])
+@pytest.mark.parametrize("keys", ["", f", {PINNED}"], ids=["anywhere", "pinned"])
+def test_a_written_absolute_path_is_the_nodes_also_inside_the_project(
+    checkout: Checkout, files: tuple[str, ...], keys: str
+) -> None:
+    checkout.write(*files)
+    for root in (checkout.directory, "${ROOT}"):
+        container = Checkout(checkout.directory).deploy(f"image: x, volumes: ['{root}/uploads:/uploads']{keys}")
+        assert node_paths(container) == [checkout.directory / "uploads"] and not copied(container)
+
+
+@pytest.mark.parametrize(("path", "is_on_node"), [("data", True), ("data/public", True), ("", True), ("site", False)])
+def test_a_reader_of_an_absolute_path_sees_what_others_write(checkout: Checkout, path: str, is_on_node: bool) -> None:
+    checkout.write("data/public/logo", "site/index.html")
+    reader = checkout.deploy(
+        f"image: x, volumes: ['{checkout.directory}/data:/data']",
+        f"image: x, volumes: ['{checkout.directory}/{path}:/www:ro']",
+    )
+    assert (bool(node_paths(reader)), bool(copied(reader))) == (is_on_node, not is_on_node)
+
+
+@pytest.mark.parametrize("source", ["${PWD}/uploads", "$PWD/uploads", "${UNSET:-$PWD}/uploads", "${UPLOADS}"])
+def test_a_new_writable_mount_below_pwd_is_refused(checkout: Checkout, source: str) -> None:
+    checkout.write("uploads/logo")
+    for mount in (f"'{source}:/uploads'", f"{{type: bind, source: '{source}', target: /uploads}}"):
+        with pytest.raises(InvalidArgument, match=r"bind\.x-on-node"):
+            checkout.deploy(f"image: x, volumes: [{mount}]")
+    assert copied(checkout.deploy(f"image: x, volumes: ['{source}:/uploads:ro']")) == {"/uploads/logo"}
+    assert node_paths(checkout.deploy(ON_NODE.replace("./uploads", f"'{source}'"))) == [checkout.directory / "uploads"]
+
+
+@pytest.mark.parametrize("root", ["${ROOT}", "${PWD}"])
+@pytest.mark.parametrize(
+    ("first", "files"),
+    [(UPLOADS, ()), (UPLOADS, ("uploads/logo",)), (UPLOADS, ("uploads",)), (ON_NODE, ("uploads/logo",))],
+    ids=["volume", "copied directory", "copied file", "node's directory"],
+)
+def test_a_deployed_mount_of_an_absolute_path_stays_what_it_is(
+    checkout: Checkout, root: str, first: str, files: tuple[str, ...]
+) -> None:
+    checkout.write(*files)
+    deployed = checkout.deploy(first)
+    assert checkout.deploy(UPLOADS.replace(".", root)) == deployed
+
+
+def test_an_absolute_path_keeps_its_volume_for_a_new_service_and_after_the_stacks_removal(checkout: Checkout) -> None:
+    absolute = UPLOADS.replace(".", str(checkout.directory))
+    (mount,) = checkout.deploy(UPLOADS).mounts
+    assert list(checkout.deploy(absolute, absolute).mounts) == [mount]
+    assert list(Checkout(checkout.directory, filled=(mount.source,)).deploy(absolute).mounts) == [mount]
 
 
 def test_a_line_that_would_mean_other_data_is_refused(checkout: Checkout) -> None:
