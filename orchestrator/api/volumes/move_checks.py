@@ -1,5 +1,7 @@
 """Finds the node that a volume would leave, and refuses the moves that could not end well."""
 
+from collections.abc import Sequence
+
 from swarm.basics.errors import FailedPrecondition, NotFound
 from swarm.basics.names import some_of
 from swarm.rules.stay_causes import why_stays
@@ -20,6 +22,7 @@ from orchestrator.core.volumes.directories import directories_on
 from orchestrator.core.volumes.groups import Group, GroupedVolume, is_superseded
 from orchestrator.core.volumes.homes import is_lost, to_allow, where_lost
 from orchestrator.core.volumes.remedies import remedy_commands, volume_named
+from orchestrator.core.volumes.room import Need, Rooms, needs_of
 from orchestrator.core.volumes.targets import Targets
 from orchestrator.core.volumes.users import Users
 from orchestrator.core.volumes.waits import Way
@@ -66,18 +69,28 @@ def ready_source(snapshot: Snapshot, name: str, node_id: str, user: Service | No
     return snapshot.nodes[node_id]
 
 
-def check_move(snapshot: Snapshot, users: Users, group: Group, target: Node) -> None:
-    """Raises FailedPrecondition if the group cannot leave its node, or the target cannot take it."""
+def check_move(snapshot: Snapshot, users: Users, group: Group, target: Node, rooms: Rooms) -> None:
+    """Raises FailedPrecondition if the group cannot leave its node, or the target cannot take it.
+
+    Otherwise the group takes its room."""
     for member in group.members:
         _check_free(snapshot, group.node, member)
     for service in group.services or [Service()]:
         _check_runs(snapshot, service, target)
-    if name := Targets(snapshot, users, group).taken_name(target):
+    if name := Targets(snapshot, users, group, rooms).taken_name(target):
         remove = swarmctl("volume rm --node {} {}", reference(snapshot, target), name)
         raise FailedPrecondition(
             f'node "{node_name(target)}" has another volume "{name}", which a move never overwrites; '
             f"choose another node, or if you no longer need that volume: {remove}"
         )
+    take_room(rooms, target, needs_of(snapshot, group.users))
+
+
+def take_room(rooms: Rooms, target: Node, needs: Sequence[Need]) -> None:
+    """Counts tasks that will move to the target. Raises FailedPrecondition if it has no room for them."""
+    if why := rooms.why_full(target, needs):
+        raise FailedPrecondition(f'node "{node_name(target)}" {why}; choose another node, or make room there')
+    rooms.promise(target, needs)
 
 
 def _check_free(snapshot: Snapshot, node: Node, member: GroupedVolume) -> None:

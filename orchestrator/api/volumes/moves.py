@@ -16,7 +16,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.volumes.checks import check_ready
-from orchestrator.api.volumes.move_checks import check_move, holder_of, ready_source
+from orchestrator.api.volumes.move_checks import check_move, holder_of, ready_source, take_room
 from orchestrator.core.controllers.moves import begin_moves
 from orchestrator.core.controllers.rebalancing import Move
 from orchestrator.core.objects.volumes import check_one_primary
@@ -24,20 +24,22 @@ from orchestrator.core.queries.advice import reference
 from orchestrator.core.queries.lookup import find_node, find_service, find_task, name_of_task
 from orchestrator.core.queries.node_filters import Refusals, explain_one, whole_demand
 from orchestrator.core.queries.tallies import tally
-from orchestrator.core.store import Change, Snapshot, Update, copy_of
+from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.states import is_ended, is_live, is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.companions import linked_services
-from orchestrator.core.volumes.departures import departures, move_of
+from orchestrator.core.volumes.departures import departures
 from orchestrator.core.volumes.directories import directories_of
+from orchestrator.core.volumes.given_volumes import before_roles_end
 from orchestrator.core.volumes.groups import groups_of
 from orchestrator.core.volumes.homes import (
     to_allow,
     written,
 )
-from orchestrator.core.volumes.moves import give_up_move, sent_to
+from orchestrator.core.volumes.moves import give_up_moves, sent_to
 from orchestrator.core.volumes.remedies import volume_named
+from orchestrator.core.volumes.room import Rooms, needs_of_tasks
 from orchestrator.core.volumes.slot_data import tasks_of_slot
 from orchestrator.core.volumes.slots import local_volumes, primaries_of
 from orchestrator.core.volumes.users import Users
@@ -74,6 +76,7 @@ def move(
         newest = {task.slot: task for task in sorted(tasks, key=lambda task: (task.slot, task.meta.created_index))}
         moves = [Move(task, node.id) for task in newest.values() if task.node_id != node.id]
         response.tasks.extend(each.task for each in moves)
+        take_room(Rooms(snapshot, Users(snapshot)), node, needs_of_tasks(snapshot, response.tasks))
         successors = begin_moves(snapshot, moves, now, ids)
         for each in successors:
             assert isinstance(each.object, types_pb2.Task)
@@ -127,20 +130,18 @@ def _move_groups(
 
     `places`: the names of volumes, by the node that has them. Those that are on the target give up their moves."""
     changes: list[Change] = []
-    moving = []
+    moving, rooms = [], Rooms(snapshot, users)
     for node_id, names in places.items():
         for group in groups_of(snapshot, users, snapshot.nodes[node_id], names):
             if node_id == target.id:
-                for volume in map(copy_of, filter(None, (move_of(snapshot, name, target) for name in group.names))):
-                    give_up_move(volume.home)
-                    changes.append(Update(volume))
+                changes += give_up_moves(snapshot, group)
                 continue
-            check_move(snapshot, users, group, target)
+            check_move(snapshot, users, group, target, rooms)
             for volume in sent_to(snapshot, users, group, target.id, now, ids=ids):
                 volume.home.rate = rate
                 moving.append(volume)
                 changes.append(written(snapshot, volume))
-    return changes, moving
+    return [*changes, *before_roles_end(snapshot, changes)], moving
 
 
 def list_departures(snapshot: Snapshot, name: str) -> control_pb2.ListDeparturesResponse:

@@ -121,6 +121,16 @@ class NodeCache:
         self.tallies[node_id].release(hold.claim, hold.devices)
         self.changed(node_id)
 
+    @contextmanager
+    def holding(self, claims: Iterable[Claim]) -> Iterator[None]:
+        """Counts the claims in the tallies during the block."""
+        held = list(filter(None, map(self.hold, claims)))
+        try:
+            yield
+        finally:
+            for hold in held:
+                self.release(hold)
+
     def put(self, found: NodeTally) -> None:
         """Ranks a changed node again in the tree that was used last."""
         tree, outdated = next(reversed(self._trees.values()))

@@ -5,17 +5,16 @@ stack's service lasts as long as its release, and all services of that stack may
 has given up room itself, so that two updates never wait for each other.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cached_property
 
 from swarm.basics.names import STACK_LABEL
-from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec, Task
+from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec
 
 from orchestrator.core.queries.claims import Claim, given_up_by
 from orchestrator.core.queries.update_status import IN_PROGRESS
-from orchestrator.core.scheduler.node_cache import STEP, NodeCache
+from orchestrator.core.scheduler.node_cache import STEP
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import Faults
 from orchestrator.stacks.states import has_ever_served, has_outcome
@@ -26,25 +25,12 @@ class RollbackRoom:
     """The room that unfinished updates have given up, during one step of the scheduler."""
 
     snapshot: Snapshot
-    cache: NodeCache
     faults: Faults
 
-    @contextmanager
-    def closed_to(self, revision: ServiceRevision, tasks: Sequence[Task]) -> Iterator[None]:
-        """Counts that room in the tallies while these tasks are placed, unless they may take it."""
-        needs_room = revision.spec.task.reservations.ByteSize() or any(task.host_ports for task in tasks)
-        claims = self._claims_against(revision) if needs_room else ()
-        held = list(filter(None, map(self.cache.hold, claims)))
-        try:
-            yield
-        finally:
-            for hold in held:
-                self.cache.release(hold)
-
-    def _claims_against(self, revision: ServiceRevision) -> Iterable[Claim]:
-        if not self._given_up or self._change_of(revision.spec) in self._given_up:
-            return ()
-        return (claim for _, claims in sorted(self._given_up.items()) for claim in claims)
+    def claims_against(self, revision: ServiceRevision) -> Iterator[Claim]:
+        """The room that the tasks of this revision must leave free."""
+        if self._given_up and self._change_of(revision.spec) not in self._given_up:
+            yield from (claim for _, claims in sorted(self._given_up.items()) for claim in claims)
 
     @cached_property
     def _given_up(self) -> dict[tuple[str, str], list[Claim]]:

@@ -23,10 +23,9 @@ next step. A loose sidecar goes to a node with a task of its partner. These are 
 """
 
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
-from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
-from itertools import groupby
+from itertools import chain, groupby
 from math import isfinite
 from operator import itemgetter
 from sys import maxsize
@@ -59,6 +58,7 @@ from orchestrator.core.queries.quorums import MemberId, forms_quorum, member_id
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.scheduler.avoidance import break_deadlock
 from orchestrator.core.scheduler.members import Crowds, destinations
+from orchestrator.core.scheduler.move_room import MoveRoom
 from orchestrator.core.scheduler.node_cache import STEP, NodeCache
 from orchestrator.core.scheduler.reserve import node_with_reserve, with_reserve
 from orchestrator.core.scheduler.rollback_room import RollbackRoom
@@ -117,8 +117,8 @@ def step(
     members: dict[MemberId, str] = {}
     tried: set[str] = set()  # no task may stop for one that was set aside
     wakes: list[float] = []
-    successors, rollback_room = Successors(snapshot, cache), RollbackRoom(snapshot, cache, faults)
-    writers = OldWriters(snapshot)
+    successors, rollback_room = Successors(snapshot, cache), RollbackRoom(snapshot, faults)
+    writers, move_room = OldWriters(snapshot), MoveRoom(snapshot, faults)
     early = successors.hold_claims(groups, faults)
     for turn, (revision, alike) in enumerate((*early, *groups)):
         if not (tasks := [task for task in alike if task.id not in tried]):
@@ -127,7 +127,9 @@ def step(
             successors.release_claims(tasks)
             shared = (sharing or companions(snapshot, [revision]))[revision.id]
             group = _Group(snapshot, revision, cache, now, shared, dict(new_primaries), members, writers)
-            with nullcontext() if turn < len(early) else rollback_room.closed_to(revision, tasks):
+            needs_room = revision.spec.task.reservations.ByteSize() or any(task.host_ports for task in tasks)
+            closed = chain(rollback_room.claims_against(revision), move_room.claims_against(tasks))
+            with cache.holding(closed if needs_room and turn >= len(early) else ()):
                 decided = list(group.place(tasks))
             if turn < len(early) and successors.held:  # those that wait try again when the other claims have ended
                 decided = [change for change in decided if not isinstance(change, SetTaskStatus)]

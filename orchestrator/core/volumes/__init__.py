@@ -26,6 +26,7 @@ are, and `Service.slot_data` stores only what no task can show.
 
     how data leaves a node
         departures, groups, targets     what a drain moves, what moves together, and where it may go
+        room                            whether a target fits the tasks, with those of other moves
         moves, leftovers                the beginning of a move, and what it leaves behind
         node_data, refusals             what exists only on one node, and keeps that node from leaving
         removed_nodes                   what the managers remember of a removed node

@@ -17,6 +17,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes.directories import directories_on
 from orchestrator.core.volumes.groups import MOVES, Cause, Group, GroupedVolume, groups_of, is_superseded
+from orchestrator.core.volumes.room import Rooms
 from orchestrator.core.volumes.slot_data import in_place_of, tasks_of_slot
 from orchestrator.core.volumes.slots import has_no_files
 from orchestrator.core.volumes.targets import Targets
@@ -56,8 +57,10 @@ def departures(snapshot: Snapshot, node: Node) -> list[Departure]:
 
     It includes the directories of the host that bind slots."""
     users, found = Users(snapshot), []
+    rooms = Rooms(snapshot, users)
     for group, causes in drained_groups(snapshot, users, node):
-        obstacle = MOVES if any(causes) else _why_no_target(Targets(snapshot, users, group))
+        has_begun = all(move_of(snapshot, name, node) for name in group.names)
+        obstacle = MOVES if has_begun or any(causes) else _find_target(Targets(snapshot, users, group, rooms), rooms)
         for member, cause in zip(group.members, causes, strict=True):
             services = sorted({user.service.spec.name for user in member.users if user.is_kept})
             moving = move_of(snapshot, member.name, node)
@@ -121,12 +124,17 @@ def _why_stays(snapshot: Snapshot, member: GroupedVolume, used: UsedVolume) -> C
     return member.cause
 
 
-def _why_no_target(targets: Targets) -> Cause:
+def _find_target(targets: Targets, rooms: Rooms) -> Cause:
+    """Why no node may get the group. If one may, the group takes its room, so that later groups do not count on it."""
     cause = control.STAY_CAUSE_NO_TARGET
-    for node in targets.able():
-        if not targets.taken_name(node):
+    for node in sorted(targets.able(), key=lambda each: each.id):
+        if targets.taken_name(node):
+            cause = cause if cause == control.STAY_CAUSE_NO_ROOM else control.STAY_CAUSE_NAME_TAKEN
+        elif targets.why_full(node):
+            cause = control.STAY_CAUSE_NO_ROOM
+        else:
+            rooms.promise(node, targets.needs)
             return MOVES
-        cause = control.STAY_CAUSE_NAME_TAKEN
     return cause
 
 

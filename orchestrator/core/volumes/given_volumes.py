@@ -14,10 +14,11 @@ from swarm.rules.reports import is_cut
 from swarm.specs.storage.anonymous import owner_of_anonymous
 from swarm.specs.storage.volumes import copy_holders
 from swarm.specs.templates import expanded, values_of
-from swarm.v1.types_pb2 import NODE_STATE_READY, GivenVolumes, Node, Task
+from swarm.v1.types_pb2 import NODE_STATE_READY, GivenVolumes, Node, Task, Volume
 
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
+from orchestrator.core.store.changes import key_of_change
 from orchestrator.core.store.states import has_run
 from orchestrator.core.store.tables import reported_volumes
 from orchestrator.core.volumes.remedies import volume_named
@@ -67,6 +68,20 @@ def before_forgetting(before: Snapshot, after: Snapshot, changes: Iterable[Chang
             by_node[task.node_id].append(task)
     mounted = {node_id: set(_mounted(before, node_id, tasks)) for node_id, tasks in sorted(by_node.items())}
     return [change for node_id, names in mounted.items() if names for change in give_volumes(after, node_id, names)]
+
+
+def before_roles_end(snapshot: Snapshot, changes: Iterable[Change]) -> list[Change]:
+    """Records the volumes for which `changes` no longer choose a node, because the report of its copy may come later.
+
+    That happens when a move is given up, or another node gets the copy. `changes` must not change any node."""
+    by_node: dict[str, list[str]] = defaultdict(list)
+    for change in changes:
+        kind, id_ = key_of_change(change)
+        if kind is kinds.VOLUME and (old := snapshot.volumes.get(id_)) is not None:
+            new = change.object if isinstance(change, Update) else None
+            for node_id in copy_holders(old) - (copy_holders(new) if isinstance(new, Volume) else set()):
+                by_node[node_id].append(old.spec.name)
+    return [change for node_id, names in sorted(by_node.items()) for change in give_volumes(snapshot, node_id, names)]
 
 
 def _is_ready(node: Node) -> bool:

@@ -14,6 +14,7 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, Namesake, SlotData, UsedVolume,
 
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.volumes.contents import reported_by
+from orchestrator.core.volumes.departures import move_of
 from orchestrator.core.volumes.groups import Group, GroupedVolume, groups_of, lacks
 from orchestrator.core.volumes.homes import set_primary
 from orchestrator.core.volumes.slot_data import with_data
@@ -55,6 +56,13 @@ def _new_object(users: Users, group: Group, member: GroupedVolume, id_: str) -> 
 def give_up_move(home: VolumeHome) -> None:
     home.next_node_id, home.rate, home.for_drain = "", 0, False
     home.ClearField("leaving_since")
+
+
+def give_up_moves(snapshot: Snapshot, group: Group) -> Iterator[Change]:
+    """Keeps all volumes of the group on their node."""
+    for volume in map(copy_of, filter(None, (move_of(snapshot, name, group.node) for name in group.names))):
+        give_up_move(volume.home)
+        yield Update(volume)
 
 
 def end_namesake(snapshot: Snapshot, volume: Volume) -> list[Change]:

@@ -11,18 +11,31 @@ from orchestrator.core.store.states import is_wanted
 from orchestrator.core.volumes.copies import can_receive, can_run, demand_on
 from orchestrator.core.volumes.groups import Group, has_other_files
 from orchestrator.core.volumes.homes import volume_sets
+from orchestrator.core.volumes.room import Need, Rooms, needs_of
 from orchestrator.core.volumes.users import Users
 
 
 class Targets:
     """The nodes that may get a group."""
 
-    def __init__(self, snapshot: Snapshot, users: Users, group: Group) -> None:
-        self._snapshot, self._users, self._group = snapshot, users, group
+    def __init__(self, snapshot: Snapshot, users: Users, group: Group, rooms: Rooms) -> None:
+        self._snapshot, self._users, self._group, self._rooms = snapshot, users, group, rooms
 
     def able(self) -> Iterator[Node]:
-        """The other nodes that can run the group's tasks."""
+        """The other nodes that can run the group's tasks if they have room."""
         return filter(self.is_able, self._snapshot.nodes)
+
+    def suits(self, node: Node) -> bool:
+        """Whether the group may move to the node."""
+        return self.is_able(node) and not self.taken_name(node) and not self.why_full(node)
+
+    def why_full(self, node: Node) -> str:
+        """Why the node has no room for the group's tasks. Empty if it has."""
+        return self._rooms.why_full(node, self.needs)
+
+    @cached_property
+    def needs(self) -> list[Need]:
+        return needs_of(self._snapshot, self._group.users)
 
     def taken_name(self, node: Node) -> str:
         """The name of a volume of the group under which the node has other files, or gets them. Empty if there is none."""

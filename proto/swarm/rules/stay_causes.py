@@ -10,6 +10,7 @@ _REASONS = {
     control.STAY_CAUSE_GLOBAL: "a global service needs it on every node",
     control.STAY_CAUSE_MISSING: "its files are missing",
     control.STAY_CAUSE_NO_TARGET: "no other node can take it; check their availability, and the constraints of its services",
+    control.STAY_CAUSE_NO_ROOM: "no other node has room for its tasks; check their reservations, host ports and placement",
     control.STAY_CAUSE_NAME_TAKEN: "each node that could take it has another volume of this name",
     control.STAY_CAUSE_SHARED_NAME: "other nodes use different volumes under this name, and it cannot move without them",
     control.STAY_CAUSE_CONFLICT: "its contents may not be the newest; `swarmctl status` says how to choose",

@@ -26,10 +26,14 @@ class ManyVolumes(VolumeWorld):
     def deploy(self, first: str = "") -> None:
         """Tests create their own services."""
 
-    def start(self, name: str, *volumes: str, on: str = "", replicas: int = 1, per_node: int = 0) -> str:
+    def start(
+        self, name: str, *volumes: str, on: str = "", replicas: int = 1, per_node: int = 0, memory: int = 0
+    ) -> str:
         """Runs a service until it has written. `on` is its node at first; no constraint remains."""
         spec = service_spec(replicas)
         spec.task.placement.max_replicas_per_node = per_node
+        if memory:
+            spec.task.reservations.memory_bytes = memory
         spec.task.placement.constraints.extend([f"node.id=={on}"] if on else [])
         for number, volume in enumerate(volumes):
             spec.task.container.mounts.add(type=MOUNT_TYPE_VOLUME, source=volume, target=f"/data{number}")

@@ -6,14 +6,17 @@ import pytest
 from swarm.basics.errors import InUse
 from swarm.basics.names import INCOMPLETE
 from swarm.rules import volume_versions as versions
+from swarm.specs.storage.volumes import copy_holders
 from swarm.v1 import types_pb2 as types
-from swarm.v1.control_pb2 import PromoteVolumeRequest
+from swarm.v1.control_pb2 import MoveVolumeRequest, PromoteVolumeRequest
 from swarm.v1.stacks_pb2 import Stack
 
 from agent.volumes.copies import About
+from orchestrator.api.volumes.moves import move_volume
 from orchestrator.api.volumes.promotion import promote
 from orchestrator.core.dispatcher.leader.nodes import Down, NodeIntent, NodeIntents, Ready
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
+from orchestrator.core.volumes.contents import not_given
 from orchestrator.core.volumes.given_volumes import MAX_UNREPORTED, after_report, before_forgetting, give_volumes
 from orchestrator.core.volumes.removal import check_dispensable, volume_users
 from orchestrator.core.volumes.usage import holders_of
@@ -343,3 +346,51 @@ def test_the_mounts_of_many_replicas_are_read_once_and_each_slot_keeps_its_own_v
     with at_most_lines(3_000):
         [change] = before_forgetting(world.snapshot, world.snapshot, removals)
     assert list(change.object.given.names) == ["shared", "slot1", "slot2"]
+
+
+# ------------------------------------------------------------------------------------------------------- late reports
+
+
+@pytest.mark.parametrize("role", ["drain", "move", "copy"])
+def test_a_copy_counts_if_its_report_arrives_after_its_node_has_lost_the_role(
+    role: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = running({"copies"} if role == "copy" else set())
+    had = {node_id for node_id, host in world.hosts.items() if host.disk.copies}
+    report = world.report_volumes
+    monkeypatch.setattr(world, "report_volumes", lambda node_id: node_id in {"n2", *had} and report(node_id))
+
+    def move(node_id: str) -> None:
+        world._api(move_volume(world.snapshot, MoveVolumeRequest(name="data", node=node_id), world.now, ids=str)[0])
+
+    drained = min(had, default="n2")
+    if role == "move":
+        world._api([Create(types.Volume(id="v", spec=types.VolumeSpec(name="data")))])
+        move("n3")
+    else:
+        world.set_availability(drained, types.AVAILABILITY_DRAIN)
+    world.run(30)
+    (target,) = {node_id for node_id, host in world.hosts.items() if host.disk.copies} - had
+    if role == "move":
+        move("n2")
+    else:
+        world.set_availability(drained, types.AVAILABILITY_ACTIVE)
+        world.set_availability(target, types.AVAILABILITY_DRAIN if role == "copy" else types.AVAILABILITY_ACTIVE)
+    world.run(1)
+    assert target not in copy_holders(world.snapshot.volumes.by_name("data"))
+    report(target)
+    assert not not_given(world.snapshot, "data") and not ignored(world)
+
+
+def test_an_unused_copy_is_named_only_if_it_may_have_more_than_the_volume() -> None:
+    world = running({"copies"})
+    (holder,) = (node_id for node_id, host in world.hosts.items() if host.disk.copies)
+    world.set_availability(holder, types.AVAILABILITY_DRAIN)
+    world.run(60)
+    node = copy_of(world.snapshot.nodes[holder])
+    node.given.ClearField("names")
+    world._api([Update(node)])
+    assert not_given(world.snapshot, "data") == {holder} and not ignored(world)
+    world.crash("n2")
+    world.run(30)
+    assert len(ignored(world)) == 1

@@ -209,7 +209,7 @@ def wait_for_volumes(
                     who, node = last_author(session(context), "volume update", name), get_node(managers, target)
                     raise Conflict(f"your move was overtaken: {who} sent volume {name} to {node.description.hostname}")
                 elif primary.next_node_id != volume.home.next_node_id:
-                    raise FailedPrecondition(_failure_message(managers, name, volume.home))
+                    raise FailedPrecondition(_failure_message(managers, volume))
                 elif time.monotonic() > deadline:
                     raise DeadlineExceeded(f"volume {name} is still being copied; the move continues")
                 elif not quiet and (state := progress(partial(get_node, managers), name, primary)) != shown.get(name):
@@ -222,8 +222,9 @@ def wait_for_volumes(
         raise
 
 
-def _failure_message(managers: Managers, name: str, planned: types.VolumeHome) -> str:
+def _failure_message(managers: Managers, volume: types.Volume) -> str:
     """Says why a move was aborted, and what the service does now."""
+    name, planned = volume.spec.name, volume.home
     source, target = get_node(managers, planned.node_id), get_node(managers, planned.next_node_id)
     if source.status.state == types.NODE_STATE_DOWN:
         return (
@@ -231,8 +232,26 @@ def _failure_message(managers: Managers, name: str, planned: types.VolumeHome) -
             "`swarmctl status` says what to do"
         )
     is_down = target.status.state == types.NODE_STATE_DOWN
-    why = f"{target.description.hostname} is down" if is_down else "`swarmctl status` says if something is wrong"
+    why = f"{target.description.hostname} is down" if is_down else _why_refused_now(managers, volume)
     return f"volume {name} did not move, and the service keeps running where it was; {why}"
+
+
+def _why_refused_now(managers: Managers, volume: types.Volume) -> str:
+    """Why the managers would not begin the move again, for example because its target has filled up."""
+    name, node_id, namesake = volume.spec.name, volume.home.next_node_id, volume.namesake
+    with suppress(SwarmError):
+        try:
+            if namesake.services:  # other volumes have its name
+                slot = f"{namesake.services[0]}.{namesake.slot}"
+                of_slot = control.MoveServiceRequest(reference=slot, node=node_id, dry_run=True)
+                managers.call(lambda stub: stub.MoveService, of_slot)
+            else:
+                managers.call(
+                    lambda stub: stub.MoveVolume, control.MoveVolumeRequest(name=name, node=node_id, dry_run=True)
+                )
+        except FailedPrecondition as error:
+            return str(error)
+    return "`swarmctl status` says if something is wrong"
 
 
 def downtime(managers: Managers, service: types.Service, subject: str) -> str:

@@ -1,12 +1,12 @@
 """Begins the moves that no user asks for by name. Pure.
 
-* A drained node that is up loses every volume that may move (`volumes.departures`), whenever a target is there.
+* A drained node that is up loses every volume that may move (`volumes.departures`), whenever a target has room for its tasks.
 * A task that waits for its data gets it, if its constraints exclude the node or its volumes are on several nodes. But no other
   slot may use that data. A directory of the host never moves, so the volumes of its slot come to it.
 * A task whose node has no room takes its volumes to one that has, if they have no files, as after `volume promote --empty`.
 
-The volumes of tasks all begin at once, because a task keeps running on a drained node only while its volume moves. The node
-itself limits how many it sends at a time. Idle volumes take turns.
+The volumes of tasks all begin at once, so that their targets keep room for them. The node itself limits how many it sends at
+a time. Idle volumes take turns.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -30,7 +30,7 @@ from orchestrator.core.queries.pods import pod_of_task
 from orchestrator.core.scheduler.empty_volumes import has_room
 from orchestrator.core.store import Change, ObjectChange, Snapshot, kinds
 from orchestrator.core.store.faults import Faults
-from orchestrator.core.store.states import is_live, is_wanted
+from orchestrator.core.store.states import holds_place, is_live, is_wanted
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import has_unknown_backups
 from orchestrator.core.volumes.copies import demand_on
@@ -39,6 +39,7 @@ from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.groups import Group, groups_of
 from orchestrator.core.volumes.homes import report_of, volumes_with_primary, written
 from orchestrator.core.volumes.moves import sent_to
+from orchestrator.core.volumes.room import Rooms, needs_of
 from orchestrator.core.volumes.slots import Primary, has_no_files, is_unused, primary_of
 from orchestrator.core.volumes.targets import Targets
 from orchestrator.core.volumes.users import Owner, Users
@@ -53,12 +54,20 @@ def concerns_moves(change: ObjectChange, *, is_blocked: bool) -> bool:
     if change.kind is kinds.TASK:
         if isinstance(new, Task) and new.status.cause == TASK_CAUSE_AWAITS_DATA and is_live(new):
             return True
-        return is_blocked and isinstance(old, Task) and is_wanted(old) != (isinstance(new, Task) and is_wanted(new))
+        return is_blocked and isinstance(old, Task) and _use_of_node(old) != _use_of_node(new)
     if isinstance(old, Node) and isinstance(new, Node):
-        return is_blocked and old.description.problems != new.description.problems
+        return is_blocked and _offer(old) != _offer(new)
     if change.kind is kinds.SERVICE:
         return is_blocked or (isinstance(old, Service) and _constraints(old) != _constraints(new))
     return is_blocked and change.kind is kinds.CLUSTER
+
+
+def _use_of_node(obj: object) -> tuple[bool, bool]:
+    return (is_wanted(obj), holds_place(obj)) if isinstance(obj, Task) else (False, False)
+
+
+def _offer(node: Node) -> tuple[object, ...]:
+    return node.description.problems, node.description.resources, node.description.memory_reserve_bytes
 
 
 def _constraints(obj: object) -> list[str]:
@@ -99,6 +108,7 @@ class Evictions:
 
     def __post_init__(self) -> None:
         self._users = Users(self.snapshot)  # no move that begins changes where a slot has its data
+        self._rooms = Rooms(self.snapshot, self._users)
 
     def decide(self, faults: Faults) -> None:
         for node in sorted(self.snapshot.nodes.drained(), key=lambda each: each.id):
@@ -129,9 +139,7 @@ class Evictions:
                 is_unused(snapshot, each) or has_no_files(snapshot, node, each.spec.name) for each in volumes
             )
             if is_resting and is_empty and _is_free(group, owner):
-                targets = Targets(snapshot, self._users, group)
-                able = (each for each in targets.able() if not targets.taken_name(each))
-                roomy = (each for each in able if has_room(snapshot, each, demand, task))
+                roomy = filter(Targets(snapshot, self._users, group, self._rooms).suits, snapshot.nodes)
                 self._begin(group, min(roomy, key=lambda each: each.id, default=None))
 
     def _drain(self, node: Node) -> None:
@@ -146,7 +154,7 @@ class Evictions:
                 waiting.append(group)
         for group in sorted(waiting, key=lambda each: each.is_idle):
             if not group.is_idle or room > 0:
-                has_begun = self._begin(group, best_target(self.snapshot, self._users, group))
+                has_begun = self._begin(group, best_target(self.snapshot, self._users, group, self._rooms))
                 room -= has_begun and group.is_idle
 
     def _follow(self, owner: Owner) -> None:
@@ -184,9 +192,8 @@ class Evictions:
             return
         for group in groups:
             if group.node is not anchor:
-                anchor = anchor or best_target(self.snapshot, self._users, group)
-                targets = Targets(self.snapshot, self._users, group)
-                suits = anchor is not None and targets.is_able(anchor) and not targets.taken_name(anchor)
+                anchor = anchor or best_target(self.snapshot, self._users, group, self._rooms)
+                suits = anchor is not None and Targets(self.snapshot, self._users, group, self._rooms).suits(anchor)
                 self._begin(group, anchor if suits else None)
 
     def _places(self, owner: Owner) -> Mapping[str, Sequence[str]]:
@@ -209,6 +216,7 @@ class Evictions:
             moving = move_of(snapshot, volume.spec.name, group.node)
             if moving is None or moving.home.next_node_id != target.id:
                 changes.append(written(snapshot, volume))
+        self._rooms.promise(target, needs_of(snapshot, group.users))
         self.snapshot = snapshot.with_changes(changes)
         self.changes += changes
         return True

@@ -5,7 +5,7 @@ has compared that with the volume, `leaving_since` stops the tasks. The old prim
 complete copy (`settled`). Then it becomes the primary. If anything fails before that, the old primary stays, and the tasks
 start there again. A move does not wait for the comparison while the old primary is unfit or shuts down. It outlasts a short
 silence of either node. Slow services stop before the others (`stopping`). While the tasks stop, the lease is still renewed
-(`keeps_lease`), unless the old primary is lost or unfit.
+(`keeps_lease`), unless the old primary is lost or unfit. Just before they stop, the target must still have room for them.
 """
 
 from collections.abc import Iterator, Sequence
@@ -22,17 +22,19 @@ from orchestrator.core.controllers.disruption import holding_on
 from orchestrator.core.controllers.volumes.stopping import stop_time, stopping_first
 from orchestrator.core.queries.gaps import gap_ends
 from orchestrator.core.queries.quorums import forms_quorum
-from orchestrator.core.store import Snapshot
+from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.volumes.copies import can_receive, demands_on, siblings
-from orchestrator.core.volumes.groups import has_other_files
+from orchestrator.core.volumes.groups import groups_of, has_other_files
 from orchestrator.core.volumes.homes import (
     recent_for,
     report_of,
     set_primary,
     users_of,
 )
-from orchestrator.core.volumes.moves import give_up_move
+from orchestrator.core.volumes.moves import give_up_move, give_up_moves
+from orchestrator.core.volumes.room import Rooms, needs_of, stops_tasks
 from orchestrator.core.volumes.slots import is_unused
+from orchestrator.core.volumes.users import Users
 from orchestrator.core.volumes.writers import volume_names
 
 # Seconds for a stopped volume to reach its new primary. Then the tasks restart on the old one.
@@ -48,6 +50,28 @@ def awaits_target(snapshot: Snapshot, volume: Volume, node: Node, now: float) ->
     if node.description.shutting_down or primary.conflict:
         return None
     return gap_ends(target, now, SILENT_TARGET_TIMEOUT) if primary.HasField("leaving_since") else gap_ends(target, now)
+
+
+def give_up_crowded_moves(snapshot: Snapshot) -> list[Change]:
+    """Gives up the moves that are about to stop their tasks, if their targets have filled up since they began."""
+    due: dict[tuple[str, str], list[str]] = {}
+    for volume in snapshot.volumes:
+        home = volume.home
+        node = snapshot.nodes.get(home.node_id) if home.next_node_id and not stops_tasks(home) else None
+        if node is not None and not _is_emergency(node) and report_of(node, volume).compared_with == home.next_node_id:
+            due.setdefault((node.id, home.next_node_id), []).append(volume.spec.name)
+    users, changes = Users(snapshot), list[Change]()
+    rooms = Rooms(snapshot, users, only_stopped=True)
+    for (source_id, target_id), names in sorted(due.items()):
+        if (target := snapshot.nodes.get(target_id)) is None:
+            continue
+        for group in groups_of(snapshot, users, snapshot.nodes[source_id], sorted(names)):
+            needs = needs_of(snapshot, group.users)
+            if rooms.why_full(target, needs):
+                changes += give_up_moves(snapshot, group)
+            else:
+                rooms.promise(target, needs)
+    return changes
 
 
 def continue_move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: float) -> float | None:

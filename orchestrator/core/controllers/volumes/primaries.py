@@ -28,6 +28,7 @@ from orchestrator.core.controllers.volumes.moving import (
     FINAL_SYNC_TIMEOUT,
     awaits_target,
     continue_move,
+    give_up_crowded_moves,
     may_keep_lease,
 )
 from orchestrator.core.queries.gaps import gap_ends
@@ -42,6 +43,7 @@ from orchestrator.core.volumes.contents import (
 from orchestrator.core.volumes.copies import Demands, choose_copies
 from orchestrator.core.volumes.failover import LossClock, leave_unfit, replace_lost
 from orchestrator.core.volumes.first_home import first_primary
+from orchestrator.core.volumes.given_volumes import before_roles_end
 from orchestrator.core.volumes.homes import (
     is_lost,
     set_primary,
@@ -69,10 +71,14 @@ class VolumePrimaries:
         """Decides for all volumes. `now` is the wall-clock time, `steady` the monotonic time, both in seconds."""
         if awaited_node(snapshot) is not None:
             return Decision()
+        before = snapshot
         changes: list[Change] = []
         with faults.guard("the patterns of volumes"):
             declared = apply_patterns(snapshot, new_id)
             snapshot, changes = snapshot.with_changes(declared) if declared else snapshot, declared
+        with faults.guard(VOLUMES_STEP):
+            if crowded := give_up_crowded_moves(snapshot):
+                snapshot, changes = snapshot.with_changes(crowded), [*changes, *crowded]
         wakes: list[float | None] = []
         demands = Demands()
         volumes = sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.id)
@@ -103,7 +109,10 @@ class VolumePrimaries:
                     and not not_given(snapshot, volume.spec.name)
                 ):
                     self.at_rest.add(volume.spec.name)
-        return Decision((*changes, *self._evict(snapshot, now, faults, new_id)), earliest(wakes))
+        changes += self._evict(snapshot, now, faults, new_id)
+        with faults.guard(VOLUMES_STEP):
+            changes += before_roles_end(before, changes)
+        return Decision(tuple(changes), earliest(wakes))
 
     def meet_new_tasks(self, snapshot: Snapshot, now: float, faults: Faults, new_id: Callable[[], str]) -> list[Change]:
         """Begins the moves that new tasks need, before the scheduler would advise users to do without the data."""

@@ -9,16 +9,17 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.copies import can_run, demands_on
 from orchestrator.core.volumes.groups import Group
 from orchestrator.core.volumes.homes import copies_of, others_in_set
+from orchestrator.core.volumes.room import Rooms
 from orchestrator.core.volumes.targets import Targets
 from orchestrator.core.volumes.users import Users
 
 
-def best_target(snapshot: Snapshot, users: Users, group: Group) -> Node | None:
+def best_target(snapshot: Snapshot, users: Users, group: Group, rooms: Rooms) -> Node | None:
     """The node to which the group should move, or None if no node may get it.
 
     It prefers the node with the other volumes of these tasks, then one apart from their peers and other replicas, then the one
     with the newest copy, and then the one with the fewest volumes."""
-    targets, leaving = Targets(snapshot, users, group), [(user.service.id, user.slot) for user in group.users]
+    targets, leaving = Targets(snapshot, users, group, rooms), [(user.service.id, user.slot) for user in group.users]
     if not (able := list(targets.able())):
         return None
     rankings = [ranking_for_move(snapshot, service, leaving) for service in group.services]
@@ -40,7 +41,7 @@ def best_target(snapshot: Snapshot, users: Users, group: Group) -> Node | None:
             node.id,
         )
 
-    return next((node for node in sorted(able, key=rank) if not targets.taken_name(node)), None)
+    return next(filter(targets.suits, sorted(able, key=rank)), None)
 
 
 def _beside(snapshot: Snapshot, users: Users, group: Group) -> set[str]:

@@ -12,7 +12,7 @@ from orchestrator.core.queries.advice import reference
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name, reported_volumes
 from orchestrator.core.volumes.contents import ignored_nodes, nodes_with, reported_by
-from orchestrator.core.volumes.homes import users_of
+from orchestrator.core.volumes.homes import is_lost, users_of
 from orchestrator.core.volumes.members import MAY_REPLICATE, group_of
 from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.features.findings.finding import NOTE, finding
@@ -24,7 +24,7 @@ def ignored_contents(snapshot: Snapshot) -> Iterator[Finding]:
     Only for volumes that a service uses. Others may just share their name with that of a standalone container."""
     for name in sorted({name for node in snapshot.nodes for name in reported_volumes(node)}):
         ignored = (snapshot.nodes[id_] for id_ in ignored_nodes(snapshot, name))
-        nodes = [node for node in ignored if not all(each.is_empty for each in reported_by(node, name))]
+        nodes = [node for node in ignored if _may_add_files(snapshot, node, name)]
         if nodes and (service := next(users_of(snapshot, volume := volume_named(snapshot, name)), None)):
             shown, first = some_of(sorted(map(node_name, nodes))), min(nodes, key=node_name)
             use = _to_use(snapshot, volume, first)
@@ -41,6 +41,16 @@ def ignored_contents(snapshot: Snapshot) -> Iterator[Finding]:
                 discard if quorum_of(service.spec) else advice + discard,
                 severity=NOTE,
             )
+
+
+def _may_add_files(snapshot: Snapshot, node: Node, name: str) -> bool:
+    """Whether the node may have files that the volume lacks. An unused copy has none while the volume is in order."""
+    volume = volume_named(snapshot, name)
+    is_in_order = bool(volume.home.node_id) and not volume.home.conflict and not is_lost(snapshot, volume)
+    return not all(
+        each.is_empty or (is_in_order and not each.is_own and each.contents.volume_id == volume.id)
+        for each in reported_by(node, name)
+    )
 
 
 def _to_use(snapshot: Snapshot, volume: Volume, node: Node) -> str:

@@ -1,0 +1,160 @@
+"""Says whether a node has room for the tasks that would move there. Pure.
+
+A task that moves with its volumes stops before its successor gets a node. So no tally counts it on its target, and several
+moves could choose the same room. `arrivals` lists these tasks. `scheduler.move_room` keeps their room from other tasks.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from copy import copy
+from dataclasses import replace
+from functools import cached_property
+from typing import NamedTuple
+
+from swarm.v1.types_pb2 import Node, Task, VolumeHome
+
+from orchestrator.core.queries.claims import last_placed
+from orchestrator.core.queries.node_filters import Demand, Refusals, explain_one, whole_demand
+from orchestrator.core.queries.pods import pod_of_task
+from orchestrator.core.queries.priority import has_low_priority
+from orchestrator.core.queries.tallies import NodeTally, tally
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import holds_place, is_live, is_wanted
+from orchestrator.core.volumes.homes import volumes_with_primary
+from orchestrator.core.volumes.slot_data import in_place_of, tasks_of_slot
+from orchestrator.core.volumes.users import Owner, User, Users
+
+
+class Need(NamedTuple):
+    """What the next task of a slot needs, together with its sidecars."""
+
+    task: Task  # the slot's newest
+    demand: Demand
+
+    @property
+    def owner(self) -> Owner:
+        return self.task.service_id, self.task.slot
+
+
+class Arrival(NamedTuple):
+    """A slot that follows its volumes to a node."""
+
+    node_id: str
+    need: Need
+    has_stopped: bool  # its task no longer runs on the old node, or is stopping
+    has_data: bool = False  # the volumes are there, so the scheduler can place its task
+
+
+def needs_of_tasks(snapshot: Snapshot, tasks: Iterable[Task]) -> list[Need]:
+    pods = ((task, pod_of_task(snapshot, task)) for task in tasks)
+    return [Need(task, whole_demand(snapshot, task.service_id, pod.spec.task)) for task, pod in pods if pod]
+
+
+def needs_of(snapshot: Snapshot, users: Iterable[User]) -> list[Need]:
+    """The needs of the slots that want a task. A stopped service needs no room."""
+    newest = []
+    for service_id, slot in sorted({user.owner for user in users if user.is_kept}):
+        tasks = tasks_of_slot(snapshot, in_place_of(snapshot.services[service_id], slot))
+        newest += [task for task in tasks if is_wanted(task)][-1:]
+    return needs_of_tasks(snapshot, newest)
+
+
+def stops_tasks(home: VolumeHome) -> bool:
+    """Whether a move has begun to stop the volume's tasks."""
+    return home.HasField("leaving_since") or bool(home.stopping_first)
+
+
+def arrivals(snapshot: Snapshot, users: Users) -> list[Arrival]:
+    """The slots whose volumes move, and those whose volumes have arrived while their tasks have no node yet."""
+    found: dict[tuple[str, Owner], Arrival] = {}
+    moving = (volume for volume in snapshot.volumes if volume.home.next_node_id)
+    for volume in sorted(moving, key=lambda each: (stops_tasks(each.home), each.id)):
+        home = volume.home
+        for need in needs_of(snapshot, (user for user in users.of(volume.spec.name) if user.node_id == home.node_id)):
+            found[home.next_node_id, need.owner] = Arrival(home.next_node_id, need, stops_tasks(home))
+    found |= {(each.node_id, each.need.owner): each for each in _arrived(snapshot)}
+    return [found[key] for key in sorted(found)]
+
+
+def _arrived(snapshot: Snapshot) -> Iterator[Arrival]:
+    for task in snapshot.tasks.unplaced():
+        last = last_placed(snapshot, task) if task.slot and not task.partner_id and is_live(task) else None
+        if last is None or holds_place(last) or (pod := pod_of_task(snapshot, task)) is None:
+            continue
+        homes = {each.home.node_id for each in volumes_with_primary(snapshot, pod.spec.task, pod.spec.name, task.slot)}
+        for node_id in homes - {"", last.node_id}:
+            (need,) = needs_of_tasks(snapshot, [task])
+            yield Arrival(node_id, need, has_stopped=True, has_data=True)
+
+
+class Rooms:
+    """The free room of each node, without what the arrivals will take. One decision keeps it, and adds its own moves.
+
+    `only_stopped`: the moves whose tasks still run take no room."""
+
+    def __init__(self, snapshot: Snapshot, users: Users, *, only_stopped: bool = False) -> None:
+        self._snapshot, self._users, self._only_stopped = snapshot, users, only_stopped
+        self._tallies: dict[str, NodeTally] = {}
+        self._counted: set[tuple[str, Owner]] = set()
+
+    def why_full(self, node: Node, needs: Sequence[Need]) -> str:
+        """Why the node lacks room for these tasks together. It completes a sentence that begins with the node."""
+        if not needs:
+            return ""
+        found = _copied(self._tally(node))
+        if not any(has_low_priority(self._snapshot, need.task.service_name) for need in needs):
+            self._release_low_priority(found)
+        for need in needs:
+            if not self._is_counted(node, need):
+                refusals = Refusals()
+                if reason := need.demand.dynamic_refusal(found, need.task, refusals):
+                    return f'{explain_one(reason, refusals, need.demand)} for service "{need.task.service_name}"'
+                _take(found, need)
+        return ""
+
+    def promise(self, node: Node, needs: Iterable[Need]) -> None:
+        """Counts tasks that will move to the node."""
+        for need in needs:
+            found = self._tally(node)
+            if not self._is_counted(node, need):
+                self._counted.add((node.id, need.owner))
+                _take(found, need)
+
+    @cached_property
+    def _arrivals(self) -> list[Arrival]:
+        return [each for each in arrivals(self._snapshot, self._users) if each.has_stopped or not self._only_stopped]
+
+    def _tally(self, node: Node) -> NodeTally:
+        if node.id not in self._tallies:
+            self._tallies[node.id] = tally(self._snapshot, node)
+            self.promise(node, (each.need for each in self._arrivals if each.node_id == node.id))
+        return self._tallies[node.id]
+
+    def _is_counted(self, node: Node, need: Need) -> bool:
+        there = (task for task in tasks_of_slot(self._snapshot, need.task) if task.node_id == node.id)
+        return (node.id, need.owner) in self._counted or any(map(holds_place, there))
+
+    def _release_low_priority(self, found: NodeTally) -> None:
+        """Counts the devices of tasks with low priority as free, because the scheduler would stop these tasks."""
+        for task in self._snapshot.tasks.with_claims(found.node.id):
+            if has_low_priority(self._snapshot, task.service_name):
+                for each in task.resources:
+                    found.held.remove(each)
+
+
+def _copied(found: NodeTally) -> NodeTally:
+    return replace(
+        found,
+        by_service=copy(found.by_service),
+        by_revision=copy(found.by_revision),
+        host_ports=copy(found.host_ports),
+        held=copy(found.held),
+        services=copy(found.services),
+        avoided={name: copy(others) for name, others in found.avoided.items()},
+    )
+
+
+def _take(found: NodeTally, need: Need) -> None:
+    task, wanted = copy(need.task), need.demand.resources
+    task.ClearField("resources")
+    task.resources.extend(found.choose(wanted) or ())
+    found.take(task, wanted, need.demand.avoid)
