@@ -14,6 +14,7 @@ from orchestrator.api.volumes.checks import check_not_global, check_ready
 from orchestrator.api.volumes.promotion import advice_without_primary, is_managed
 from orchestrator.core.queries.advice import reference
 from orchestrator.core.queries.node_filters import Refusals, explain_one, whole_demand
+from orchestrator.core.queries.roles import is_cache_volume
 from orchestrator.core.queries.tallies import tally
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.tables import node_name
@@ -31,7 +32,7 @@ from orchestrator.core.volumes.waits import Way
 def holder_of(snapshot: Snapshot, users: Users, name: str) -> Node:
     """The one node that has the volume of this name. Raises NotFound, FailedPrecondition."""
     volume = volume_named(snapshot, name)
-    if not binds(volume.spec, *(each.spec for each in users.mounts(name))):
+    if not binds(volume.spec, *(each.spec for each in users.mounts(name))) or is_cache_volume(snapshot, name):
         raise FailedPrecondition(f'volume "{name}" is a cache, or has options or a plugin, so it never moves')
     check_not_global(snapshot, name)
     used = {user.node_id for user in users.of(name) if user.node_id in snapshot.nodes}

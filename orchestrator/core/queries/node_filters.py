@@ -29,7 +29,9 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.queries.mesh_keys import KeyNeed, key_for_tasks
 from orchestrator.core.queries.plugins import driver_on, plugins_of
+from orchestrator.core.queries.pods import sidecars_of
 from orchestrator.core.queries.priority import has_low_priority
+from orchestrator.core.queries.replica_volumes import exclusive_volumes
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
@@ -90,6 +92,7 @@ class Demand:
     key: KeyNeed | None = None  # if the tasks join an encrypted network
     plugins: Sequence[str] = ()  # of their volumes
     avoid: Sequence[Avoidance] = ()
+    exclusive_volume: str = ""  # of a database; it is why a node may have only one replica
 
     @property
     def static_needs(self) -> Hashable:
@@ -179,6 +182,9 @@ def whole_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
         demand = replace(
             demand, resources=Resources(generic=spec.reservations.generic, shared=spec.reservations.shared)
         )
+    pod = (service, *sidecars_of(snapshot, service_id)) if service and spec.container.mounts else ()
+    if name := next((name for each in pod for name in exclusive_volumes(snapshot, each)), ""):
+        demand = replace(demand, max_replicas_per_node=1, exclusive_volume=name)
     team = snapshot.teams.owner_of(service.spec.name) if service else None
     if team is None:
         return demand
@@ -225,7 +231,8 @@ def _detail(reason: Reason, count: int, refusals: Refusals, demand: Demand) -> s
             if demand.platforms:
                 detail += f"; the image has {show_platforms(demand.platforms)}"
         case Reason.REPLICAS:
-            detail = str(demand.max_replicas_per_node)
+            why = f", because each replica of a database needs its own volume {demand.exclusive_volume}"
+            detail = f"{demand.max_replicas_per_node}{why if demand.exclusive_volume else ''}"
         case Reason.VERSION:
             detail = f"it does not know {demand.version.field}"
         case Reason.PLUGIN:

@@ -5,14 +5,17 @@ It reads only what the user has declared, and what nodes have seen. The manual's
 
 from collections.abc import Iterator
 from typing import NamedTuple
+from weakref import WeakKeyDictionary
 
 from swarm.basics.names import DATABASE_LABEL
 from swarm.specs.scheduling.declarations import label_of
 from swarm.specs.scheduling.modes import is_job
-from swarm.specs.storage.roles import database_port
+from swarm.specs.storage.roles import database_port, record_in_force
+from swarm.specs.storage.volumes import is_cache_path
 from swarm.specs.storage.writers import has_writable_mount
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.core.queries.caches import find_cache_user
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.store import Snapshot
 
@@ -21,6 +24,7 @@ _NAMES = {
     types.DATA_ROLE_APPLICATION: "an application",
     types.DATA_ROLE_UNDECLARED: "undeclared",
 }
+_CACHES: WeakKeyDictionary[Snapshot, dict[str, bool]] = WeakKeyDictionary()  # each task of a service asks
 
 
 class Role(NamedTuple):
@@ -65,6 +69,27 @@ def role_of(snapshot: Snapshot, service: types.Service) -> Role:
 
 def is_database(snapshot: Snapshot, service: types.Service) -> bool:
     return role_of(snapshot, service).is_database
+
+
+def earlier_role_of(snapshot: Snapshot, service: types.Service) -> types.EarlierRole:
+    """What an upgrade has recorded for the service. Empty once its label has changed."""
+    return record_in_force(_original_of(snapshot, service).earlier_role, service.spec)
+
+
+def is_cache_volume(snapshot: Snapshot, name: str) -> bool:
+    """Whether the volume is a cache by its path, so that it holds no data. `name` may have placeholders."""
+    known = _CACHES.setdefault(snapshot, {})
+    if name not in known:
+        user = find_cache_user(snapshot, name)
+        known[name] = user is not None and not (
+            is_database(snapshot, user) or earlier_role_of(snapshot, user).keeps_caches
+        )
+    return known[name]
+
+
+def is_cache_mount(snapshot: Snapshot, mount: types.Mount) -> bool:
+    """Like `is_cache_volume`, for the mount of a named volume. Most paths give the answer at once."""
+    return is_cache_path(mount.target) and is_cache_volume(snapshot, mount.source)
 
 
 def may_keep_data(snapshot: Snapshot, service: types.Service) -> bool:

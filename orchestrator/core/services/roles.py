@@ -1,18 +1,18 @@
-"""Marks a new task as an application's or a sole writer's. The scheduler and the nodes act on that. Pure."""
+"""Gives a new task the role of its service, and marks a sole writer's. The scheduler and the nodes act on that. Pure."""
 
 from swarm.specs.storage.volumes import volume_mounts
 from swarm.v1.types_pb2 import TASK_LEASE_RENEWED, Service, Task
 
-from orchestrator.core.queries import roles
-from orchestrator.core.services.databases import role_of
+from orchestrator.core.queries.replica_volumes import Sharing, sharing_of
+from orchestrator.core.queries.roles import role_of
 from orchestrator.core.services.sole_writers import is_sole_writer, needs_lease
 from orchestrator.core.store import Snapshot
 
 
 def with_role(snapshot: Snapshot, service: Service, new: Task) -> Task:
     """Sets `new.role`, `new.is_application`, `new.is_sole_writer` and `new.lease`."""
-    new.role = roles.role_of(snapshot, service).kind
-    new.is_application = bool(volume_mounts(service.spec.task)) and role_of(snapshot, service).shares_files
+    new.role = role_of(snapshot, service).kind
+    new.is_application = bool(volume_mounts(service.spec.task)) and sharing_of(snapshot, service) is Sharing.SHARED
     new.is_sole_writer = is_sole_writer(snapshot, service)
     if needs_lease(snapshot, service):
         new.lease = TASK_LEASE_RENEWED

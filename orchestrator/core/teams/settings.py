@@ -23,7 +23,7 @@ _FREE = {
     "ServiceSpec": """name labels task mode update rollback endpoint_mode ports schedule depends_on rebalance
         ordered shares_task_id autoscale maintenance clone
         without_effect hides_platforms docker_defaults routes image_ports job_timeout retries_steps
-        no_route_check""",
+        no_route_check image_database_port""",
     "ServiceMode": "replicated global replicated_job global_job",
     "CloneForm": "replicas env restore",
     "Restore": "args",

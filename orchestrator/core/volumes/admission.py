@@ -14,6 +14,7 @@ from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import candidates, conflict_on, on_node
 from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.remedies import stayed_behind, volume_named, waits_for_choice
+from orchestrator.core.volumes.replicas import why_taken
 from orchestrator.core.volumes.slots import (
     has_single_slot,
     is_taken,
@@ -29,6 +30,8 @@ def why_refused(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> W
         return Waiting(f"the original may use the file server of {target}, and {ON_STANDBY}")
     if apart := next((each for each in directories_of(snapshot, task) if each.data.node_id != node.id), None):
         return waits_for(snapshot, task, spec, apart.data, f"it cannot leave for {node_name(node)}")
+    if taken := why_taken(snapshot, task, node):
+        return taken
     known = {each.name: each.node_id for each in volumes_of(snapshot, task, spec)}
     service = snapshot.services.get(task.service_id)
     for source in local_volumes(snapshot, spec, with_fresh=False):

@@ -5,9 +5,9 @@ node that the constraints of all allow, and the others follow it.
 
 The replicas of an application are linked to each other in the same way (`replicas`).
 
-Some links are only a preference, and do not extend to further services: caches, and the volumes of global services and of
-services that ask to spread. Services of one stack whose volumes have copies also prefer one node, so that these volumes
-fail over to one moment (`sets`).
+Some links are only a preference, and do not extend to further services: caches, and the volumes of global services, of
+services that ask to spread, and of databases with several replicas. Services of one stack whose volumes have copies also
+prefer one node, so that these volumes fail over to one moment (`sets`).
 """
 
 from collections import Counter, defaultdict
@@ -21,16 +21,18 @@ from swarm.basics.names import STACK_LABEL
 from swarm.specs.scheduling.constraints import Constraint, parse_constraint
 from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.storage.volumes import asks_to_spread
+from swarm.specs.templates import in_service
 from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING
 from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec, Task
 
+from orchestrator.core.queries.replica_volumes import exclusive_volumes
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.queries.team_rules import constraints_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes.members import group_of
 from orchestrator.core.volumes.remedies import volume_named
-from orchestrator.core.volumes.replicas import nodes_in_use, nodes_with_files, wants_one_node
+from orchestrator.core.volumes.replicas import exclusive_places, nodes_in_use, nodes_with_files, wants_one_node
 from orchestrator.core.volumes.slots import local_volumes
 
 
@@ -53,6 +55,7 @@ class Companions(NamedTuple):
     constraints: frozenset[Constraint] = frozenset()  # of `linked`
     copied: Services = Services()  # the others of its stack whose volumes have copies, if its own have
     copied_constraints: frozenset[Constraint] = frozenset()
+    taken: frozenset[str] = frozenset()  # the ids of the nodes where replicas of a database have their volumes
 
     @property
     def home_of_replicas(self) -> str:
@@ -61,6 +64,8 @@ class Companions(NamedTuple):
 
     def distance(self, found: NodeTally) -> int:
         """Ranks a node by how well it suits the companions. The best nodes get 0."""
+        if found.node.id in self.taken:
+            return 8
         if not (self.direct.ids or self.linked.ids):
             return 0
         suits_all = all(constraint.allows(found.node) for constraint in self.constraints)
@@ -88,8 +93,13 @@ class _Facts:
     @cached_property
     def linking_names(self) -> set[str]:
         spec = self.service.spec
-        is_spread = mode_name(spec).startswith("global") or asks_to_spread(spec)
-        return set() if is_spread else _shared_names(self.snapshot, spec, with_fresh=False)
+        if (
+            mode_name(spec).startswith("global")
+            or asks_to_spread(spec)
+            or exclusive_volumes(self.snapshot, self.service)
+        ):
+            return set()
+        return _shared_names(self.snapshot, spec, with_fresh=False)
 
     @cached_property
     def homes(self) -> set[str]:
@@ -309,7 +319,8 @@ def _companions(snapshot: Snapshot, revision: ServiceRevision, sharing: _Sharing
     stack = own.spec.labels.get(STACK_LABEL)
     is_copied = linked.has_copies and not group_of(snapshot, own.spec)
     copied = sharing.copied_beside(stack, linked) if stack and is_copied else (Services(), frozenset[Constraint]())
-    return Companions(direct, together, linked.constraints() if together.ids else frozenset(), *copied)
+    taken = frozenset(node_id for _, node_id in exclusive_places(snapshot, own))
+    return Companions(direct, together, linked.constraints() if together.ids else frozenset(), *copied, taken)
 
 
 def _replicas(snapshot: Snapshot, service: Service, alone: _Group) -> Services:
@@ -324,5 +335,6 @@ def _replicas(snapshot: Snapshot, service: Service, alone: _Group) -> Services:
 
 
 def _shared_names(snapshot: Snapshot, spec: ServiceSpec, *, with_fresh: bool = True) -> set[str]:
-    """The names of the service's local volumes. A name with placeholders differs from task to task."""
-    return {name for name in local_volumes(snapshot, spec.task, with_fresh=with_fresh) if "{{" not in name}
+    """The names of the service's local volumes, except those that differ from task to task."""
+    names = (in_service(each, spec.name) for each in local_volumes(snapshot, spec.task, with_fresh=with_fresh))
+    return {name for name in names if "{{" not in name}

@@ -13,6 +13,7 @@ from swarm.specs.storage.volumes import binds, has_primary
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import NODE_STATE_READY, ContentsVersion, Node, Service, Volume
 
+from orchestrator.core.queries.roles import is_cache_volume
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.contents import (
     Candidate,
@@ -94,7 +95,8 @@ def lacks(node: Node, name: str) -> bool:
 
 
 def _binds(snapshot: Snapshot, users: Users, name: str) -> bool:
-    return binds((snapshot.volumes.by_name(name) or Volume()).spec, *(each.spec for each in users.mounts(name)))
+    specs = ((snapshot.volumes.by_name(name) or Volume()).spec, *(each.spec for each in users.mounts(name)))
+    return binds(*specs) and not is_cache_volume(snapshot, name)
 
 
 def _member(snapshot: Snapshot, users: Users, node: Node, name: str) -> GroupedVolume:

@@ -35,6 +35,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.pods import main_of
+from orchestrator.core.queries.roles import is_cache_mount
 from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
 from orchestrator.core.store.tables import ServiceTable
 from orchestrator.core.volumes import anonymous
@@ -284,7 +285,12 @@ def left_behind(snapshot: Snapshot, volume: Volume, node: Node) -> str:
             declared = snapshot.table(kinds.VOLUME).by_name(mount.source) or Volume()
             holders = {each.id for each in nodes_with(snapshot, mount.source)}
             is_plain = not has_primary(declared) and binds(mount.volume.spec, declared.spec)
-            if is_plain and volume.home.node_id in holders and node.id not in holders:
+            if (
+                is_plain
+                and not is_cache_mount(snapshot, mount)
+                and volume.home.node_id in holders
+                and node.id not in holders
+            ):
                 return mount.source
     return ""
 

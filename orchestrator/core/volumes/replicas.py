@@ -1,35 +1,63 @@
-"""Says whether the replicas of a service share their named volumes. Each node has its own, so they then need one node."""
+"""Keeps replicas that share their volumes on one node, and gives no node's volume to two replicas of a database.
+
+`queries.replica_volumes` says which of the two a service needs.
+"""
 
 from collections.abc import Iterable
 
-from swarm.specs.scheduling.declarations import quorum_of
-from swarm.specs.scheduling.modes import most_replicas
-from swarm.specs.storage.volumes import asks_to_spread
-from swarm.v1.types_pb2 import Node, Service, ServiceSpec
+from swarm.v1.types_pb2 import Node, Service, Task
 
+from orchestrator.core.queries.replica_volumes import Sharing, exclusive_volumes, has_several_tasks, sharing_of
+from orchestrator.core.queries.roles import is_database
 from orchestrator.core.store import Snapshot
-from orchestrator.core.store.states import is_live
+from orchestrator.core.store.decisions import Waiting
+from orchestrator.core.store.states import holds_place, is_live, is_wanted
+from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import nodes_with
 from orchestrator.core.volumes.slot_data import data_of_service
 
 
-def asks_for_own_volumes(spec: ServiceSpec) -> bool:
-    """Whether the settings show that each replica expects data of its own."""
-    container = spec.task.container
-    settings = (container.hostname, *container.env, *container.command, *container.args)
-    names_slot = any(".Task.Slot" in text for text in (*settings, *(mount.source for mount in container.mounts)))
-    avoids_itself = any(each.service == spec.name for each in spec.task.placement.avoid)
-    return names_slot or avoids_itself or asks_to_spread(spec) or quorum_of(spec) is not None
-
-
 def wants_one_node(snapshot: Snapshot, service: Service) -> bool:
-    """Whether the service is an application with several tasks that expect the same files."""
-    has_several = most_replicas(service.spec) > 1 or bool(service.canary.tasks)
-    if not has_several or asks_for_own_volumes(service.spec):
+    """Whether the service has several tasks that expect the same files.
+
+    Undeclared ones do once a task has written some, unless an upgrade has recorded that they are a database."""
+    if not has_several_tasks(service):
         return False
-    tasks = snapshot.tasks.of_service(service.id)
-    newest = max(tasks, key=lambda task: (is_live(task) and not task.node_id, task.meta.created_index), default=None)
-    return newest is not None and newest.is_application
+    sharing = sharing_of(snapshot, service)
+    if sharing is Sharing.UNDECLARED:
+        return bool(volumes_written_by(snapshot, service)) and not is_database(snapshot, service)
+    return sharing is Sharing.SHARED
+
+
+def volumes_written_by(snapshot: Snapshot, service: Service) -> set[str]:
+    """The names of the volumes in which nodes have seen the service's tasks change a file."""
+    return {name for task in snapshot.tasks.of_service(service.id) for name in task.status.written_volumes}
+
+
+def exclusive_places(snapshot: Snapshot, service: Service) -> set[tuple[int, str]]:
+    """Each slot of a database whose replicas need a node each, with the id of the node that has its volume."""
+    if not (names := exclusive_volumes(snapshot, service)):
+        return set()
+    slots = {task.slot for task in snapshot.tasks.of_service(service.id) if is_wanted(task)}
+    used = (each for each in data_of_service(snapshot, service) if each.slot in slots and each.name in names)
+    return {(each.slot, each.node_id) for each in used if each.node_id}
+
+
+def why_taken(snapshot: Snapshot, task: Task, node: Node) -> Waiting | None:
+    """The status of a database's task that would get the directory of another replica on this node. None if it would not.
+
+    The scheduler counts only live tasks. So this looks at those that are stopping, and at slots that have no task there."""
+    service = snapshot.services.get(task.service_id)
+    if service is None or not (names := exclusive_volumes(snapshot, service)):
+        return None
+    owners = {slot for slot, node_id in exclusive_places(snapshot, service) if node_id == node.id}
+    others = set() if task.slot in owners else owners
+    running = (each for each in snapshot.tasks.on_node(node.id) if each.service_id == service.id and holds_place(each))
+    if not (others := (others | {each.slot for each in running}) - {task.slot}):
+        return None
+    return Waiting(
+        f"needs a node of its own, because the volume {names[0]} on {node_name(node)} belongs to replica {min(others)}"
+    )
 
 
 def nodes_with_files(snapshot: Snapshot, service: Service, names: set[str]) -> set[str]:

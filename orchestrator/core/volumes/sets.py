@@ -13,6 +13,7 @@ from swarm.specs.storage.volumes import binds, volume_mounts
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Mount, Rewind, Service, Volume
 
+from orchestrator.core.queries.roles import is_cache_mount
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.homes import others_in_set, report_of, slots_of
 from orchestrator.core.volumes.members import group_of, quorum_using
@@ -25,7 +26,8 @@ def _mounts(snapshot: Snapshot) -> Iterator[tuple[Service, int, str, Mount]]:
         for mount in () if service.removing else volume_mounts(service.spec.task):
             for slot in slots_of(snapshot, service):
                 name = in_slot(mount.source, service.spec.name, slot)
-                if "{{" not in name and binds(mount.volume.spec, volume_named(snapshot, name).spec):
+                is_local = "{{" not in name and binds(mount.volume.spec, volume_named(snapshot, name).spec)
+                if is_local and not is_cache_mount(snapshot, mount):
                     yield service, slot, name, mount
 
 

@@ -33,6 +33,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.queries.advice import reference
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.queries.node_filters import demand_of
+from orchestrator.core.queries.roles import is_cache_mount
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.states import has_run, is_confirmed_stopped
@@ -68,7 +69,7 @@ def local_volumes(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True
     for mount in volume_mounts(task):
         declared = snapshot.volumes.get(mount.declared.id) or snapshot.volumes.by_name(mount.source)
         specs = [mount.volume.spec, *([declared.spec] if declared is not None else [])]
-        if is_directory(*specs) if with_fresh else binds(*specs):
+        if is_directory(*specs) if with_fresh else binds(*specs) and not is_cache_mount(snapshot, mount):
             yield mount.source
 
 

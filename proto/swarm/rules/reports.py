@@ -99,6 +99,7 @@ def fit_status(status: TaskStatus) -> TaskStatus:
         short.anonymous_data,
         short.changed_directories,
         short.network_directories,
+        short.written_volumes,
         short.project_files,
         short.snapshots,
     )

@@ -399,15 +399,3 @@ def test_scaling_down_keeps_the_first_replica_even_if_it_has_just_crashed() -> N
     world.scale(db, 1)
     world.run(60)
     assert primaries(world, db) == {1: primary}
-
-
-@pytest.mark.parametrize(("ports", "nodes"), [([8000], 1), ([3000, 443], 1), ([8000, 5432], 3), ([9000], 3)])
-def test_the_replicas_of_a_site_share_their_volume_even_without_a_domain(ports: list[int], nodes: int) -> None:
-    world, spec = World(3, nodes=5), with_volume(1)
-    for port in ports:
-        spec.ports.add(target_port=port, published_port=port)
-    site = world.create_service("site", spec)
-    world.run(10)
-    world.scale(site, 3)
-    world.run(10)
-    assert len(primaries(world, site)) == 3 and len(set(primaries(world, site).values())) == nodes

@@ -3,42 +3,55 @@
 from collections.abc import Iterator
 
 from swarm.basics.names import some_of
+from swarm.specs.storage.replicas import asks_for_own_volumes, names_slot
 from swarm.specs.storage.volumes import has_primary
-from swarm.specs.storage.writers import written_volumes
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Node, Service
 
 from orchestrator.core.queries.advice import origin_of, reference
-from orchestrator.core.services.databases import role_of
+from orchestrator.core.queries.replica_volumes import Sharing, common_volumes, sharing_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_live
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.homes import users_of
 from orchestrator.core.volumes.remedies import volume_named
-from orchestrator.core.volumes.replicas import asks_for_own_volumes
-from orchestrator.core.volumes.slots import local_volumes
+from orchestrator.core.volumes.replicas import volumes_written_by
 from orchestrator.features.findings.finding import finding
 
 
 def split_replicas(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
     """Reports a service whose replicas see different files, because each node has its own volume.
 
-    It spares a service that asks for that, or that is known to be a database."""
+    It spares a database, a service that asks for that, and undeclared replicas that have written nothing."""
     spec = service.spec
-    written = written_volumes(spec).intersection(local_volumes(snapshot, spec.task, with_fresh=False))
-    names = sorted(name for name in written if "{{" not in name and not has_primary(volume_named(snapshot, name)))
-    if not names or not spec.mode.HasField("replicated") or asks_for_own_volumes(spec):
+    if not spec.mode.HasField("replicated") or not (names := _expected_alike(snapshot, service)):
         return
     nodes = [
         node
         for node in _nodes_by_slot(snapshot, service)
         if any(used.name in names for used in node.description.used_volumes)
     ]
-    if len(nodes) > 1 and not role_of(snapshot, service).is_known_database:
+    if len(nodes) > 1:
         where = some_of(sorted(map(node_name, nodes)))
         problem = f"has replicas on {where}, which see different files: each node has its own volume {some_of(names)}"
         yield finding("service", spec.name, "replicas-differ", problem, _advice(snapshot, service, names, nodes))
+
+
+def _expected_alike(snapshot: Snapshot, service: Service) -> list[str]:
+    """The volumes that may be on several nodes, although the user has not chosen that."""
+    spec = service.spec
+    names = [name for name in common_volumes(snapshot, spec) if not has_primary(volume_named(snapshot, name))]
+    if not names or asks_for_own_volumes(spec):
+        return []
+    match sharing_of(snapshot, service):
+        case Sharing.SHARED:
+            return names
+        case Sharing.SEPARATE if not names_slot(spec):  # an earlier release has guessed that it is a database
+            return names
+        case Sharing.UNDECLARED:
+            return sorted(volumes_written_by(snapshot, service).intersection(names))
+    return []
 
 
 def _nodes_by_slot(snapshot: Snapshot, service: Service) -> list[Node]:

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 from swarm.basics.names import DATABASE_LABEL
 from swarm.specs.scheduling.declarations import label_of
-from swarm.v1.types_pb2 import DATA_ROLE_DATABASE, ServiceSpec, Task
+from swarm.v1.types_pb2 import DATA_ROLE_DATABASE, EarlierRole, ServiceSpec, Task
 
 # SQL Server, Oracle, MQTT, ZooKeeper, etcd, MySQL, NATS, PostgreSQL, AMQP, CouchDB, Redis, Neo4j, Cassandra, Kafka,
 # Elasticsearch, Memcached, Beanstalk, CockroachDB, MongoDB
@@ -19,8 +19,14 @@ DATABASE_PORTS = frozenset(
 
 def database_port(spec: ServiceSpec, seen: Iterable[int]) -> int:
     """The lowest standard port of a database that the service publishes, that its image exposes, or that was `seen`. Or 0."""
-    ports = {*seen, *spec.image_ports, *(port.target_port for port in spec.ports)}
+    ports = {*seen, *spec.image_ports, spec.image_database_port, *(port.target_port for port in spec.ports)}
     return min(DATABASE_PORTS & ports, default=0)
+
+
+def record_in_force(record: EarlierRole, spec: ServiceSpec) -> EarlierRole:
+    """The record of an upgrade, or an empty one if the service has stated or changed its label since."""
+    label = record.label if record.HasField("label") else None
+    return record if label_of(spec, DATABASE_LABEL) is label else EarlierRole()
 
 
 def runs_database(task: Task, spec: ServiceSpec, seen: Iterable[int]) -> bool:

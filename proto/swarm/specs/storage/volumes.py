@@ -7,6 +7,7 @@ checks its options itself.
 
 import re
 from copy import deepcopy
+from posixpath import normpath
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import InvalidArgument
@@ -271,6 +272,11 @@ def is_single_writer(*specs: types.VolumeSpec) -> bool:
 def is_cache(*specs: types.VolumeSpec) -> bool:
     """Whether an empty volume will do in place of this one."""
     return any(_says(spec, FRESH_LABEL) for spec in specs)
+
+
+def is_cache_path(target: str) -> bool:
+    """Whether a path of a container is `/var/cache` or another directory of caches, or lies in one."""
+    return not {"cache", ".cache"}.isdisjoint(normpath(target).split("/"))
 
 
 def is_fresh_service(spec: types.ServiceSpec) -> bool:

@@ -3,7 +3,7 @@
 from itertools import permutations
 
 import pytest
-from swarm.basics.names import QUORUM_LABEL, STACK_LABEL
+from swarm.basics.names import DATABASE_LABEL, QUORUM_LABEL, STACK_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING, Release
 
@@ -109,12 +109,10 @@ def test_linking_services_whose_data_is_on_two_nodes_is_a_warning(second: str) -
     assert ("(app on host-n2, job on host-n1)" in "".join(warnings)) == (second == "n2") == bool(warnings)
 
 
-def replicas(of: types.ServiceRevision, *numbers: int, is_application: bool = True) -> list[types.Task]:
+def replicas(of: types.ServiceRevision, *numbers: int, label: str = "false") -> list[types.Task]:
     of.spec.mode.replicated.replicas = max(numbers)
-    made = [task(number, of) for number in numbers]
-    for each in made:
-        each.is_application = is_application
-    return made
+    of.spec.labels[DATABASE_LABEL] = label
+    return [task(number, of) for number in numbers]
 
 
 def holding(name: str, volume: str, *, empty: bool = False) -> types.Node:
@@ -150,15 +148,19 @@ def test_new_replicas_wait_if_the_node_of_the_volume_was_removed() -> None:
     assert "wait for a removed node" in message(run(snapshot(*NODES, web, service, *tasks))[0])
 
 
-@pytest.mark.parametrize("why", ["database", "spread", "maximum", "slot", "quorum", "several nodes"])
+@pytest.mark.parametrize("why", ["database", "undeclared", "spread", "maximum", "slot", "quorum", "several nodes"])
 def test_other_replicas_get_volumes_of_their_own(why: str) -> None:
     web = mounting("web", "media")
-    tasks = has_run(web, "n2"), *replicas(web, 3, is_application=why != "database")
+    tasks = (
+        has_run(web, "n2"),
+        *replicas(web, 3, label={"database": "true", "slot": "", "undeclared": ""}.get(why, "false")),
+    )
     if why == "spread":
         web.spec.task.placement.spread.append("node.id")
     elif why == "maximum":
         web.spec.task.placement.max_replicas_per_node = 2
     elif why == "slot":
+        web.spec.routes.add(domain="example.com")
         web.spec.task.container.env.append("ID={{.Task.Slot}}")
     elif why == "quorum":
         web.spec.labels[QUORUM_LABEL] = "web"

@@ -59,6 +59,7 @@ OURS = (
     "task.container.readiness",
     "task.container.start_timeout",
     "image_ports",
+    "image_database_port",
     "routes",  # written as labels: tests/unit/orchestrator/api/services/test_routes.py
 )
 

@@ -1,0 +1,48 @@
+"""Finds the named volumes that their paths mark as caches. Pure.
+
+Tasks do not wait for such a volume, so they spread and fail over. Nodes know nothing of this, and keep its files like those of
+any other volume. `roles.is_cache_volume` has the whole rule, because the volume of a database is no cache.
+"""
+
+import re
+from collections.abc import Iterator
+
+from swarm.specs.storage.volumes import has_primary, is_cache_path, is_directory, is_single_writer, volume_mounts
+from swarm.specs.storage.writers import source_of
+from swarm.specs.templates import in_slot, is_for_slot
+from swarm.v1.types_pb2 import Mount, Service
+
+from orchestrator.core.store import Snapshot
+
+
+def find_cache_user(snapshot: Snapshot, name: str) -> Service | None:
+    """The volume's only user, if that mounts it only as a cache, and nothing declares that its files matter.
+
+    `name` may have placeholders. A command of `service run` is no further user."""
+    found = list(_mounts_of(snapshot, name))
+    if len({service.id for service, _ in found}) != 1:
+        return None
+    if not all(_is_like_cache(snapshot, mount, name) for _, mount in found):
+        return None
+    return found[0][0]
+
+
+def _mounts_of(snapshot: Snapshot, name: str) -> Iterator[tuple[Service, Mount]]:
+    for service in snapshot.services.may_mount(name):
+        if not service.spec.task.HasField("one_off"):
+            mounts = volume_mounts(service.spec.task)
+            yield from ((service, each) for each in mounts if _may_be_named(service, each, name))
+
+
+def _may_be_named(service: Service, mount: Mount, name: str) -> bool:
+    """Whether `name` is the mount's source, as the spec writes it or in any slot."""
+    slots = map(int, re.findall(r"\d{1,9}", name)) if is_for_slot(mount.source) else ()
+    in_slots = (in_slot(mount.source, service.spec.name, slot) for slot in slots)
+    return name in (mount.source, source_of(service.spec, mount), *in_slots)
+
+
+def _is_like_cache(snapshot: Snapshot, mount: Mount, name: str) -> bool:
+    declared = list(filter(None, (snapshot.volumes.get(mount.declared.id), snapshot.volumes.by_name(name))))
+    specs = (mount.volume.spec, *(each.spec for each in declared))
+    is_plain = is_directory(*specs) and not is_single_writer(*specs) and not any(map(has_primary, declared))
+    return is_plain and not mount.read_only and is_cache_path(mount.target)

@@ -1,0 +1,69 @@
+"""Says what a local volume means for a service with several replicas: one directory for all, or one for each. Pure.
+
+Each node has its own volume of a name. So replicas that share a volume need one node, and those that must not need a node each.
+"""
+
+import enum
+
+from swarm.basics.names import DATABASE_LABEL
+from swarm.specs.scheduling.declarations import label_of
+from swarm.specs.scheduling.modes import most_replicas
+from swarm.specs.storage.replicas import asks_for_own_volumes, names_slot
+from swarm.specs.storage.volumes import binds, volume_mounts
+from swarm.specs.storage.writers import source_of
+from swarm.v1.types_pb2 import EarlierRole, Service, ServiceSpec
+
+from orchestrator.core.queries.roles import earlier_role_of, is_cache_mount, role_of
+from orchestrator.core.store import Snapshot
+
+
+class Sharing(enum.Enum):
+    """What the replicas of a service do with a volume whose name is the same for all of them."""
+
+    SHARED = enum.auto()  # they run on its node
+    SEPARATE = enum.auto()  # they spread; those that meet on a node use one directory
+    EXCLUSIVE = enum.auto()  # a database: two never run on one node
+    UNDECLARED = enum.auto()  # the user must choose; only Docker's clients are not asked
+
+
+def sharing_of(snapshot: Snapshot, service: Service) -> Sharing:
+    spec, role = service.spec, role_of(snapshot, service)
+    if role.is_database and not role.is_recorded:
+        return Sharing.EXCLUSIVE
+    if asks_for_own_volumes(spec):
+        return Sharing.SEPARATE
+    if recorded := earlier_role_of(snapshot, service).replicas:
+        return Sharing.SHARED if recorded == EarlierRole.REPLICAS_SHARED else Sharing.SEPARATE
+    if not common_volumes(snapshot, spec):  # readers follow their volume
+        return Sharing.SEPARATE if names_slot(spec) or role.is_database else Sharing.SHARED
+    is_said = label_of(spec, DATABASE_LABEL) is False
+    return Sharing.SHARED if is_said or (role.is_application and not names_slot(spec)) else Sharing.UNDECLARED
+
+
+def has_several_tasks(service: Service) -> bool:
+    """Whether the service has several replicas, may get them by autoscaling, or has a canary."""
+    return most_replicas(service.spec) > 1 or bool(service.canary.tasks)
+
+
+def common_volumes(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
+    """The sorted names of the local volumes with data to which all replicas write. A name with the node in it is not common."""
+    return [name for name in _written_on_node(snapshot, spec) if "{{" not in name]
+
+
+def exclusive_volumes(snapshot: Snapshot, service: Service) -> list[str]:
+    """The sorted names of the volumes that keep the replicas of a database on different nodes. Empty for other services."""
+    names = _written_on_node(snapshot, service.spec) if has_several_tasks(service) else []
+    return names if names and sharing_of(snapshot, service) is Sharing.EXCLUSIVE else []
+
+
+def _written_on_node(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
+    """The volumes with data in which two replicas on one node would write the same files."""
+    names = set()
+    for mount in volume_mounts(spec.task):
+        declared = snapshot.volumes.get(mount.declared.id) or snapshot.volumes.by_name(mount.source)
+        holds_data = binds(mount.volume.spec, *([declared.spec] if declared else [])) and not is_cache_mount(
+            snapshot, mount
+        )
+        if holds_data and not mount.read_only and ".Task." not in mount.source:
+            names.add(source_of(spec, mount))
+    return sorted(names)
