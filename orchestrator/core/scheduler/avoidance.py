@@ -20,7 +20,7 @@ from orchestrator.core.store import Change, SetDesiredState, Snapshot
 from orchestrator.core.store.changes import key_of_change
 from orchestrator.core.store.states import is_live, is_serving, is_unplaceable
 from orchestrator.core.store.task_table import slot_key
-from orchestrator.core.volumes.slots import primary_of
+from orchestrator.core.volumes.locations import locate
 
 
 @dataclass
@@ -89,8 +89,8 @@ def _in_the_way(snapshot: Snapshot, update: _Update, *, of: _Update) -> Iterator
 
 def would_fit_without(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node, revision_id: str) -> bool:
     """Whether only the tasks of a revision keep `task` from the node."""
-    demand, primary = whole_demand(snapshot, task.service_id, spec), primary_of(snapshot, task, spec)
-    only_node = task.node_id or (primary.node_id if primary is not None and primary.data else "")
+    demand, location = whole_demand(snapshot, task.service_id, spec), locate(snapshot, task, spec)
+    only_node = task.node_id or (location.node_id if location and location.is_required else "")
     if only_node not in ("", node.id) or demand.static_refusal(node, Refusals()):
         return False
     is_refused = demand.dynamic_refusal(tally(snapshot, node), task, Refusals()) is not None

@@ -1,13 +1,14 @@
 """All that the managers know and decide about volumes: where their data is, and which tasks may use it. Pure.
 
-The rule: a task starts without its earlier data only if a user has asked for exactly that. Begin with `contents`, `homes` and
-`slots`. `core.controllers.volumes` carries out the moves.
+The rule: a task starts without its earlier data only if a user has asked for exactly that. Begin with `locations`, which says
+where the data of a slot is. `core.controllers.volumes` carries out the moves.
 
 Three records say where data is. A node's report, with `Node.given`, says which contents it has and whether its word counts.
 `Volume.home` names the one node on which the tasks of a volume run. A slot's tasks show where its other volumes and directories
 are, and `Service.slot_data` stores only what no task can show.
 
     where data is
+        locations                       the one answer for a slot, from all of the following
         contents, given                 what the nodes report, and whose reports count
         homes, first_home               volumes with a primary node
         slots, slot_data                the node with the data of a slot

@@ -246,7 +246,7 @@ def why_not_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]
     where = [f"{name} on {snapshot.nodes.name_of(node_id)}" for node_id, name in primaries.items()]
     if len(primaries) > 1:
         return _why_apart(snapshot, task, volumes, where)
-    if task.node_id and task.node_id not in primaries:
+    if primaries and task.node_id and task.node_id not in primaries:
         message = f"no suitable node: it belongs to another node than its volume ({where[0]})"
         return Waiting(message, TASK_CAUSE_NO_SUITABLE_NODE)
     moving = next((volume for volume in volumes if volume.home.next_node_id), None)

@@ -7,12 +7,15 @@ Otherwise it continues from a copy or a backup (`remedies`). Only `volume promot
 from collections.abc import Iterator, Sequence
 
 from swarm.specs.scheduling.declarations import quorum_of
+from swarm.specs.scheduling.schedules import show_time
 from swarm.specs.templates import in_slot
 from swarm.text.advice import swarmctl
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     AVAILABILITY_PAUSE,
+    NODE_STATE_DOWN,
     NODE_STATE_READY,
+    TASK_CAUSE_NO_SUITABLE_NODE,
     Node,
     Remedy,
     Service,
@@ -26,8 +29,10 @@ from orchestrator.core.queries.advice import origin_of, reference
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.anonymous import Inherited, awaited_until
 from orchestrator.core.volumes.directories import Directory, directories_of, directories_of_service
 from orchestrator.core.volumes.homes import copies_of, to_allow, volumes_with_primary
+from orchestrator.core.volumes.locations import Location
 from orchestrator.core.volumes.members import caution, quorum_using
 from orchestrator.core.volumes.remedies import remedy_commands, to_move, to_unpin, volume_named, waits_for_move
 from orchestrator.core.volumes.slots import local_volumes, volumes_of
@@ -48,6 +53,30 @@ def why_removed(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Waiting | Non
         if data.node_id and data.node_id not in snapshot.nodes:
             return waits_for(snapshot, task, spec, data, REMOVED)
     return None
+
+
+def waits_at(snapshot: Snapshot, task: Task, spec: TaskSpec, location: Location, why: str) -> Waiting:
+    """The status of a task whose data is on a node that cannot run it. `why` completes a sentence that begins with the node."""
+    match location.data:
+        case Volume() as volume:
+            return waits_for_primary(snapshot, task, spec, volume, why)
+        case Inherited() as inherited:
+            return _waits_for_anonymous(snapshot, task, spec, inherited, why)
+        case SlotData() as data:
+            return waits_for(snapshot, task, spec, data, why)
+    if location.node_id not in snapshot.nodes:
+        return Waiting("it shares a volume with replicas that wait for a removed node")
+    return waits_beside(snapshot, task, spec, snapshot.nodes[location.node_id], why)
+
+
+def _waits_for_anonymous(snapshot: Snapshot, task: Task, spec: TaskSpec, each: Inherited, why: str) -> Waiting:
+    node = snapshot.nodes[each.node_id]
+    if node.status.state == NODE_STATE_READY and not node.description.shutting_down:
+        return waits_for(snapshot, task, spec, SlotData(name=each.name, node_id=node.id), why)
+    message = f"no suitable node: its data at {each.volume.target} is on {node_name(node)}, which {why}"
+    if node.status.state == NODE_STATE_DOWN:
+        message += f"; from {show_time(awaited_until(snapshot, each), '')} it may start empty elsewhere"
+    return Waiting(message, TASK_CAUSE_NO_SUITABLE_NODE)
 
 
 def waits_for_primary(snapshot: Snapshot, task: Task, spec: TaskSpec, volume: Volume, why: str) -> Waiting:

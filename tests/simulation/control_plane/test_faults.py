@@ -11,7 +11,7 @@ from orchestrator.core.controllers import core
 from orchestrator.core.controllers.volumes import primaries
 from orchestrator.core.queries import pods
 from orchestrator.core.scheduler import node_cache
-from orchestrator.core.scheduler.step import _Group
+from orchestrator.core.scheduler.assignment import Assigner
 from orchestrator.core.store import Create, Decision
 from orchestrator.core.store.faults import Faults
 from orchestrator.features.findings.cluster.faults import fault_findings
@@ -60,7 +60,7 @@ def allocator(patch: pytest.MonkeyPatch, bad: str) -> None:
 
 
 def scheduler(patch: pytest.MonkeyPatch, bad: str) -> None:
-    raising(patch, _Group, "_assign", lambda _, task, *rest: task.service_id == bad)
+    raising(patch, Assigner, "assign", lambda _, task, *rest: task.service_id == bad)
 
 
 def catching(world: World) -> World:

@@ -37,10 +37,11 @@ from orchestrator.core.volumes.copies import demand_on
 from orchestrator.core.volumes.departures import MEANT_TO_STAY, drained_groups, is_dispensable, move_of
 from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.groups import Group, groups_of
-from orchestrator.core.volumes.homes import report_of, volumes_with_primary, written
+from orchestrator.core.volumes.homes import report_of, written
+from orchestrator.core.volumes.locations import locate
 from orchestrator.core.volumes.moves import sent_to
 from orchestrator.core.volumes.room import Rooms, needs_of
-from orchestrator.core.volumes.slots import Primary, has_no_files, is_unused, primary_of
+from orchestrator.core.volumes.slots import has_no_files, is_unused
 from orchestrator.core.volumes.targets import Targets
 from orchestrator.core.volumes.users import Owner, Users
 
@@ -87,9 +88,8 @@ def is_kept_from_data(snapshot: Snapshot, task: Task) -> bool:
     constraints = whole_demand(snapshot, task.service_id, spec).constraints
     if not constraints and not snapshot.nodes.drained():
         return False
-    homes = (each.home.node_id for each in volumes_with_primary(snapshot, spec, task.service_name, task.slot))
-    node_id = next(filter(None, (*inherited, *homes)), "") or (primary_of(snapshot, task, spec) or Primary("")).node_id
-    node = snapshot.nodes.get(node_id)
+    location = locate(snapshot, task, spec)
+    node = snapshot.nodes.get(location.node_id) if location else None
     return node is not None and (
         node.spec.availability == AVAILABILITY_DRAIN or not all(each.allows(node) for each in constraints)
     )

@@ -1,0 +1,176 @@
+"""Gives a task a node that was chosen for it, if it fits there.
+
+If the node has no room, the task may still get the place of its predecessor in the slot. Then it starts after its predecessor
+has stopped (desired state READY), even if the service's tasks should start first. Only in that place may it use the memory
+that the host reserves (`reserve`).
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+
+from swarm.basics.clock import timestamp
+from swarm.specs.networking.ports import port_key
+from swarm.v1.types_pb2 import (
+    TASK_STATE_ASSIGNED,
+    TASK_STATE_READY,
+    TASK_STATE_SHUTDOWN,
+    GenericResource,
+    Resources,
+    ServiceRevision,
+    Task,
+)
+
+from orchestrator.core.queries.clones import closed_egress
+from orchestrator.core.queries.isolated_nodes import is_isolated_node
+from orchestrator.core.queries.node_filters import Refusals, explain_one, whole_demand
+from orchestrator.core.queries.pods import listed_sidecars, pod_of_task, sidecar_task
+from orchestrator.core.queries.priority import has_low_priority
+from orchestrator.core.queries.quorums import MemberId, forms_quorum, member_id
+from orchestrator.core.queries.tallies import NodeTally
+from orchestrator.core.scheduler.members import destinations
+from orchestrator.core.scheduler.node_cache import NodeCache
+from orchestrator.core.scheduler.reserve import node_with_reserve, with_reserve
+from orchestrator.core.scheduler.yielding import displaced_by
+from orchestrator.core.store import Change, SetDesiredState, Snapshot, Update, copy_of
+from orchestrator.core.store.decisions import Waiting, waiting_because
+from orchestrator.core.store.states import holds_place, is_live
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.store.task_table import slot_key
+from orchestrator.core.volumes import anonymous
+
+
+@dataclass
+class Assigner:
+    """Assigns the tasks of one revision, and counts them in the tallies of their nodes."""
+
+    snapshot: Snapshot
+    revision: ServiceRevision
+    cache: NodeCache
+    now: float
+    members: dict[MemberId, str]  # the members of quorums that got a node in this step; it adds to them
+
+    def __post_init__(self) -> None:
+        self.tallies = self.cache.tallies
+        self.displaced: set[str] = set()  # ids of the tasks with low priority that must stop
+        self.at = timestamp(self.now)
+        self.demand = whole_demand(self.snapshot, self.revision.service_id, self.revision.spec.task)
+        service = self.snapshot.services.get(self.revision.service_id)
+        has_quorum = service is not None and forms_quorum(self.snapshot, service)
+        self.places = destinations(self.snapshot, service) if service and has_quorum else {}
+        self.places.update((id_, node_id) for id_, node_id in self.members.items() if id_ in self.places)
+
+    def wait(self, task: Task, reason: Waiting) -> Iterable[Change]:
+        return waiting_because(self.now, task, reason)
+
+    def try_node(self, task: Task, found: NodeTally, refusals: Refusals, *, has_data: bool = False) -> Change | None:
+        """Assigns a task to a given node. If the node cannot run it, adds the reason to `refusals` and returns None."""
+        if self._came_with_partner(task, found):
+            return self.assign(task, found)
+        static = self.demand.static_refusal(found.node, refusals, has_data=has_data)
+        reason = static or self.demand.dynamic_refusal(found, task, refusals)
+        if reason is None:
+            return self.assign(task, found)
+        if not static and (assigned := self.assign_as_successor(task, lambda other: other is found)) is not None:
+            return assigned
+        self.displaced.update(displaced_by(self.snapshot, task, self.demand, [found]))
+        refusals.add(reason)
+        return None
+
+    def _came_with_partner(self, task: Task, found: NodeTally) -> bool:
+        """Whether the node was chosen for this sidecar too. Its predecessor may still hold its generic resources."""
+        partner = self.snapshot.tasks.get(task.partner_id)
+        is_listed = partner is not None and task.revision_id in partner.sidecars
+        if not is_listed or found.conflicts(task.service_name, self.demand.avoid):
+            return False
+        return found.choose(self.demand.resources) is not None
+
+    def assign_as_successor(self, task: Task, is_suitable: Callable[[NodeTally], bool]) -> Change | None:
+        """Gives a task the place that its predecessor holds, or has left. None if the task does not fit there."""
+        if (leaving := self._predecessor_with_room(task, is_suitable)) is not None:
+            return self._take_over(task, self.tallies[leaving.node_id], leaving)
+        found = self.tallies.get(node_with_reserve(self.snapshot, task, self.demand.resources))
+        if found is None or not is_suitable(found) or self._has_predecessor_on(task, found):
+            return None
+        return None if self.demand.dynamic_refusal(with_reserve(found), task, Refusals()) else self.assign(task, found)
+
+    def _has_predecessor_on(self, task: Task, found: NodeTally) -> bool:
+        slot = self.snapshot.tasks.in_slot(task.service_id, slot_key(task))
+        return any(other.node_id == found.node.id and holds_place(other) for other in slot)
+
+    def _predecessor_with_room(self, task: Task, is_suitable: Callable[[NodeTally], bool]) -> Task | None:
+        """The predecessor of a task in its slot, if its node will have room for the task after the predecessor has stopped."""
+        for other in self.snapshot.tasks.in_slot(task.service_id, slot_key(task)):
+            found = self.tallies.get(other.node_id)
+            if other.id == task.id or found is None or not holds_place(other) or not is_suitable(found):
+                continue
+            yields = bool(other.resources) and has_low_priority(self.snapshot, task.service_name)
+            if (yields or task.desired_state != TASK_STATE_READY) and not is_live(other):
+                continue  # it is stopping already, and the task gets the place like any other
+            if self._fits_without(task, other, found):
+                return other
+        return None
+
+    def _fits_without(self, task: Task, other: Task, found: NodeTally) -> bool:
+        old = pod_of_task(self.snapshot, other)
+        if old is None:
+            return False
+        held, wanted = old.spec.task.reservations, self.demand.resources
+        if found.node.id == node_with_reserve(self.snapshot, task, wanted):
+            found = with_reserve(found)
+        free_memory = max(0, found.memory_bytes + held.memory_bytes)
+        if wanted.nano_cpus > found.nano_cpus + held.nano_cpus or wanted.memory_bytes > free_memory:
+            return False
+        if found.choose(wanted, self._pod_resources(other)) is None:
+            return False
+        if found.conflicts(task.service_name, self.demand.avoid):
+            return False
+        limit = self.demand.max_replicas_per_node
+        counted = found.by_service.get(task.service_id, 0) - (1 if is_live(other) else 0)
+        if limit and counted >= limit:
+            return False
+        return all(found.host_ports.get(port_key(port), other.id) == other.id for port in task.host_ports)
+
+    def _pod_resources(self, task: Task) -> list[GenericResource]:
+        """The generic resources that the task and its sidecars hold."""
+        sidecars = (sidecar_task(self.snapshot, id_, task) for id_ in listed_sidecars(self.snapshot, task))
+        return [resource for each in (task, *sidecars) if each is not None for resource in each.resources]
+
+    def _take_over(self, task: Task, found: NodeTally, leaving: Task) -> Change:
+        """Gives a task the place of its predecessor, so that it starts after that one has stopped."""
+        if task.desired_state == TASK_STATE_READY:
+            return self.assign(task, found, leaving)
+        if task.meta.created_index:
+            # A stored desired state never goes back. The next round creates another task, which gets the place.
+            return SetDesiredState(task.id, TASK_STATE_SHUTDOWN)
+        refusals = Refusals()
+        reason = self.demand.dynamic_refusal(found, task, refusals)
+        prepared = copy_of(task)
+        prepared.desired_state = TASK_STATE_READY
+        if reason is not None:
+            prepared.stop_first_reason = f"{node_name(found.node)} {explain_one(reason, refusals, self.demand)}"
+        return self.assign(prepared, found, leaving)
+
+    def assign(self, task: Task, found: NodeTally, leaving: Task | None = None) -> Change:
+        """Assigns a task to a node. It may take over the resources of `leaving`."""
+        assigned = copy_of(task)
+        if self.demand.resources.generic or self.demand.resources.shared:
+            own = self.snapshot.revisions[task.revision_id].spec.task.reservations
+            assigned.resources.extend(found.choose(own, leaving.resources if leaving is not None else ()) or ())
+            # The sidecars take theirs in the next step. Until then no other task of this step may get them.
+            found.held += found.choose(Resources(generic=self.demand.resources.generic[len(own.generic) :])) or ()
+        assigned.node_id = found.node.id
+        if is_isolated_node(self.snapshot, found.node.id):
+            assigned.team_limits.egress.CopyFrom(closed_egress())
+        assigned.inherited.extend(
+            each.volume for each in anonymous.of_task(self.snapshot, task) if each.node_id == found.node.id
+        )
+        if self.places:
+            self.places[member_id(task)] = self.members[member_id(task)] = found.node.id
+        status = assigned.status
+        status.state, status.message = TASK_STATE_ASSIGNED, "assigned to a node"
+        status.ClearField("cause")
+        status.ClearField("remedy")
+        status.at.CopyFrom(self.at)
+        found.take(assigned, self.demand.resources, self.demand.avoid)
+        self.cache.changed(assigned.node_id, assigned.service_id)
+        return Update(assigned)

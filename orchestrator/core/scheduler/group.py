@@ -1,0 +1,216 @@
+"""Places the tasks of one revision, and brings each back to the data of its slot.
+
+`volumes.locations` says where that data is. If that node cannot run the task, a task that requires the data waits, and any
+other gets another node (`placement`). No constraint changes that. A volume with copies or backups has one primary node for
+all tasks, and the first task's node becomes it.
+
+Whatever chose the node, a task waits for the task that it replaces (`writers`) and for the current contents (`admission`).
+On an isolated node it gets closed egress, or waits (`isolated_nodes`).
+"""
+
+from collections.abc import Generator, Iterable, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+
+from swarm.specs.networking.networks import partner_of
+from swarm.specs.storage.volumes import leaves_files
+from swarm.v1.types_pb2 import (
+    NODE_STATE_READY,
+    TASK_CAUSE_NO_SUITABLE_NODE,
+    SlotData,
+    Task,
+    Volume,
+)
+
+from orchestrator.core.queries.isolated_nodes import nodes_closed_to
+from orchestrator.core.queries.node_filters import Refusals, explain, explain_one
+from orchestrator.core.scheduler.assignment import Assigner
+from orchestrator.core.scheduler.placement import Placement
+from orchestrator.core.store import Change, Update, copy_of
+from orchestrator.core.store.decisions import Waiting
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes import anonymous
+from orchestrator.core.volumes.admission import why_refused
+from orchestrator.core.volumes.anonymous_waits import waits_for_last_write
+from orchestrator.core.volumes.companions import Companions
+from orchestrator.core.volumes.contents import awaited_node
+from orchestrator.core.volumes.directories import directories_of
+from orchestrator.core.volumes.homes import set_primary, volumes_with_primary
+from orchestrator.core.volumes.locations import Location, SharedVolumes, awaited_anonymous, locate
+from orchestrator.core.volumes.remedies import why_not_on_primary, why_undecided
+from orchestrator.core.volumes.shared_storage import why_not_alone
+from orchestrator.core.volumes.slots import (
+    local_volumes,
+    why_missing,
+)
+from orchestrator.core.volumes.ways_out import REMOVED, waits_at, why_removed
+from orchestrator.core.volumes.writers import OldWriters
+
+
+@dataclass
+class Group:
+    """The tasks of one revision."""
+
+    assigner: Assigner
+    sharing: Companions
+    new_primaries: dict[str, Volume]  # the volumes that got their first primary node in this step; it adds to them
+    writers: OldWriters
+
+    def __post_init__(self) -> None:
+        self.snapshot, self.now, self.cache = self.assigner.snapshot, self.assigner.now, self.assigner.cache
+        self.spec = self.assigner.revision.spec.task
+        self.closed = nodes_closed_to(self.snapshot, self.spec)
+        self.placement = Placement(self.assigner, self.sharing, self.closed)
+        self.wakes: list[float] = []  # when tasks no longer wait for their data
+
+    def place(self, tasks: Sequence[Task]) -> Iterable[Change]:
+        """Assigns each task to a node, or writes into its status why it waits."""
+        if not (self.spec.container.mounts or self.closed or any(map(self._follows_anonymous, tasks))):
+            yield from self._place_all(tasks, may_have_data=False)
+            return
+        others = []
+        for task in tasks:  # one by one, because the first may choose the primary node of the others
+            volumes = self._volumes_with_primary(task)
+            if reason := self._why_not_yet(task, volumes):
+                yield from self.assigner.wait(task, reason)
+            elif volumes:
+                yield from self._place_with_primary(task, volumes)
+            else:
+                others.append(task)
+        yield from self._admit(others, self._place_all(others))
+
+    def _follows_anonymous(self, task: Task) -> bool:
+        return bool(anonymous.of_task(self.snapshot, task) or waits_for_last_write(self.snapshot, task))
+
+    def _volumes_with_primary(self, task: Task) -> list[Volume]:
+        found = volumes_with_primary(self.snapshot, self.spec, task.service_name, task.slot)
+        return [self.new_primaries.get(volume.id, volume) for volume in found]
+
+    @cached_property
+    def _unreported(self) -> str:
+        """Why nobody knows yet where the revision's volumes are. Empty if all nodes have reported theirs."""
+        has_volumes = any(local_volumes(self.snapshot, self.spec, with_fresh=False))
+        awaited = awaited_node(self.snapshot) if has_volumes else None
+        return "" if awaited is None else f"waits for {node_name(awaited)} to report its volumes after a recovery"
+
+    def _why_not_yet(self, task: Task, volumes: Sequence[Volume]) -> Waiting | None:
+        """Why the task may start on no node at all. `volumes` are those that have a primary node, or will get one."""
+        if message := self._unreported or self.writers.why_wait(task, self.spec):
+            return Waiting(message)
+        return (
+            why_not_alone(self.snapshot, task, self.spec)
+            or waits_for_last_write(self.snapshot, task)
+            or why_removed(self.snapshot, task, self.spec)
+            or why_undecided(self.snapshot, volumes)
+            or why_not_on_primary(self.snapshot, task, [each for each in volumes if each.home.node_id])
+        )
+
+    def _place_with_primary(self, task: Task, volumes: Sequence[Volume]) -> Iterable[Change]:
+        """Places a task, and makes its node the primary of the volumes that have none."""
+        changes = list(self._admit([task], self._place_all([task])))
+        assigned = (each.object for each in changes if isinstance(each, Update))
+        node_id = next((obj.node_id for obj in assigned if isinstance(obj, Task)), "")
+        for volume in volumes:
+            if node_id and not volume.home.node_id:
+                self.new_primaries[volume.id] = copy_of(volume)
+                set_primary(self.snapshot, self.new_primaries[volume.id], node_id, self.now, keeps_own=True)
+        return changes
+
+    def _place_all(self, tasks: Sequence[Task], *, may_have_data: bool = True) -> Iterable[Change]:
+        """Slots with data of their own come first, because the slots that share their volumes follow them."""
+        free = []
+        for task in sorted(tasks, key=lambda task: not task.node_id):
+            location = self._locate(task) if may_have_data else None
+            if task.node_id and not (location and isinstance(location.data, Volume)):
+                yield from self._place_bound(task)
+            elif location and not isinstance(location.data, SharedVolumes):
+                if not (yield from self._return_to(task, location)):
+                    free.append(task)
+            else:
+                free.append(task)
+        if (partner := self.snapshot.services.by_name(partner_of(self.spec))) is not None:
+            for task in free:
+                yield from self.placement.place_beside(task, partner)
+        elif self.sharing.linked.ids:
+            for task in free:  # one by one, because the first may choose the node of the others
+                if not ((location := self._locate(task)) and (yield from self._return_to(task, location))):
+                    yield from self.placement.place_anywhere([task])
+        else:
+            yield from self.placement.place_anywhere(free)
+
+    def _locate(self, task: Task) -> Location | None:
+        shared_on = self._linked_nodes(task) if self.sharing.linked.ids else ()
+        return locate(self.snapshot, task, self.spec, self.now, new_primaries=self.new_primaries, shared_on=shared_on)
+
+    def _linked_nodes(self, task: Task) -> list[str]:
+        """The ids of the nodes that suit the linked services best, as far as the revision's constraints allow them."""
+        linked, tallies, constraints = self.sharing.linked, self.cache.tallies, self.assigner.demand.constraints
+        if (home := self.sharing.home_of_replicas) and home not in self.snapshot.nodes:
+            return [home]
+        ids = {linked.last_node, *(found.node.id for each in linked.ids for found in self.cache.nodes_with(each))}
+        used = filter(linked.are_on, (tallies[node_id] for node_id in sorted(ids) if node_id in tallies))
+        allowed = [found for found in used if all(each.allows(found.node) for each in constraints)]
+        allowed.sort(key=lambda found: found.by_service.get(task.service_id, 0))
+        nearest = min(map(self.sharing.distance, allowed), default=0)
+        return [found.node.id for found in allowed if self.sharing.distance(found) == nearest]
+
+    def _return_to(self, task: Task, location: Location) -> Generator[Change, None, bool]:
+        """Assigns a task to the node with its data, or lets it wait for that node. Returns False if any node will do."""
+        if isinstance(location.data, SlotData | None) and (waiting := self._why_missing(task, location.node_id)):
+            yield from self.assigner.wait(task, waiting)
+            return True
+        refusals = Refusals()
+        for found in filter(None, map(self.cache.tallies.get, location.node_ids)):
+            if (assigned := self.assigner.try_node(task, found, refusals, has_data=True)) is not None:
+                yield assigned
+                return True
+        if location.is_required:
+            reasons = (explain_one(reason, refusals, self.assigner.demand) for reason in refusals.counts)
+            yield from self.assigner.wait(task, self._wait_for(task, location, next(reasons, REMOVED)))
+        return location.is_required
+
+    def _wait_for(self, task: Task, location: Location, why: str) -> Waiting:
+        self.wakes.append(location.awaited_until)
+        return waits_at(self.snapshot, task, self.spec, location, why)
+
+    def _place_bound(self, task: Task) -> Iterable[Change]:
+        """Places a task whose node a global service or rebalancing has chosen."""
+        found, refusals = self.cache.tallies.get(task.node_id), Refusals()
+        if found is None:
+            return self.assigner.wait(task, Waiting("its node is no longer part of the swarm"))
+        if waiting := self._why_missing(task, task.node_id):
+            return self.assigner.wait(task, waiting)
+        if (assigned := self.assigner.try_node(task, found, refusals, has_data=leaves_files(self.spec))) is not None:
+            return [assigned]
+        return self.assigner.wait(task, Waiting(explain(refusals, self.assigner.demand), TASK_CAUSE_NO_SUITABLE_NODE))
+
+    def _why_missing(self, task: Task, node_id: str) -> Waiting | None:
+        node = self.snapshot.nodes[node_id]
+        is_up = node.status.state == NODE_STATE_READY  # the remedies need the node
+        return why_missing(self.snapshot, task, self.spec, node) if is_up else None
+
+    def _admit(self, tasks: Sequence[Task], changes: Iterable[Change]) -> Iterable[Change]:
+        """Passes on the changes, except assignments to nodes where the tasks must not start, or not use their volumes."""
+        waiting = {task.id: task for task in tasks}
+        for change in changes:
+            if isinstance(change, Update) and isinstance(assigned := change.object, Task):
+                node = self.snapshot.nodes[assigned.node_id]
+                if refusal := (
+                    self.closed.get(node.id)
+                    or why_refused(self.snapshot, assigned, self.spec, node)
+                    or self._why_not_there(assigned)
+                ):
+                    self.cache.touch(assigned.node_id)  # its tally has counted the task
+                    yield from self.assigner.wait(waiting[assigned.id], refusal)
+                    continue
+                directories = (each.data for each in directories_of(self.snapshot, assigned))
+                assigned.expected_directories.extend(each.name for each in directories if each.hostname)
+            yield change
+
+    def _why_not_there(self, assigned: Task) -> Waiting | None:
+        """The status of a task that something else has taken away from its anonymous volumes."""
+        for location in awaited_anonymous(self.snapshot, assigned, self.now):
+            if location.node_id != assigned.node_id:
+                why = f"is not {self.snapshot.nodes.name_of(assigned.node_id)}, where it must run"
+                return self._wait_for(assigned, location, why)
+        return None

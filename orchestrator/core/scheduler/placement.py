@@ -1,0 +1,125 @@
+"""Chooses nodes for tasks that no data holds on a node.
+
+They spread over the suitable nodes (`spread`). The members of a quorum prefer nodes and zones without other members
+(`members`). A loose sidecar goes to a node with a task of its partner.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from itertools import groupby
+from sys import maxsize
+
+from swarm.specs.networking.ports import PortKey, port_key
+from swarm.v1.types_pb2 import (
+    TASK_CAUSE_NO_SUITABLE_NODE,
+    Service,
+    Task,
+)
+
+from orchestrator.core.queries.node_filters import Refusals, explain
+from orchestrator.core.queries.quorums import member_id
+from orchestrator.core.queries.tallies import NodeTally
+from orchestrator.core.scheduler.assignment import Assigner
+from orchestrator.core.scheduler.members import Crowds
+from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree, avoided_nodes, failing_node
+from orchestrator.core.scheduler.yielding import displaced_by
+from orchestrator.core.store import Change
+from orchestrator.core.store.decisions import Waiting
+from orchestrator.core.volumes.companions import Companions
+
+
+@dataclass
+class Placement:
+    """Chooses among all nodes for the tasks of one revision."""
+
+    assigner: Assigner
+    sharing: Companions
+    closed: Collection[str]  # the ids of the isolated nodes on which its tasks would wait
+
+    def __post_init__(self) -> None:
+        self.snapshot, self.revision, self.cache = self.assigner.snapshot, self.assigner.revision, self.assigner.cache
+        self.tallies, self.demand = self.assigner.tallies, self.assigner.demand
+
+    def place_anywhere(self, tasks: Iterable[Task]) -> Iterable[Change]:
+        """Assigns each task to the best node that can run it, or lets it wait."""
+        for ports, alike in groupby(tasks, key=lambda task: tuple(map(port_key, task.host_ports))):
+            yield from self._place_alike(list(alike), ports)
+
+    def place_beside(self, task: Task, partner: Service) -> Iterable[Change]:
+        """Assigns a loose sidecar to the node where most tasks of `partner` lack one."""
+
+        def rank(found: NodeTally) -> tuple[int, str]:
+            return found.by_revision.get(self.revision.id, 0) - found.by_service[partner.id], found.node.id
+
+        refusals = Refusals()
+        for found in sorted(self.cache.nodes_with(partner.id), key=rank):
+            if (assigned := self.assigner.try_node(task, found, refusals)) is not None:
+                return [assigned]
+        why = explain(refusals, self.demand) if refusals.counts else "no node has one"
+        return self.assigner.wait(task, Waiting(f"must run beside a task of {partner.spec.name}; {why}"))
+
+    def _place_alike(self, tasks: Sequence[Task], ports: tuple[PortKey, ...]) -> Iterable[Change]:
+        """Places tasks that any node may get, and that need the same host ports."""
+        demand, unread, why_not = self.demand, Refusals(), self.cache.explanations
+        retries = any(task.consecutive_failures for task in tasks)
+        avoided = avoided_nodes(self.snapshot, self.revision, self.assigner.now) if retries else {}
+        avoided |= dict.fromkeys(self.closed, maxsize)  # a worker of the original is better than a wait
+        tree = self.cache.tree(PlacementRequest(self.revision, avoided, self.sharing, ports), demand)
+        for task in tasks:
+            if self.assigner.places and (assigned := self._place_apart(task, tree.request)) is not None:
+                yield assigned
+                continue
+            found = tree.best(
+                lambda each: demand.dynamic_refusal(each, tasks[0], unread) is not None,
+                last_resort=failing_node(self.snapshot, task),
+            )
+            if found is not None:
+                yield self.assigner.assign(task, found)
+                self.cache.put(found)
+                continue
+            assigned = self.assigner.assign_as_successor(
+                task, lambda each: not demand.static_refusal(each.node, unread)
+            )
+            if assigned is not None:
+                yield assigned
+            else:
+                if task is tasks[-1]:  # once for the group; later steps make room for the others
+                    self.assigner.displaced.update(displaced_by(self.snapshot, task, demand, self.tallies.values()))
+                key = self.revision.id, tuple(task.sidecars), ports, demand.version, demand.key
+                if key not in why_not:
+                    why_not[key] = self._explain(task)
+                yield from self.assigner.wait(task, Waiting(why_not[key], TASK_CAUSE_NO_SUITABLE_NODE))
+
+    def _place_apart(self, task: Task, request: PlacementRequest) -> Change | None:
+        """Assigns a member to the best of the nodes with the fewest other members. None if no node can run it."""
+        crowds, unread = Crowds(self.snapshot, self.assigner.places, [member_id(task)]), Refusals()
+        tree, last_resort = SpreadTree(request), failing_node(self.snapshot, task)
+        suitable = [each for each in self.tallies.values() if not self.demand.static_refusal(each.node, unread)]
+        ranks = {each.node.id: (each.node.id == last_resort, crowds.at(each.node)) for each in suitable}
+        for rank in sorted(set(ranks.values())):
+            alike = {node_id for node_id, each in ranks.items() if each == rank}
+            for each in suitable:
+                tree.put(each)
+            if found := tree.best(partial(self._is_refused, task, alike)):
+                return self.assigner.assign(task, found)
+            if assigned := self.assigner.assign_as_successor(task, partial(_is_among, alike)):
+                return assigned
+        return None
+
+    def _is_refused(self, task: Task, allowed: Collection[str], found: NodeTally) -> bool:
+        return not _is_among(allowed, found) or self.demand.dynamic_refusal(found, task, Refusals()) is not None
+
+    def _explain(self, task: Task) -> str:
+        """Why no node can run the task."""
+        refusals = Refusals()
+        for _, found in sorted(self.tallies.items()):
+            if reason := self.demand.static_refusal(found.node, refusals) or self.demand.dynamic_refusal(
+                found, task, refusals
+            ):
+                refusals.add(reason)
+        return explain(refusals, self.demand)
+
+
+def _is_among(node_ids: Collection[str], found: NodeTally) -> bool:
+    return found.node.id in node_ids

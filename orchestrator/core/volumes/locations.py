@@ -1,0 +1,88 @@
+"""Says where the data of a slot is, and whether its next task must wait for that node.
+
+`locate` reads all records of data. The first of these that the slot has decides:
+
+1. a volume with a primary node (`homes`)
+2. an anonymous volume, until the wait for its node has ended (`anonymous`)
+3. any other named volume with files, or a directory of the host that the slot has changed (`slots`)
+4. volumes that it shares with tasks of other slots (`companions`)
+
+A slot with none of them only prefers the node where it ran last. A slot may have data on several nodes. `admission` notices
+that, and keeps the task from starting without a part of it.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from math import inf
+from typing import NamedTuple
+
+from swarm.specs.storage.volumes import leaves_files
+from swarm.v1.types_pb2 import SlotData, Task, TaskSpec, Volume
+
+from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes import anonymous
+from orchestrator.core.volumes.homes import volumes_with_primary
+from orchestrator.core.volumes.slots import has_data_on, primary_of
+
+
+class SharedVolumes(NamedTuple):
+    """The volumes that tasks of other slots use, and the nodes where they do, the best first."""
+
+    node_ids: Sequence[str]
+
+
+class Location(NamedTuple):
+    """The node with the data of a slot. That node may have been removed."""
+
+    node_id: str
+    data: Volume | anonymous.Inherited | SlotData | SharedVolumes | None  # None: the slot has only run there
+    awaited_until: float = inf  # the wall-clock time from which the task may start elsewhere; 0: at once
+
+    @property
+    def is_required(self) -> bool:
+        """Whether the task waits if the node cannot run it. Otherwise it only prefers the node."""
+        return self.awaited_until > 0
+
+    @property
+    def node_ids(self) -> Sequence[str]:
+        """All nodes that will do, the best first."""
+        return self.data.node_ids if isinstance(self.data, SharedVolumes) else [self.node_id]
+
+
+def locate(
+    snapshot: Snapshot,
+    task: Task,
+    spec: TaskSpec,
+    now: float = 0.0,
+    *,
+    new_primaries: Mapping[str, Volume] = frozendict(),
+    shared_on: Sequence[str] = (),
+) -> Location | None:
+    """Where the data of the task's slot is. None if any node will do. `spec` is that of the task's whole pod.
+
+    `now` is the wall-clock time; by default no wait has ended. The other arguments are what the scheduler has decided since
+    the snapshot: the volumes that got their first primary node, by id, and the nodes of the task's companions."""
+    for volume in volumes_with_primary(snapshot, spec, task.service_name, task.slot):
+        if (current := new_primaries.get(volume.id, volume)).home.node_id:
+            return Location(current.home.node_id, current)
+    if awaited := next(awaited_anonymous(snapshot, task, now), None):
+        return awaited
+    last = _last_location(snapshot, task, spec)
+    if shared_on and not (last and last.is_required):
+        return Location(shared_on[0], SharedVolumes(shared_on))
+    return last
+
+
+def awaited_anonymous(snapshot: Snapshot, task: Task, now: float) -> Iterator[Location]:
+    """The anonymous volumes without which the task must not start. A sidecar's main task has waited for it."""
+    for each in () if task.partner_id else anonymous.awaited(snapshot, task, now):
+        yield Location(each.node_id, each, anonymous.awaited_until(snapshot, each))
+
+
+def _last_location(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Location | None:
+    """Where the slot has left files, or may have."""
+    if not spec.container.mounts:
+        inherited = anonymous.of_task(snapshot, task)
+        return Location(inherited[0].node_id, inherited[0], 0.0) if inherited else None
+    if not leaves_files(spec) or (last := primary_of(snapshot, task, spec)) is None:
+        return None
+    return Location(last.node_id, last.data, inf if has_data_on(snapshot, task, spec, last) else 0.0)
