@@ -31,9 +31,8 @@ def of_nodes(snapshot: Snapshot, members: Iterable[RaftMemberInfo] = ()) -> Rela
 
 def of_service(snapshot: Snapshot, service: types.Service) -> Related:
     ids = [*(ip.network_id for ip in service.virtual_ips), *(one.network for one in service.spec.task.networks)]
-    return Related(
-        networks=_found(snapshot.networks, ids), revisions=_found(snapshot.revisions, [service.previous_revision_id])
-    )
+    earlier = [service.previous_revision_id, service.previous_spec.revision_id]
+    return Related(networks=_found(snapshot.networks, ids), revisions=_found(snapshot.revisions, earlier))
 
 
 def of_services(snapshot: Snapshot, services: Iterable[types.Service]) -> Related:

@@ -5,24 +5,20 @@ something that the swarm cannot do, it is refused. Ignoring it would surprise us
 """
 
 import copy
-import json
 from collections.abc import Iterator
 from typing import Any
 
 from google.protobuf.message import Message
 from swarm.basics.errors import InvalidArgument
-from swarm.specs.containers.file_paths import files_of
 from swarm.specs.containers.secret_variables import bind_secrets
-from swarm.specs.https.closed import is_closed
-from swarm.specs.https.guards import prefix_of
-from swarm.specs.https.routes import route_labels, route_secrets, take_labels
-from swarm.specs.networking.ports import port_key
+from swarm.specs.effective import effective_spec
+from swarm.specs.https.routes import route_labels, take_labels
 from swarm.specs.scheduling.constraints import check_key
 from swarm.specs.scheduling.modes import mode_name
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import ServiceSummary
 
-from orchestrator.docker.loose import Loose, copied, keys_in, parse, put, taken
+from orchestrator.docker.loose import Loose, copied, keys_in, put, taken
 from orchestrator.docker.parts import CONTAINER_SPEC, NETWORKS, WITHOUT_EFFECT, Json, is_set, parsing, refuse_unknown
 from orchestrator.docker.table import FIELDS, MODES, SECOND, UPDATE_DEFAULTS, assign
 
@@ -30,6 +26,7 @@ _TRANSLATED = tuple(field for field in FIELDS if field.path)
 _BY_PATH = {field.path: field for field in _TRANSLATED}
 _POSITIONS = {path: position for position, path in enumerate(_BY_PATH)}
 _WITH_KEYS = [(field.json.rpartition(".")[2].lower(), field) for field in _TRANSLATED]
+_POLICIES = ("UpdateConfig", "RollbackConfig")
 _PARENTS = {path[:end] for path in _BY_PATH for end, letter in enumerate(path) if letter == "."}
 
 
@@ -132,33 +129,24 @@ def read_spec(document: Loose) -> types.ServiceSpec:
     return spec
 
 
-def as_sent_back(spec: types.ServiceSpec) -> types.ServiceSpec:
-    """The spec in a client's request if the client reads the spec and changes nothing."""
-    return read_spec(parse(json.dumps(shown_spec(spec)).encode()))
+def with_policies(spec: Json) -> Json:
+    """Adds the policies for restarts, updates and rollbacks, if the spec lacks them.
+
+    Otherwise `docker service update` fills them with values that its user has not named, such as a parallelism of 0."""
+    task = {"RestartPolicy": {"Condition": "any", "MaxAttempts": 0}, **spec["TaskTemplate"]}
+    policies = {key: {"Parallelism": 1, "MaxFailureRatio": 0} for key in _POLICIES}
+    return {**policies, **spec, "TaskTemplate": task}
 
 
-def keep_unchanged(new: Message, unchanged: Message, before: Message) -> None:
-    """Takes each field from `before` that is the same in `new` and `unchanged`. So settings that Docker does not
-    know, or writes in another way, stay as they are."""
-    sent, read, kept = ({field.name: value for field, value in one.ListFields()} for one in (new, unchanged, before))
-    for name in {*sent, *read, *kept}:
-        if sent.get(name) == read.get(name):
-            new.ClearField(name)
-            if name in kept:
-                new.MergeFrom(type(new)(**{name: kept[name]}))
-        elif isinstance(sent.get(name), Message):
-            keep_unchanged(getattr(new, name), getattr(unchanged, name), getattr(before, name))
-
-
-def with_defaults(spec: Json) -> Json:
-    """Adds Docker's defaults for settings that are not set."""
+def with_defaults(spec: Json, summary: ServiceSummary) -> Json:
+    """Adds the defaults of the settings that are not set. Updates and rollbacks get the values that apply to the service."""
     found: Json = copied(spec)
     task = found["TaskTemplate"]
     task["ContainerSpec"].setdefault("StopGracePeriod", 10 * SECOND)
     task.setdefault("RestartPolicy", {"Condition": "any", "Delay": 5 * SECOND, "MaxAttempts": 0})
-    for key in ("UpdateConfig", "RollbackConfig"):
-        found[key] = {**UPDATE_DEFAULTS, **found.get(key, {})}
-    return found
+    effective = effective_spec(summary)
+    applied = shown_spec(types.ServiceSpec(mode=effective.mode, update=effective.update, rollback=effective.rollback))
+    return found | {key: {**UPDATE_DEFAULTS, **applied.get(key, {})} for key in _POLICIES}
 
 
 def _mode(spec: types.ServiceSpec) -> Json:
@@ -206,57 +194,3 @@ def ignored_settings(spec: types.ServiceSpec) -> Iterator[str]:
     for network in spec.task.networks:
         for key in sorted(network.driver_options):
             yield f'the network option "{key}" has no effect'
-
-
-def updated_spec(spec: types.ServiceSpec, before: types.ServiceSpec) -> types.ServiceSpec:
-    """Restores the fields that the client did not change. Any difference in the spec of tasks would replace them, and
-    run jobs again."""
-    unchanged = as_sent_back(before)
-    sent = spec.task.container
-    adds_tag = bool(sent.image_digest) and sent.image == f"{before.task.container.image}:latest"
-    if adds_tag:  # Docker's command line does that by itself
-        sent.image = unchanged.task.container.image
-    mounts, read = spec.task.container.mounts, list(unchanged.task.container.mounts)
-    if len(mounts) == len(read) and all(mount in read for mount in mounts):  # Docker's command line sorts them
-        del mounts[:]
-        mounts.extend(read)
-    names_platforms = bool(spec.task.placement.platforms)
-    keep_unchanged(spec, unchanged, before)
-    named = set(map(prefix_of, spec.routes))  # clients do not see closed routes, and must not open them
-    spec.routes.extend(route for route in before.routes if is_closed(route) and prefix_of(route) not in named)
-    versions = {secret.name: secret.id for secret in route_secrets(before.routes)}
-    for secret in route_secrets(route for route in spec.routes if route in unchanged.routes):
-        secret.id = secret.id or versions.get(secret.name, "")  # another route changed
-    spec.hides_platforms = before.hides_platforms if adds_tag and spec.task == before.task else not names_platforms
-    is_new = spec.task.container.image_digest != before.task.container.image_digest
-    if is_new and spec.hides_platforms and spec.task.placement.platforms:
-        del spec.task.placement.platforms[:]  # they belong to the old image
-    spec.docker_defaults |= spec.task != before.task
-    _keep_options_of_items(spec, before)
-    return spec
-
-
-def _keep_options_of_items(spec: types.ServiceSpec, before: types.ServiceSpec) -> None:
-    """Copies our own options of ports, networks, mounts and files from the earlier spec.
-
-    Docker has no names for them, so a client that changes a list would drop them from its other items."""
-    addresses = {port_key(port): port.host_ip for port in before.ports}
-    for port in spec.ports:
-        port.host_ip = addresses.get(port_key(port), "")
-    networks = {each.network: each for each in before.task.networks}
-    for attachment in spec.task.networks:
-        old = networks.get(attachment.network, types.NetworkAttachmentConfig())
-        attachment.virtual_ip, attachment.task_aliases[:] = old.virtual_ip, old.task_aliases
-        attachment.host_aliases.update(old.host_aliases)
-        del attachment.port_mappings[:]
-        attachment.port_mappings.extend(old.port_mappings)
-    volumes = {(each.type, each.source, each.target): each.volume for each in before.task.container.mounts}
-    for mount in spec.task.container.mounts:
-        options = volumes.get((mount.type, mount.source, mount.target), types.VolumeOptions())
-        if options.shared_as or options.mode or options.create_subpath:
-            mount.volume.shared_as, mount.volume.mode = options.shared_as, options.mode
-            mount.volume.subpath = mount.volume.subpath or options.subpath
-            mount.volume.create_subpath = options.create_subpath
-    compressed = {file.id for _, file in files_of(before.task.container) if file.gzip}
-    for _, file in files_of(spec.task.container):
-        file.gzip = file.id in compressed

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from swarm.basics.names import PREDEFINED_NETWORKS, VXLAN_PORT
 from swarm.rules.desired_states import desired_state
 from swarm.rules.task_causes import cause_of
+from swarm.specs.previous_specs import recorded_spec
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.syntax.wording import enum_word
 from swarm.v1 import control_pb2 as control
@@ -149,10 +150,11 @@ def _desired_tasks(summary: control.ServiceSummary) -> int:
     return max(0, summary.desired - summary.completed) if mode.HasField("global_job") else summary.desired
 
 
-def previous_spec(current: Json, previous: types.ServiceSpec | None) -> Json:
-    """The spec to which `docker service update --rollback` returns. Without one it is the current spec, because
-    Shepherd reads it after an update that changed nothing."""
-    return current if previous is None else shown_spec(previous)
+def previous_spec(each: types.Service, of_revisions: Mapping[str, types.ServiceSpec]) -> Json:
+    """The spec to which `docker service rollback` returns. `of_revisions`: the specs of revisions, by id.
+
+    Without one it is the current spec, because templates fail at an object that is missing."""
+    return shown_spec(recorded_spec(each, of_revisions) or of_revisions.get(each.previous_revision_id, each.spec))
 
 
 def with_prefix(address: str, of: types.Network | None) -> str:

@@ -72,8 +72,8 @@ def task_spec(revision: types.ServiceRevision) -> types.ServiceSpec:
 def _mask_options(spec: types.ServiceSpec) -> types.ServiceSpec:
     """A copy without the values of the options of its log driver and its volumes."""
     masked = deepcopy(spec)
-    for owner in (masked.task.log, *(mount.volume.spec for mount in masked.task.container.mounts)):
-        owner.options.update(dict.fromkeys(owner.options, "…"))
+    for options in (masked.task.log.options, *(mount.volume.spec.options for mount in masked.task.container.mounts)):
+        options.update(dict.fromkeys(options, "…"))
     return masked
 
 

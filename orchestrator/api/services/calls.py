@@ -133,6 +133,7 @@ class ServiceCalls(TrustCalls):
             summary = summarize(TaskCounts(snapshot), service)
             if has_safe_defaults(snapshot, service.spec):
                 summary.safe_order = effective_update(snapshot, service).order or types_pb2.UPDATE_ORDER_STOP_FIRST
+            summary.ignores_start_first = requests.ignores_start_first(snapshot, service)
             response = control_pb2.GetServiceResponse(summary=summary, notices=notices)
             if request.with_related:
                 related.attach(response, related.of_service(snapshot, service))

@@ -6,6 +6,7 @@ from swarm.basics.clock import timestamp
 from swarm.basics.errors import InvalidArgument
 from swarm.basics.ids import IdSource
 from swarm.basics.names import is_volume_name
+from swarm.specs.previous_specs import record_previous_spec
 from swarm.specs.scheduling.modes import replicas_of, set_replicas
 from swarm.specs.services import check_service_spec
 from swarm.v1 import control_pb2, types_pb2
@@ -21,8 +22,15 @@ from orchestrator.core.services.changes import check_updatable, scale_sidecars, 
 from orchestrator.core.services.closed_paths import without_orphans
 from orchestrator.core.services.edits import with_edits
 from orchestrator.core.services.gate import Admitted
-from orchestrator.core.services.requested_rollbacks import roll_back_service, undo_own_failure, without_failure
+from orchestrator.core.services.requested_rollbacks import (
+    restore_previous_spec,
+    roll_back_service,
+    undo_own_failure,
+    without_failure,
+)
+from orchestrator.core.services.sole_writers import runs_once
 from orchestrator.core.services.undoing import earlier_revision
+from orchestrator.core.services.update_defaults import effective_update
 from orchestrator.core.services.verdicts import outcomes
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
@@ -54,12 +62,23 @@ def change_service(
     undone = without_failure(snapshot, service, user, now) if request.if_failed else None
     if request.rollback and not request.revision:
         check_updatable(service, request.version or service.meta.version)
+        if request.always_write:
+            undone = undone or restore_previous_spec(snapshot, service, now, ids=ids)
         undone = undone or undo_own_failure(snapshot, service, user, now, ids=ids)
     changes, warnings = undone or _change(snapshot, service, request, now, ids)
     changes = without_orphans(snapshot, changes)
     written = (each.object for each in changes if isinstance(each, Update) and each.object.id == service.id)
     changed = next((each for each in written if isinstance(each, types_pb2.Service)), service)
+    if request.always_write and changed is not service and (not request.rollback or _may_be_undone(service, changed)):
+        recorded = copy_of(changed)
+        record_previous_spec(service, recorded, snapshot.index)
+        changes = [Update(recorded) if each == Update(changed) else each for each in changes]
     return Admitted(with_edits(snapshot, changes, user), [*warnings, *mount_warnings(service.spec, changed.spec)])
+
+
+def _may_be_undone(old: types_pb2.Service, back: types_pb2.Service) -> bool:
+    """Whether a second rollback may undo this one. It must not return to tasks that never served."""
+    return old.spec != back.spec and old.revision_id in (back.revision_id, back.previous_revision_id)
 
 
 def _change(
@@ -106,6 +125,13 @@ def preview_change(
         preview=shown,
         warnings=warnings,
     )
+
+
+def ignores_start_first(snapshot: Snapshot, service: types_pb2.Service) -> bool:
+    """Whether the service's old tasks stop first, even if its spec says otherwise."""
+    asking = copy_of(service)
+    asking.spec.update.order = types_pb2.UPDATE_ORDER_START_FIRST
+    return effective_update(snapshot, asking).order == types_pb2.UPDATE_ORDER_STOP_FIRST or runs_once(snapshot, service)
 
 
 def set_stopped(service: types_pb2.Service, stopped: bool) -> list[Change]:

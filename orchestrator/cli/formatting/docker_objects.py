@@ -44,9 +44,9 @@ def service(
     shown, ours = swarm_objects.service(summary, networks), as_json(summary)
     if revisions is not None:
         ours["service_status"] = shown.pop("ServiceStatus")
-        previous = next((each.spec for each in revisions.revisions if each.id == revisions.previous_id), None)
-        shown["PreviousSpec"] = swarm_objects.previous_spec(shown["Spec"], previous)
-        shown["Spec"] = with_defaults(shown["Spec"])
+        specs = {each.id: each.spec for each in revisions.revisions}
+        shown["PreviousSpec"] = swarm_objects.previous_spec(summary.service, specs)
+        shown["Spec"] = with_defaults(shown["Spec"], summary)
     own = ours["service"]
     places = {
         "Spec": _with_dockers_paths(own["spec"], shown["Spec"]),

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from swarm.basics.clock import rfc3339, seconds_of
 from swarm.rules.task_causes import why_unfit
+from swarm.specs.effective import effective_spec
 from swarm.specs.scheduling.modes import canary_percent, is_job
 from swarm.specs.services import SECTIONS
 from swarm.specs.syntax import wording
@@ -13,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.wording import words
 from orchestrator.wording.encryption import connection_fields
-from orchestrator.wording.settings import effective_spec, sections_of
+from orchestrator.wording.settings import sections_of
 
 _WIDTH = 20
 

@@ -5,6 +5,7 @@ They have a page of their own, so that variables appear only when the user asks 
 
 from collections.abc import Mapping
 
+from swarm.specs.effective import effective_spec
 from swarm.specs.syntax.setting import Section
 from swarm.v1.control_pb2 import ServiceSummary
 from swarm.v1.types_pb2 import ServiceSpec
@@ -12,7 +13,7 @@ from swarm.v1.types_pb2 import ServiceSpec
 from orchestrator.console.markup import Markup, Page, tag
 from orchestrator.console.pages.parts import above, block, facts, heading
 from orchestrator.console.paths import service_path
-from orchestrator.wording.settings import effective_spec, sections_of
+from orchestrator.wording.settings import sections_of
 
 ENVIRONMENT = "Env"  # `inspect` puts all variables on one line
 FIRST = ("Container", "Limits", "")  # the titles of the sections that users look for most

@@ -46,7 +46,7 @@ def reap_service(snapshot: Snapshot, service_id: str, keys: Iterable[SlotKey] | 
         kept = _showing_data(snapshot, service, tasks[-1]) if old else ()
         changes += [Remove(kinds.TASK, task.id) for task in old if task.id not in kept]
     referenced = {service.revision_id, service.previous_revision_id, *(run.revision_id for run in service.runs)}
-    referenced.add(service.canary.revision_id)
+    referenced |= {service.canary.revision_id, service.previous_spec.revision_id}
     revisions = sorted(snapshot.revisions.of_service(service_id), key=lambda revision: revision.number)
     for revision in revisions[:-KEPT_REVISIONS]:
         if revision.id not in referenced and not snapshot.tasks.any_of_revision(revision.id):

@@ -5,10 +5,12 @@ from collections.abc import Collection
 from swarm.basics.errors import FailedPrecondition, NotFound
 from swarm.basics.ids import IdSource
 from swarm.specs.comparison import with_settings
+from swarm.specs.previous_specs import recorded_spec
+from swarm.specs.scheduling.autoscaling import keep_count
 from swarm.v1 import types_pb2
 
 from orchestrator.core.queries.update_status import is_automatic_rollback, is_paused
-from orchestrator.core.services.changes import check_updatable
+from orchestrator.core.services.changes import check_updatable, scale_sidecars, update_service
 from orchestrator.core.services.databases import is_database
 from orchestrator.core.services.edits import (
     OwnChange,
@@ -20,7 +22,8 @@ from orchestrator.core.services.edits import (
     settings_of_others,
 )
 from orchestrator.core.services.gate import Admitted, Proposal, admit
-from orchestrator.core.services.rollbacks import restored_spec
+from orchestrator.core.services.rollbacks import restored_spec, restored_whole_spec
+from orchestrator.core.services.routes import name_secrets
 from orchestrator.core.services.undoing import Why, earlier_revision, undo
 from orchestrator.core.services.verdicts import last_served
 from orchestrator.core.store import Snapshot, Update, copy_of
@@ -58,6 +61,39 @@ def roll_back_service(
         raise FailedPrecondition(_without_previous(snapshot, service))
     _check_not_one_way(snapshot, service, previous)
     return _return_to(snapshot, service, previous, now, ids=ids)
+
+
+def restore_previous_spec(
+    snapshot: Snapshot, service: types_pb2.Service, now: float, *, ids: IdSource
+) -> Admitted | None:
+    """Restores all settings from before the last update through Docker's API, as `docker service rollback` does.
+
+    Returns None if `roll_back_service` must answer instead. Raises what that raises."""
+    target = snapshot.revisions.get(service.previous_spec.revision_id)
+    if (
+        target is None
+        or service.HasField("canary")
+        or (before := recorded_spec(service, {target.id: target.spec})) is None
+    ):
+        return None
+    has_same_tasks = target.id == service.revision_id
+    # A failure takes the previous revision away if a return to it could damage data.
+    is_barred = not has_same_tasks and service.served_revisions and not service.previous_revision_id
+    if is_barred or service.update_status.state == types_pb2.UPDATE_STATE_ROLLBACK_STARTED:
+        return None
+    name_secrets(snapshot, before)
+    restored, problem = restored_whole_spec(snapshot, service, before)
+    if restored == service.spec and is_automatic_rollback(service):
+        return None
+    _check_possible(snapshot, service, restored, "its previous spec", problem)
+    if has_same_tasks:
+        update = update_service(snapshot, service, restored, service.meta.version, ids=ids)
+    else:
+        _check_not_one_way(snapshot, service, target)
+        changed, revisions = undo(snapshot, service, restored, Why(), now, ids=ids, target=target)
+        keep_count(service, changed)
+        update = admit(snapshot, Proposal(service, changed, revisions, is_rollback=True))
+    return scale_sidecars(snapshot, service, restored, update)
 
 
 def undo_own_failure(
@@ -134,13 +170,20 @@ def _return_to(
     restored, problem = restored_spec(snapshot, service, target, takes_closed=True)
     changed, revisions = undo(snapshot, service, restored, Why(), now, ids=ids, kept=kept, target=target)
     changed.ClearField("canary")
-    if (gone := snapshot.missing(changed.spec.task)) or problem:
-        which = "its previous version" if target.id == service.previous_revision_id else f"revision {target.number}"
+    which = "its previous version" if target.id == service.previous_revision_id else f"revision {target.number}"
+    _check_possible(snapshot, service, changed.spec, which, problem)
+    return admit(snapshot, Proposal(service, changed, revisions, is_rollback=True))
+
+
+def _check_possible(
+    snapshot: Snapshot, service: types_pb2.Service, restored: types_pb2.ServiceSpec, which: str, problem: str
+) -> None:
+    """`problem`: why the routes cannot be restored."""
+    if (gone := snapshot.missing(restored.task)) or problem:
         reason = f"{gone} that it used was removed" if gone else problem
         raise FailedPrecondition(
             f'service "{service.spec.name}" cannot return to {which}: {reason}; update the service to what it should be'
         )
-    return admit(snapshot, Proposal(service, changed, revisions, is_rollback=True))
 
 
 def _without_previous(snapshot: Snapshot, service: types_pb2.Service) -> str:

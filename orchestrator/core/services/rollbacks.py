@@ -53,10 +53,21 @@ def restored_spec(
     ports = target.spec.image_ports or service.spec.image_ports
     _set_routes(kept, service.spec.routes, ports)
     restored = deepcopy(kept)
-    _set_routes(restored, _restored_routes(snapshot, service, target), ports)
+    latest = snapshot.revisions.get(service.revision_id) or ServiceRevision()
+    _set_routes(restored, _restored_routes(snapshot, service, target.spec, latest.spec), ports)
     match_labels(restored.routes)
     problem = _problem(snapshot, service, restored, takes_closed) if restored.routes else ""
     return (kept if problem else restored), problem
+
+
+def restored_whole_spec(snapshot: Snapshot, service: Service, before: ServiceSpec) -> tuple[ServiceSpec, str]:
+    """Like `restored_spec`, but it restores all settings of `before`. The caller commits the changes of the gate."""
+    restored = deepcopy(before)
+    keep_quorum(restored, service.spec)
+    routes = list(_restored_routes(snapshot, service, before, service.spec))
+    _set_routes(restored, routes, before.image_ports or service.spec.image_ports)
+    match_labels(restored.routes)
+    return restored, _problem(snapshot, service, restored, takes_closed=True) if restored.routes else ""
 
 
 def stack_rollback_order(snapshot: Snapshot, service: Service) -> UpdateOrder.ValueType:
@@ -69,10 +80,9 @@ def stack_rollback_order(snapshot: Snapshot, service: Service) -> UpdateOrder.Va
     return UPDATE_ORDER_UNSPECIFIED
 
 
-def _restored_routes(snapshot: Snapshot, service: Service, target: ServiceRevision) -> Iterator[Route]:
-    """The routes of the service after a rollback to `target`. Later changes stay, and no route loses a guard."""
-    latest = snapshot.revisions.get(service.revision_id) or ServiceRevision()
-    before, updated, now = _by_prefix(target.spec), _by_prefix(latest.spec), _by_prefix(service.spec)
+def _restored_routes(snapshot: Snapshot, service: Service, old: ServiceSpec, new: ServiceSpec) -> Iterator[Route]:
+    """The service's routes once its update from `old` to `new` is undone. Later changes stay, and no route loses a guard."""
+    before, updated, now = _by_prefix(old), _by_prefix(new), _by_prefix(service.spec)
     others = {prefix_of(route) for each in all_routed(snapshot) if each.id != service.id for route in each.spec.routes}
     before = {prefix: route for prefix, route in before.items() if not (is_closed(route) and prefix in others)}
     last = _last_routes(snapshot, service)

@@ -117,7 +117,7 @@ def _describe(change: ObjectChange, level: int) -> tuple[str, str, str] | None:
     if old is None:
         is_version = kind.versioned and new.number > 1
         return (f"{noun} update", name, f"version {new.number}") if is_version else (f"{noun} create", name, "")
-    fields = [path for path in _changed_fields(old, new) if not path.startswith("meta.")]
+    fields = [path for path in _changed_fields(old, new) if not path.startswith(("meta.", "previous_spec"))]
     settings = [path.removeprefix("spec.") for path in fields if path.startswith("spec.")]
     if kind is kinds.SERVICE and level >= SERVICE_VERBS:
         verb, settings = _of_service(old, new, settings or fields)

@@ -148,12 +148,12 @@ async def service(managers: RemoteManagers, reference: str) -> Service:
     return Service(found.summary, await _networks_of(managers, found))
 
 
-async def service_with_previous(managers: RemoteManagers, reference: str) -> tuple[Service, types.ServiceSpec | None]:
-    """A service, and the spec to which `docker service update --rollback` returns. Raises NotFound."""
+async def service_with_previous(managers: RemoteManagers, reference: str) -> tuple[Service, Json]:
+    """A service, and its `PreviousSpec`. Raises NotFound."""
     found = await _get_service(managers, reference)
     own = found.summary.service
-    specs = await _specs_of(managers, found, [own.id])
-    return Service(found.summary, await _networks_of(managers, found)), specs.get(own.previous_revision_id)
+    previous = swarm_objects.previous_spec(own, await _specs_of(managers, found, [own.id]))
+    return Service(found.summary, await _networks_of(managers, found)), previous
 
 
 async def _get_service(managers: RemoteManagers, reference: str) -> control.GetServiceResponse:

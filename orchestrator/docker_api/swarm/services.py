@@ -20,13 +20,8 @@ from orchestrator.docker.credentials import credentials_for_image
 from orchestrator.docker.images import as_typed
 from orchestrator.docker.loose import Loose, taken
 from orchestrator.docker.parts import CONTAINER_SPEC, Json, mount_warnings
-from orchestrator.docker.service_spec import (
-    ignored_settings,
-    read_spec,
-    updated_spec,
-    with_current_replicas,
-    with_defaults,
-)
+from orchestrator.docker.service_spec import ignored_settings, read_spec, with_defaults, with_policies
+from orchestrator.docker.service_updates import updated_spec
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import state_of
 from orchestrator.docker_api.router import HttpRoutes
@@ -51,8 +46,10 @@ async def service(call: Call) -> Json:
     current, previous = await lookup.service_with_previous(call.managers, call.name)
     found = swarm_objects.service(*current)
     del found["ServiceStatus"]
-    found["PreviousSpec"] = swarm_objects.previous_spec(found["Spec"], previous)
-    return {**found, "Spec": with_defaults(found["Spec"])} if call.flag("insertDefaults") else found
+    spec = (
+        with_defaults(found["Spec"], current.summary) if call.flag("insertDefaults") else with_policies(found["Spec"])
+    )
+    return {**found, "Spec": spec, "PreviousSpec": previous}
 
 
 @routes.add("POST", "/services/create", status=201)
@@ -83,9 +80,7 @@ async def update(call: Call) -> Json:
         request.rollback = True
     else:
         body = await call.json()
-        request.spec.CopyFrom(updated_spec(read_spec(body), found.spec))
-        if request.spec.mode == with_current_replicas(summary).mode:  # the client has sent back what it read
-            request.spec.mode.CopyFrom(found.spec.mode)
+        request.spec.CopyFrom(updated_spec(body, summary, networks.values(), call.api))
         request.spec.routes.extend(await _closed_while_moving(call, found.spec, request.spec))
         closed += newly_closed([found.spec], [request.spec])
         request.no_resolve_image = bool(request.spec.task.container.image_digest)

@@ -346,7 +346,6 @@ def changed_spec(spec: types.ServiceSpec, given: Given, context: SettingContext)
     changed.CopyFrom(spec)
     for setting in settings():
         setting.apply(changed, given, context)
-    changed.docker_defaults &= changed.task == spec.task
     return changed
 
 

@@ -22,6 +22,9 @@ KNOWN = {
         r"^/services(\?\S+)? .*→ PreviousSpec: Docker object",
         r"^/services/.* PreviousSpec: Docker missing",
     ),
+    "`RestartPolicy`, `UpdateConfig`, `RollbackConfig`": (
+        r"^/services/.*Spec\.(UpdateConfig|RollbackConfig|TaskTemplate\.RestartPolicy): Docker missing",
+    ),
     "`Spec.Data` in the list of configs": (r"^/configs \w+ → Spec\.Data: .* ours missing",),
     "`Message`, `Err`": (r"(Status\.(Message|Err)|→ Error|→ Message:\.\[\]): Docker '.*, ours '",),
     "`Slot` and `JobIteration` of jobs": (

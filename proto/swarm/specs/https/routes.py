@@ -6,7 +6,6 @@ Labels are another way to write routes. They become routes when a spec is read, 
 """
 
 import graphlib
-import itertools
 import re
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -15,7 +14,7 @@ from typing import Any, NamedTuple
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.basics.names import PREDEFINED_NETWORKS, some_of
-from swarm.specs.https.closed import is_closed, open_routes
+from swarm.specs.https.closed import is_closed
 from swarm.specs.https.conflicts import certificate_choice
 from swarm.specs.https.guards import Prefix, RouteTable, guards_of, prefix_of
 from swarm.specs.https.keeping import GUARDS, Stated, closed_by_flags, kept_guards, with_kept_guards
@@ -374,14 +373,8 @@ def without_routes(spec: ServiceSpec, prefixes: Container[Prefix]) -> ServiceSpe
 
 
 def route_labels(spec: ServiceSpec) -> dict[str, str]:
-    """The routes as labels, for Docker's clients. `take_labels` does the reverse. Closed routes have none."""
-    labels = {route.label: route.label_text for route in spec.routes if route.label}
-    for route in open_routes(spec):
-        if not route.label:
-            numbered = (f"{LABEL}.{route_name(route)}.{number}" for number in itertools.count(2))
-            keys = itertools.chain((LABEL, f"{LABEL}.{route_name(route)}"), numbered)
-            labels[next(key for key in keys if key not in labels)] = show_route(route)
-    return labels
+    """The labels that routes were written as, for Docker's clients. `take_labels` does the reverse."""
+    return {route.label: route.label_text for route in spec.routes if route.label}
 
 
 class Routes(Many):
@@ -478,12 +471,13 @@ def match_labels(routes: Iterable[Route]) -> None:
 
     After a rollback, a label must show the guards that its route kept.
 
-    A route that stayed may have the label of one that returned."""
+    A route that stayed may have the label of one that returned. It gets another one, so that Docker's clients
+    can still remove it."""
     used = set()
     for route in routes:
-        if route.label in used:
-            route.label = route.label_text = ""
-        elif route.label:
+        while route.label in used:
+            route.label += ".2"
+        if route.label:
             used.add(route.label)
             if not matches_label(route):
                 route.label_text = show_route(route)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from swarm.basics.errors import InvalidArgument, SwarmError
-from swarm.specs.https.routes import check_route, parse_route, route_labels, show_route, take_labels
+from swarm.specs.https.routes import check_route, parse_route, route_labels, show_route
 from swarm.specs.https.secrets import check_contents, pem_of, users_of
 from swarm.specs.services import changed_spec, check_service_spec, new_spec
 from swarm.specs.syntax.setting import SettingContext
@@ -194,12 +194,9 @@ def test_updates_add_replace_and_remove_routes() -> None:
         shown(spec, domain=["c.test"], domain_rm=["a.test"])
 
 
-def test_every_route_has_its_own_label() -> None:
-    spec = service(domain=["a.test", "b.test", ALL], label=["swarm.domain.b.test= C.test"])
-    again = ServiceSpec(labels=route_labels(spec))
-    assert again.labels["swarm.domain.b.test"] == " C.test"
-    take_labels(again)
-    assert sorted(map(show_route, again.routes)) == sorted(map(show_route, spec.routes))
+def test_only_a_route_that_came_from_a_label_has_one() -> None:
+    spec = service(domain=["a.test", ALL], label=["swarm.domain.b.test= C.test"])
+    assert route_labels(spec) == {"swarm.domain.b.test": " C.test"}
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])

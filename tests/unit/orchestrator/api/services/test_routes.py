@@ -249,12 +249,12 @@ async def test_dockers_clients_read_and_write_routes_as_labels(swarm: Swarm) -> 
     assert await update() == labels
     swarm.run("service update -d --domain-add b.test web")
     before = swarm.service("web").spec
-    assert await update() == {**labels, "swarm.domain": "b.test"} and swarm.service("web").spec == before
-    assert len((await client.ask("GET", "/services", filters='{"label":["swarm.domain"]}')).json) == 1
+    assert await update() == labels and swarm.service("web").spec == before
+    assert len((await client.ask("GET", "/services", filters='{"label":["swarm.domain.a"]}')).json) == 1
     await update(swarm_domain_a=None, swarm_domain_c="c.test")
     assert swarm.routes("web") == ["b.test", "c.test"]
     assert await update(swarm_domain=None, swarm_domain_c=None) == {"team": "shop"}
-    assert not swarm.routes("web") and len(swarm.served.api.snapshot.revisions) == 1
+    assert swarm.routes("web") == ["b.test"] and len(swarm.served.api.snapshot.revisions) == 1
 
     swarm.run("swarm update --proxy-access-log --acme-email ann@a.test")
     found = (await client.ask("GET", "/swarm")).json
@@ -293,3 +293,40 @@ def test_proxy_settings_are_checked_and_routes_without_a_proxy_are_a_problem(swa
     assert not problems()
     swarm.set_node(types.NODE_STATE_DOWN)
     assert problems() == ["all proxy nodes are down"]
+
+
+async def test_dockers_rollback_restores_a_labels_route_with_its_newest_certificate(swarm: Swarm) -> None:
+    swarm.run(f"secret create tls {swarm.file(certificate_pem('a.test'))}")
+    swarm.run("service create -d --domain b.test --label swarm.domain=a.test,certificate=tls web")
+    client = SwarmClient(swarm.served)
+
+    async def update(spec: Any, **query: str) -> Any:
+        version = str(swarm.service("web").meta.version)
+        assert (await client.ask("POST", "/services/web/update", spec, version=version, **query)).status == 200
+        return (await client.ask("GET", "/services/web")).json
+
+    first = (await client.ask("GET", "/services/web")).json["Spec"]
+    assert (await update(first | {"Labels": {}}))["PreviousSpec"]["Labels"] == first["Labels"]
+    assert swarm.routes("web") == ["b.test"]
+    swarm.run(f"secret update -d tls {swarm.file(certificate_pem('a.test'))}")
+    assert (await update({}, rollback="previous"))["Spec"] == first
+    used = {route.certificate.id for route in swarm.service("web").spec.routes}
+    assert used == {"", swarm.served.api.snapshot.table(kinds.SECRET).by_name("tls").id}
+
+
+async def test_the_client_that_creates_a_service_decides_its_defaults(swarm: Swarm) -> None:
+    client = SwarmClient(swarm.served)
+    swarm.run("swarm update --safe-updates")
+    swarm.run("service create -d --name ours --domain a.test web")
+    await client.ask(
+        "POST", "/services/create", {"Name": "theirs", "TaskTemplate": {"ContainerSpec": {"Image": "web"}}}
+    )
+    for name, applied in (("ours", ("start-first", "rollback")), ("theirs", ("stop-first", "pause"))):
+        found = (await client.ask("GET", f"/services/{name}", insertDefaults="true")).json
+        found["Spec"]["TaskTemplate"]["ForceUpdate"] = 1
+        await client.ask("POST", f"/services/{name}/update", found["Spec"], version=str(found["Version"]["Index"]))
+        swarm.run(f"service update -d --env-add A=1 {name}")
+        shown = (await client.ask("GET", f"/services/{name}", insertDefaults="true")).json["Spec"]["UpdateConfig"]
+        assert (shown["Order"], shown["FailureAction"]) == applied
+        stored = swarm.service(name).spec
+        assert stored.task.force_update == 1 and not stored.update.ByteSize()

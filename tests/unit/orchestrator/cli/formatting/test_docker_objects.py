@@ -33,7 +33,8 @@ def summary() -> control.ServiceSummary:
 def shown(template: str, service: control.ServiceSummary) -> str:
     earlier = types.ServiceRevision(id="r1", spec=service.service.spec)
     earlier.spec.task.container.image = "web:0"
-    revisions = control.ListRevisionsResponse(revisions=[earlier], previous_id="r1")
+    service.service.previous_revision_id = "r1"
+    revisions = control.ListRevisionsResponse(revisions=[earlier])
     networks = {"n1": types.Network(subnet="10.0.0.0/24")}
     return Template(template).render(docker_objects.service(service, networks, revisions))
 

@@ -19,7 +19,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.store import Update, copy_of, kinds
 from orchestrator.docker.loose import parse
 from orchestrator.docker.parts import WITHOUT_EFFECT
-from orchestrator.docker.service_spec import read_spec, shown_spec, updated_spec
+from orchestrator.docker.service_spec import read_spec, shown_spec
 from orchestrator.docker_api.router import DockerApi
 from orchestrator.docker_api.swarm import changes, events, networks
 from tests.unit.orchestrator.api.support import ServedApi
@@ -462,16 +462,3 @@ async def test_events_come_until_the_given_time(query: dict[str, str], only_new:
     assert not isinstance(answer.body, bytes)
     assert [json.loads(part)["Action"] async for part in answer.body if part] == ["create"]
     assert (fake.overview.asked.follow, fake.overview.asked.only_new) == (True, only_new)
-
-
-def test_a_client_that_adds_to_a_list_keeps_our_options_of_the_other_items() -> None:
-    before = types.ServiceSpec()
-    before.mode.replicated.replicas = 1
-    before.task.container.configs.add(id="seed", name="seed", gzip=True)
-    before.task.networks.add(network="back", virtual_ip="10.0.0.9")
-    sent = translated(before)
-    sent.task.container.configs.add(id="site", name="site")
-    sent.task.networks.add(network="front")
-    after = updated_spec(sent, before).task
-    assert [each.gzip for each in after.container.configs] == [True, False]
-    assert [each.virtual_ip for each in after.networks] == ["10.0.0.9", ""]
