@@ -307,6 +307,7 @@ def merged(spec: types.ServiceSpec, stored: types.ServiceSpec, *, keep_digest: b
     """Adds the stored settings that Compose files lack. `keep_digest`: an unchanged tag still means the same image."""
     made = deepcopy(spec)
     made.task.force_update, made.maintenance = stored.task.force_update, stored.maintenance
+    made.image_database_port = stored.image_database_port
     old, new, placement = stored.task.container, made.task.container, stored.task.placement
     if new.image == old.image and keep_digest and not new.image_digest:
         new.image_digest, new.image_in_swarm = old.image_digest, old.image_in_swarm

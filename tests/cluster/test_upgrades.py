@@ -114,7 +114,8 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
     lab = previous_lab
     fill(previous, lab, tmp_path)
     kept, containers = contents(lab), lab.containers()
-    assert "Dry run: nothing was changed" in lab.swarmctl("swarm", "upgrade", "--dry-run")
+    planned = lab.swarmctl("swarm", "upgrade", "--dry-run")
+    assert "Dry run: nothing was changed" in planned and "  web: it stays an application" in planned
     assert "`swarmctl lab start HOST`" in lab.run("swarm", "upgrade").stderr
     leader = lab.leader()
     others = [name for name in names_of(lab) if name != leader]
@@ -145,6 +146,7 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
         eventually(lambda host=host: contents(lab, host.name) == kept)
     assert versions(lab) == {VERSION}
     assert cluster(lab).feature_level == SUPPORTED
+    assert "it stays an application" in lab.swarmctl("service", "inspect", "--pretty", "web")
     assert CLEANUP_LABEL not in cluster(lab).spec.labels, "this swarm had the limits of garbage"
     check_encryption(lab)
     check_volumes(lab)

@@ -68,7 +68,7 @@ class Program:
 
 
 def programs() -> list[Program]:
-    application = {"swarm.database": "false"}
+    application, database = {"swarm.database": "false"}, {"swarm.database": "true"}
     return [
         Program("redis", "anonymous", "", Promise(Owner.SLOT, may_lose_after=60)),
         Program("blog", "shipped", "", Promise(Owner.NOBODY), path="/www"),
@@ -76,7 +76,7 @@ def programs() -> list[Program]:
         Program("wiki", "directory", "$HOSTS/{{.Node.Hostname}}/pages", Promise(Owner.SLOT)),
         Program("gallery", "uploads", labels=application, replicas=2),
         Program("postgres", "database"),
-        Program("mongo", "members", promise=Promise(Owner.SLOT_OF_SERVICE), replicas=2),
+        Program("mongo", "members", promise=Promise(Owner.SLOT_OF_SERVICE), labels=database, replicas=2),
         Program("etcd", "slots", promise=Promise(Owner.SLOT), volume={"name": "etcd-{{.Task.Slot}}"}, replicas=2),
         Program("mysql", "shared", promise=Promise(is_sole_writer=True), volume=SHARED),
         Program("mail", "copies", volume=COPIES),

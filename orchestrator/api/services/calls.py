@@ -15,6 +15,7 @@ from swarm.specs.https.routes import route_secrets, take_labels
 from swarm.specs.images.registries import registry_of
 from swarm.specs.services import check_service_spec
 from swarm.specs.storage.replacements import emptying_refusal
+from swarm.specs.storage.replicas import may_share_volume
 from swarm.specs.teams.ownership import default_network_of
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.audit_pb2 import Actor
@@ -50,6 +51,7 @@ from orchestrator.core.services.closed_paths import closed_notes
 from orchestrator.core.services.declarations.labels import check_switches
 from orchestrator.core.services.edits import forget_undone_failure, note_failure
 from orchestrator.core.services.gate import Admitted
+from orchestrator.core.services.replica_checks import check_replica_volumes, with_stand_ins
 from orchestrator.core.services.routes import check_routes, check_secrets, release_routes
 from orchestrator.core.services.update_defaults import effective_update, has_safe_defaults
 from orchestrator.core.store import Change, Snapshot
@@ -86,9 +88,12 @@ class ServiceCalls(TrustCalls):
         lookup = ImageLookup(lambda image: self.resolve(image, ""), default, own, self._similar)
         response = await lookup.check(request.images)
         if request.HasField("routed"):
-            request.routed.dry_run = True
+            spec, request.routed.dry_run = request.routed.spec, True
             try:
-                await self._pin(request.routed, self.store.snapshot().services.by_name(request.routed.spec.name))
+                await self._pin(request.routed, self.store.snapshot().services.by_name(spec.name))
+                if may_share_volume(spec):
+                    snapshot = self.store.snapshot()
+                    check_replica_volumes(snapshot, with_stand_ins(snapshot, [spec]), [spec.name])
             except RegistrySilent:
                 raise  # the client retries
             except SwarmError as error:
@@ -100,15 +105,16 @@ class ServiceCalls(TrustCalls):
     ) -> control_pb2.CreateServiceResponse:
         await self._check_spec(request.spec)
         check_switches(request.spec, types_pb2.ServiceSpec())
-        create = partial(services.create_service, spec=request.spec, ids=self.ids, take_routes=request.take_routes)
         warnings = []
         if self._replayed(types_pb2.Service, request.request_id) is None:  # find errors before asking the registry
             await self._add_team_network(request.spec)
-            await off_loop_if_large(request, partial(create, self.store.snapshot()))
+            trial = partial(services.create_service, spec=request.spec, ids=self.ids, take_routes=request.take_routes)
+            await off_loop_if_large(request, partial(trial, self.store.snapshot()))
             await check_ports_free(self.store.snapshot(), request.spec.ports, self.agent_channel)
             warnings += await self._check_routes(request, types_pb2.ServiceSpec())
         _check_login(request)
         warnings += await self._pin(request, None)
+        create = partial(requests.create_service, request=request, ids=self.ids)
         service = require_written(await self._write_spec(request, "", create, warnings))
         return control_pb2.CreateServiceResponse(service=service, warnings=warnings)
 

@@ -1,15 +1,19 @@
-"""Finds the port of the routes that name none: the only TCP port that the service's image exposes.
+"""Reads the TCP ports that a service's image exposes, where the managers need them before a node has run it.
 
-Only services with these routes read the image's configuration for that.
+A route that names no port gets the only one. Replicas with one volume get a node each if a port is that of a database. Other
+services do not read the image's configuration.
 """
 
 import json
 from collections.abc import Sequence
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
-from swarm.basics.names import some_of
+from swarm.basics.names import DATABASE_LABEL, some_of
 from swarm.specs.https.routes import needs_default_port, route_name
 from swarm.specs.networking.ports import exposed_ports
+from swarm.specs.scheduling.declarations import label_of
+from swarm.specs.storage.replicas import may_share_volume
+from swarm.specs.storage.roles import DATABASE_PORTS
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.nodes.agents import AgentChannel
@@ -26,18 +30,33 @@ async def set_image_ports(
     node_id: str,
     auth: str,
 ) -> list[str]:
-    """Sets `image_ports` of a spec whose image is pinned, and returns warnings. `before` is empty for a new service.
+    """Sets `image_ports` and `image_database_port` of a spec whose image is pinned, and returns warnings.
 
-    The agent of `node_id` asks the registry, with `auth`. Raises InvalidArgument, FailedPrecondition."""
-    del spec.image_ports[:]
-    if not needs_default_port(spec):
-        return []
+    `before` is empty for a new service. The agent of `node_id` asks the registry, with `auth`.
+    Raises InvalidArgument, FailedPrecondition."""
     new, old, known = spec.task.container, before.spec.task.container, before.spec.image_ports
-    if known and (new.image_digest == old.image_digest if new.image_digest else new == old):
-        spec.image_ports[:] = known
+    is_same_image = new.image_digest == old.image_digest if new.image_digest else new == old
+    needs_port = needs_default_port(spec) and not (known and is_same_image)
+    needs_role = _needs_database_port(spec, before.spec, is_same_image=is_same_image)
+    spec.image_ports[:] = known if needs_default_port(spec) else ()
+    spec.image_database_port = before.spec.image_database_port
+    if not (needs_port or needs_role):
         return []
     config = await read_config(snapshot, new, before.id, channel, node_id=node_id, auth=auth)
-    ports = _tcp_ports(config) if config else known
+    if config and needs_role:
+        spec.image_database_port = min(DATABASE_PORTS.intersection(_tcp_ports(config)), default=0)
+    return _set_default_port(spec, config, known) if needs_port else []
+
+
+def _needs_database_port(spec: types.ServiceSpec, before: types.ServiceSpec, *, is_same_image: bool) -> bool:
+    """Whether replicas get a common volume for the first time, or a port from an earlier image may be wrong now."""
+    if before.image_database_port:
+        return not is_same_image
+    return may_share_volume(spec) and not may_share_volume(before) and label_of(spec, DATABASE_LABEL) is None
+
+
+def _set_default_port(spec: types.ServiceSpec, config: str, known: Sequence[int]) -> list[str]:
+    new, ports = spec.task.container, _tcp_ports(config) if config else known
     spec.image_ports[:] = ports[:1]
     if len(ports) == 1:
         return [] if config else [f'the ports of image "{new.image}" are unknown, so its domains keep port {ports[0]}']

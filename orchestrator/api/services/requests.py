@@ -9,6 +9,7 @@ from swarm.basics.names import is_volume_name
 from swarm.specs.previous_specs import record_previous_spec
 from swarm.specs.scheduling.modes import replicas_of, set_replicas
 from swarm.specs.services import check_service_spec
+from swarm.specs.storage.replicas import may_share_volume
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.listing import fitting
@@ -16,12 +17,15 @@ from orchestrator.core.controllers.modes.stopped import starts_at, with_stopped
 from orchestrator.core.controllers.preview import preview
 from orchestrator.core.controllers.rebalancing import Move, MovePlan, plan_moves
 from orchestrator.core.queries.lookup import find
+from orchestrator.core.queries.pods import sidecars_of
 from orchestrator.core.queries.quorums import forms_quorum
+from orchestrator.core.services import changes as services
 from orchestrator.core.services.canaries import as_canary, as_promoted
 from orchestrator.core.services.changes import check_updatable, scale_sidecars, update_service
 from orchestrator.core.services.closed_paths import without_orphans
 from orchestrator.core.services.edits import with_edits
 from orchestrator.core.services.gate import Admitted
+from orchestrator.core.services.replica_checks import check_replica_volumes
 from orchestrator.core.services.requested_rollbacks import (
     restore_previous_spec,
     roll_back_service,
@@ -52,6 +56,14 @@ def scaled_spec(service: types_pb2.Service, spec: types_pb2.ServiceSpec) -> type
     return scaled
 
 
+def create_service(snapshot: Snapshot, request: control_pb2.CreateServiceRequest, *, ids: IdSource) -> Admitted:
+    """The changes for a CreateService request whose image is pinned."""
+    created = services.create_service(snapshot, request.spec, ids=ids, take_routes=request.take_routes)
+    if may_share_volume(request.spec) and not request.spec.docker_defaults:
+        check_replica_volumes(snapshot, snapshot.with_changes(created.changes), [request.spec.name])
+    return created
+
+
 def change_service(
     snapshot: Snapshot, request: control_pb2.UpdateServiceRequest, now: float, *, ids: IdSource, user: str = ""
 ) -> Admitted:
@@ -67,6 +79,9 @@ def change_service(
         undone = undone or undo_own_failure(snapshot, service, user, now, ids=ids)
     changes, warnings = undone or _change(snapshot, service, request, now, ids)
     changes = without_orphans(snapshot, changes)
+    if not (request.rollback or request.always_write):  # only Docker's API sets the latter
+        names = [each.spec.name for each in (service, *sidecars_of(snapshot, service.id))]
+        check_replica_volumes(snapshot, snapshot.with_changes(changes), names)
     written = (each.object for each in changes if isinstance(each, Update) and each.object.id == service.id)
     changed = next((each for each in written if isinstance(each, types_pb2.Service)), service)
     if request.always_write and changed is not service and (not request.rollback or _may_be_undone(service, changed)):

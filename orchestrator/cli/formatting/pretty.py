@@ -3,10 +3,12 @@
 from collections.abc import Iterator, Mapping, Sequence
 
 from swarm.basics.clock import rfc3339, seconds_of
+from swarm.rules.earlier_roles import describe_record
 from swarm.rules.task_causes import why_unfit
 from swarm.specs.effective import effective_spec
 from swarm.specs.scheduling.modes import canary_percent, is_job
 from swarm.specs.services import SECTIONS
+from swarm.specs.storage.roles import record_in_force
 from swarm.specs.syntax import wording
 from swarm.specs.syntax.setting import Section
 from swarm.v1 import control_pb2 as control
@@ -41,6 +43,8 @@ def service_lines(summary: control.ServiceSummary, names: Mapping[str, str]) -> 
         yield from _runs(service)
     else:
         yield field_line("Running", f"{summary.running} of {summary.desired}, {summary.healthy} healthy")
+    if kept := describe_record(record_in_force(service.earlier_role, service.spec)):
+        yield field_line("Kept by an upgrade", kept)
     if service.scaling.reason:
         yield field_line("Last scaled for", service.scaling.reason)
     if service.update_status.state:

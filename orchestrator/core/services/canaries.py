@@ -14,6 +14,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import UpdateServiceRequest
 
 from orchestrator.core.services.gate import Admitted
+from orchestrator.core.services.replica_checks import check_canary_volumes
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 from orchestrator.core.volumes.single_writers import check_writers, writer_warnings
 
@@ -49,6 +50,7 @@ def as_canary(
             f'service "{service.spec.name}": a canary would be a second writer of a volume that allows a single one; '
             "update it without --canary"
         ) from None
+    check_canary_volumes(after, updated)
     changed = copy_of(service)
     changed.spec.CopyFrom(_with_tasks_of(updated.spec, service.spec))
     keep_count(service, changed)

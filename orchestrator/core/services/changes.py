@@ -6,10 +6,12 @@ settings, for example replicas, labels and ports, change without a new revision.
 
 from swarm.basics.errors import Conflict, FailedPrecondition, InvalidArgument
 from swarm.basics.ids import IdSource
+from swarm.rules.earlier_roles import FIRST_LEVEL, digest_of
 from swarm.rules.feature_levels import SUPPORTED
 from swarm.specs.scheduling.autoscaling import keep_count
 from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import mode_name, replicas_of
+from swarm.specs.storage.roles import record_in_force
 from swarm.specs.storage.volumes import postpone_declarations
 from swarm.v1 import types_pb2
 
@@ -57,11 +59,13 @@ def update_service(
     ids: IdSource,
     take_routes: bool = False,
     in_release: bool = False,
+    is_rollback: bool = False,
 ) -> Admitted:
     """Returns the changes that give a service a new spec, and a new revision if its task spec changes.
 
-    The arguments and the errors are as in `create_service`. Also raises Conflict (the service changed since it was
-    read), FailedPrecondition (it is being removed), InvalidArgument (name or mode changed)."""
+    `is_rollback`: it returns to an earlier spec. The other arguments and the errors are as in `create_service`.
+    Also raises Conflict (the service changed since it was read), FailedPrecondition (it is being removed), InvalidArgument
+    (name or mode changed)."""
     check_updatable(service, version)
     if service.spec.task.HasField("one_off"):
         raise FailedPrecondition(
@@ -80,6 +84,7 @@ def update_service(
     changed = copy_of(service)
     changed.spec.CopyFrom(stored)
     keep_count(service, changed)
+    _update_record(service, changed, is_rollback=is_rollback)
     if current is not None and current.spec.task == stored.task:
         needs_new_tasks = stored.ports != service.spec.ports or is_singleton(stored) != is_singleton(service.spec)
         if needs_new_tasks and is_paused(service):
@@ -103,6 +108,18 @@ def update_service(
     changed.ClearField("update_status")  # a new update begins, even if the last one was paused
     remembered = remember_routes(current, service) if current else []
     return admit(snapshot, Proposal(service, changed, [*remembered, written], taken, in_release=in_release))
+
+
+def _update_record(old: types_pb2.Service, new: types_pb2.Service, *, is_rollback: bool) -> None:
+    """Keeps the migration from examining a spec that this release has written.
+
+    A record that a label has ended goes with the next change. Until then, a rollback of that label brings it back."""
+    if new.spec == old.spec or old.created_by_level >= FIRST_LEVEL:
+        return
+    if not is_rollback and record_in_force(old.earlier_role, old.spec) != old.earlier_role:
+        new.ClearField("earlier_role")
+    if new.spec.task.container.mounts:
+        new.earlier_role.examined_spec = digest_of(new.spec)
 
 
 def scale_sidecars(

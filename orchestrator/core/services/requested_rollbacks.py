@@ -87,7 +87,7 @@ def restore_previous_spec(
         return None
     _check_possible(snapshot, service, restored, "its previous spec", problem)
     if has_same_tasks:
-        update = update_service(snapshot, service, restored, service.meta.version, ids=ids)
+        update = update_service(snapshot, service, restored, service.meta.version, ids=ids, is_rollback=True)
     else:
         _check_not_one_way(snapshot, service, target)
         changed, revisions = undo(snapshot, service, restored, Why(), now, ids=ids, target=target)

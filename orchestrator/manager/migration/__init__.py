@@ -9,5 +9,6 @@ All results are valid at level `OLDEST`, so the swarm can still go back to the p
     steps       runs the steps, and ends the delay of the clean-up
     settings    the cluster: its level, its defaults, and that delay
     statuses    the causes in the statuses of tasks, nodes and updates
+    roles       what earlier releases took each service for
     requests    the requests of stacks
 """

@@ -12,6 +12,7 @@ from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.store import Store, Transactions, kinds
 from orchestrator.core.store.threads import in_thread
 from orchestrator.manager.migration.requests import migrate_requests, stack_names
+from orchestrator.manager.migration.roles import migrate_roles
 from orchestrator.manager.migration.settings import begin_cleanup, migrate_cluster
 from orchestrator.manager.migration.statuses import migrate_statuses
 
@@ -37,15 +38,17 @@ class Migration:
 
     async def run(self) -> None:
         """Converts all that is left. Raises what `Transactions.commit` raises, and can then be repeated."""
-        if self.is_done():
+        cluster = self.store.snapshot().cluster
+        if cluster is None or cluster.feature_level >= SUPPORTED:
             return
-        level = require_cluster(self.store.snapshot()).feature_level
+        self._has_run = False  # a leader of the previous release may have written since the last run
         await self.transactions.update(partial(migrate_cluster, now=self.clock.wall()))
         await self.transactions.commit_in_parts(await in_thread(self.store.snapshot(), migrate_statuses))
+        await self.transactions.commit_in_parts(await in_thread(self.store.snapshot(), migrate_roles))
         for name in stack_names(self.store.snapshot()):
             await self.transactions.update(partial(migrate_requests, name=name, now=self.clock.wall(), ids=self.ids))
         self._has_run = True
-        log.info("the state of feature level %d has the shape of this version", max(1, level))
+        log.info("the state of feature level %d has the shape of this version", max(1, cluster.feature_level))
 
     async def end_cleanup_delay(self) -> None:
         """A loop of the leader. It watches the label, because users may change it."""

@@ -30,7 +30,7 @@ _ITEMS: Mapping[str, Callable[[Any], str]] = {  # the lists in which each item i
     "task.container.configs": lambda used: f"config {used.target or used.name}",
     "task.container.mounts": lambda mount: f"mount {mount.target}",
 }
-_DERIVED = "image_ports"  # from the image and the routes
+_DERIVED = ("image_ports", "image_database_port")  # from the image
 
 
 def changed_settings(one: ServiceSpec, other: ServiceSpec) -> set[str]:
@@ -102,7 +102,7 @@ def _is_map(field: FieldDescriptor) -> bool:
 def _settings(message: Any, field: FieldDescriptor, path: str) -> dict[str, list[Any]]:
     """The values in one field, by the name of their setting."""
     name, value = _NAMES.get(path, path.removeprefix("task.")), getattr(message, field.name)
-    if path == _DERIVED or not (message.HasField(field.name) if field.has_presence else value):
+    if path in _DERIVED or not (message.HasField(field.name) if field.has_presence else value):
         return {}
     if _is_map(field):
         return {f"{name} {key}": [(key, value[key])] for key in value}

@@ -4,6 +4,8 @@ from typing import Annotated
 
 import typer
 from swarm.basics.errors import NotFound
+from swarm.rules.earlier_roles import describe_record
+from swarm.specs.storage.roles import record_in_force
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import docker_objects, docker_rows, output
@@ -92,7 +94,11 @@ def inspect(context: typer.Context, services: Services, *, options: InspectOptio
     managers = reading(context, options.stale)
 
     def get(reference: str) -> control.ServiceSummary:
-        return managers.call(lambda stub: stub.GetService, control.GetRequest(reference=reference)).summary
+        summary = managers.call(lambda stub: stub.GetService, control.GetRequest(reference=reference)).summary
+        service = summary.service
+        if not describe_record(record_in_force(service.earlier_role, service.spec)):
+            service.ClearField("earlier_role")
+        return summary
 
     names = network_names(managers) if options.pretty else {}
     pretty = (lambda one: service_lines(one, names)) if options.pretty else None

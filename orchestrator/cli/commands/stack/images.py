@@ -10,6 +10,7 @@ from swarm.basics.errors import FailedPrecondition, NotFound
 from swarm.specs.containers.task_parts import image_users
 from swarm.specs.https.routes import needs_default_port
 from swarm.specs.images.references import parse_image_reference
+from swarm.specs.storage.replicas import may_share_volume
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.builds_pb2 import BuildResult
@@ -145,10 +146,10 @@ def check_images(
 
 def check_pinning(target: RemoteTarget, stack: Stack, current: CurrentObjects, unresolved: Collection[str]) -> None:
     """Raises FailedPrecondition if a route names no port and its image does not expose exactly one, or if the managers would
-    refuse an `unresolved` image, also with the service's own credentials."""
+    refuse an `unresolved` image, also with the service's own credentials, or the volume of a service's replicas."""
     problems: list[str] = []
     for spec in stack.services:
-        if not needs_default_port(spec) and spec.task.container.image not in unresolved:
+        if not (needs_default_port(spec) or may_share_volume(spec)) and spec.task.container.image not in unresolved:
             continue
         resolve, stored = target.resolving[spec.name], current.by_name("service").get(spec.name)
         routed = control.UpdateServiceRequest(

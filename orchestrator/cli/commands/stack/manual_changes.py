@@ -184,4 +184,5 @@ def _unpinned(spec: types.ServiceSpec) -> types.ServiceSpec:
     for file in (*secrets_of(*containers_of(made.task)), *configs_of(made.task)):
         file.id = ""
     del made.task.placement.platforms[:], made.image_ports[:]
+    made.image_database_port = 0
     return made

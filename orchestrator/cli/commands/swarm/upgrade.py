@@ -17,13 +17,15 @@ from swarm.basics.errors import (
     SwarmError,
     Unavailable,
 )
-from swarm.rules.feature_levels import UPGRADE_LABEL
+from swarm.rules.earlier_roles import FIRST_LEVEL
+from swarm.rules.feature_levels import OLDEST, UPGRADE_LABEL
 from swarm.specs.syntax import quantities
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import GetStatusRequest
 from swarm.version import VERSION
 
+from orchestrator.cli.commands.swarm.kept_rules import describe_kept_rules
 from orchestrator.cli.flags.swarm_settings import edit_cluster
 from orchestrator.cli.formatting import output
 from orchestrator.cli.images.publishing import cluster_of
@@ -96,7 +98,7 @@ def upgrade(context: typer.Context, *, options: UpgradeFlags) -> None:
         _finish(managers, swarm, timeout, dry_run=options.dry_run)
         return
     if target.find().lab:
-        _in_lab(swarm, options)
+        _in_lab(managers, swarm, options)
         return
     if options.rollback:
         plan.check_may_roll_back(swarm)
@@ -176,6 +178,13 @@ class ManagerCalls:
             if not one.note
         ]
 
+    def show_kept_rules(self, swarm: plan.ListedSwarm) -> None:
+        """Prints what the migration records. A swarm that is too old for this version has no such list yet."""
+        if OLDEST <= swarm.level < FIRST_LEVEL:
+            with closing(new_session(self.context)) as client:
+                for line in describe_kept_rules(client.control()):
+                    output.line(line)
+
     def unlock_key(self) -> str:
         client = session(self.context).control()
         return client.call(lambda stub: stub.GetUnlockKey, control.GetUnlockKeyRequest()).unlock_key
@@ -204,6 +213,7 @@ class _Command:
         fail(failures, "nothing was changed, because these hosts cannot be upgraded:")
         if self.options.dry_run:
             packages.check(targets.values())
+        self.managers.show_kept_rules(swarm)
         if not self._show(planned):
             return
         by_target = {}
@@ -272,12 +282,13 @@ class _Command:
             rollout.run(planned, version)
 
 
-def _in_lab(swarm: plan.ListedSwarm, options: UpgradeFlags) -> None:
+def _in_lab(managers: ManagerCalls, swarm: plan.ListedSwarm, options: UpgradeFlags) -> None:
     """Handles an upgrade of a lab: a dry run checks the levels, and any other run raises FailedPrecondition."""
     way = "run `swarmctl lab kill HOST` and `swarmctl lab start HOST` for one host at a time, which restarts its tasks"
     if options.rollback or not options.dry_run:
         raise FailedPrecondition(f"a lab has no ssh, and each host runs the swarmctl that started it; {way}")
     plan.check_levels(swarm)
+    managers.show_kept_rules(swarm)
     output.line(f"Dry run: nothing was changed. To give a lab this version, {way}.")
 
 

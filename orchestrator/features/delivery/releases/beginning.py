@@ -5,12 +5,13 @@ from contextlib import suppress
 from copy import deepcopy
 from typing import NamedTuple
 
-from swarm.basics.errors import ResourceExhausted, SwarmError
+from swarm.basics.errors import FailedPrecondition, ResourceExhausted, SwarmError
 from swarm.basics.ids import IdSource
 from swarm.specs.manifests import is_hook
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
+from orchestrator.core.services.replica_checks import check_replica_volumes, with_stand_ins
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.features.delivery.releases.contents import (
     captured,
@@ -51,6 +52,8 @@ def deploy(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float
     if any(map(is_hook, stack.services)) and not options.restores:
         stack = _with_hooks(history, stack, options, now)
     trial = _try(snapshot, stack, options.new_release(), now, ids)
+    if not options.restores:
+        _check_replicas(snapshot, stack, trial)
     if trial.is_whole and not trial.pruned and history.releases and _repeats_last(history, trial.draft, stack):
         shown = trial.draft.release
         shown.stack, shown.number, shown.state = stack.name, history.last.number, history.last.state
@@ -129,6 +132,14 @@ def _try(snapshot: Snapshot, stack: Stack, release: Release, now: float, ids: Id
     except SwarmError as error:
         refuse([error], closing)
     return _Trial(draft, planned.pruned, is_whole=False)
+
+
+def _check_replicas(snapshot: Snapshot, stack: Stack, trial: _Trial) -> None:
+    after = trial.draft.snapshot if trial.is_whole else with_stand_ins(trial.draft.snapshot, stack.services)
+    try:
+        check_replica_volumes(snapshot, after, (spec.name for spec in stack.services))
+    except FailedPrecondition as error:
+        refuse([error], NOTHING_DEPLOYED)
 
 
 def _repeats_last(history: ReleaseHistory, trial: Draft, stack: Stack) -> bool:

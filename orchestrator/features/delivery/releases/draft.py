@@ -218,7 +218,14 @@ class Draft:
             old = copy_of(old)
             old.ClearField("update_status")  # services that wait for its new replicas would take that for a failure
         return services.update_service(
-            self.snapshot, old, spec, old.meta.version, ids=self.ids, take_routes=take_routes, in_release=True
+            self.snapshot,
+            old,
+            spec,
+            old.meta.version,
+            ids=self.ids,
+            take_routes=take_routes,
+            in_release=True,
+            is_rollback=bool(self.release.restores),
         )
 
     def _record(self, old: types.Service, new: types.Service, warnings: Sequence[str]) -> None:

@@ -1,0 +1,90 @@
+"""Refuses replicas whose local volume could mean two things: the same files for all, or a directory for each. Pure.
+
+This is no check of the `gate`, because only a user who can answer is asked. Rollbacks, clones and Docker's clients are not. It
+also needs the whole deployment, and the ports of its images. What runs already may stay as it is, but it may not grow.
+"""
+
+from collections.abc import Iterable, Iterator
+from copy import deepcopy
+
+from swarm.basics.errors import FailedPrecondition
+from swarm.basics.names import DATABASE_LABEL, STACK_LABEL
+from swarm.specs.scheduling.modes import most_replicas
+from swarm.specs.storage.replicas import may_share_volume
+from swarm.specs.storage.volumes import has_primary
+from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, Service, ServiceSpec
+
+from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.replica_volumes import Sharing, common_volumes, sharing_of
+from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
+from orchestrator.core.volumes.remedies import volume_named
+
+
+def check_replica_volumes(before: Snapshot, after: Snapshot, names: Iterable[str]) -> None:
+    """Raises FailedPrecondition if any of these services gets replicas with a volume that its user must decide on."""
+    services = filter(None, map(after.services.by_name, names))
+    if problems := [problem for service in services for problem in _problems(before, after, service)]:
+        raise FailedPrecondition("\n".join(problems))
+
+
+def check_canary_volumes(snapshot: Snapshot, service: Service) -> None:
+    """Raises FailedPrecondition if the canary of an undeclared service would be the second task of a volume."""
+    names = common_volumes(snapshot, service.spec) if most_replicas(service.spec) == 1 else []
+    if names and sharing_of(snapshot, service) is Sharing.UNDECLARED:
+        raise FailedPrecondition(
+            f'service "{service.spec.name}" writes to the volume {names[0]}, and does not say whether a canary may share it; '
+            f"if it may, give the service the label {DATABASE_LABEL}=false; otherwise update it without --canary"
+        )
+
+
+def with_stand_ins(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> Snapshot:
+    """A state for `check_replica_volumes` in which services have these specs. Others may still hold their ports and domains."""
+    changes: list[Change] = []
+    for spec in map(deepcopy, specs):
+        for number, route in enumerate(spec.routes):
+            route.domain = f"{number}.{spec.name}.invalid"
+        for port in spec.ports:
+            if port.mode != PUBLISH_MODE_HOST:
+                port.published_port = 0
+        if (stored := snapshot.services.by_name(spec.name)) is None:
+            changes.append(Create(Service(id=spec.name, spec=spec)))
+        else:
+            changed = copy_of(stored)
+            changed.spec.CopyFrom(spec)
+            changes.append(Update(changed))
+    return snapshot.with_changes(changes)
+
+
+def _problems(before: Snapshot, after: Snapshot, new: Service) -> Iterator[str]:
+    spec = new.spec
+    if not may_share_volume(spec) or clone_owning(after, spec.name):
+        return
+    names, old = _undecided_volumes(after, new), before.services.by_name(spec.name)
+    if names and old is not None and most_replicas(spec) <= most_replicas(old.spec):
+        names = sorted(set(names).difference(_undecided_volumes(before, old)))
+    if not names:
+        return
+    count = f"{'up to ' if spec.autoscale.max_replicas else ''}{most_replicas(spec)} replicas"
+    prefix = f"{spec.labels[STACK_LABEL]}_" if STACK_LABEL in spec.labels else ""
+    in_slots = f"name the volume {names[0].removeprefix(prefix)}-{{{{.Task.Slot}}}}"
+    if sharing_of(after, new) is Sharing.EXCLUSIVE:
+        yield (
+            f'service "{spec.name}" is a database, and its {count} would write to the one volume {names[0]}, '
+            f"which has a primary node; {in_slots}, or if they may share the files, add the label {DATABASE_LABEL}=false"
+        )
+    else:
+        yield (
+            f'service "{spec.name}" would have {count} that write to the volume {names[0]}, but each node has its own; '
+            f"to share the files on one node, add the label {DATABASE_LABEL}=false; for separate files, {in_slots}"
+        )
+
+
+def _undecided_volumes(snapshot: Snapshot, service: Service) -> list[str]:
+    """The volumes that the replicas can neither share nor have one each of, unless the user says more."""
+    names = common_volumes(snapshot, service.spec)
+    match sharing_of(snapshot, service) if names else None:
+        case Sharing.UNDECLARED:
+            return names
+        case Sharing.EXCLUSIVE:  # all tasks go to the primary node, so only one could ever run
+            return [name for name in names if has_primary(volume_named(snapshot, name))]
+    return []
