@@ -29,6 +29,7 @@ class ImageConfig:
     healthcheck: dict[str, object] | None = None
     shell: tuple[str, ...] = ("/bin/sh", "-c")
     labels: dict[str, str] = field(default_factory=dict)
+    exposed: tuple[str, ...] = ()  # ports, such as `80/tcp`
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,4 @@
-"""Finds out what the new version of a database does to its data.
+"""Finds out what the new version of a database or an undeclared service does to its data.
 
 A new version that exits has left its files *unchanged*, or they are *restored* from the snapshot, or they stay *changed*. The
 node settles this before it reports the exit, so the managers only read the result, and a new leader has nothing to continue.
@@ -6,12 +6,16 @@ node settles this before it reports the exit, so the managers only read the resu
 A snapshot returns only if the task cannot have confirmed a write: no data left its network namespace, no user entered it, and
 no other container had its volumes. Some of this evidence is in memory. So after a restart of the agent or the host, the files
 count as changed, and stay as they are.
+
+An undeclared service may also roll back if it has only added files. Another service of its release may be the one that fails,
+so the node looks at the files again and again while the task runs.
 """
 
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, nullcontext, suppress
+from copy import deepcopy
 from pathlib import Path
 
 from swarm.basics.clock import seconds_of
@@ -19,7 +23,7 @@ from swarm.basics.errors import ResourceExhausted, SwarmError
 from swarm.basics.names import SNAPSHOT_LABEL, superseded_volume
 from swarm.host.paths import exists, is_dir
 from swarm.specs.networking.networks import partner_of
-from swarm.specs.storage.writers import written_paths, written_volumes
+from swarm.specs.storage.writers import data_directories, written_volumes
 from swarm.specs.templates import in_slot
 from swarm.v1 import types_pb2 as types
 
@@ -28,11 +32,15 @@ from agent.containers.container import Container
 from agent.containers.launch import Launch
 from agent.containers.traffic import count_traffic, has_sent_data
 from agent.tasks.events import Report
+from agent.tasks.snapshots import inherited_volumes
 from agent.volumes import guard
+lazy from agent.volumes.additions import Inventory, take_inventory
 
 log = logging.getLogger(__name__)
 
 EARLY = 60.0  # seconds; the exit of a task that ran longer is reported without a look at its files
+ADDITIONS_WATCH = 600.0  # seconds in which a running task can show that it has only added files
+MIN_PAUSE = 2.0  # seconds between two looks at that
 
 
 class DataUpgrade:
@@ -41,27 +49,47 @@ class DataUpgrade:
     def __init__(self, task: types.Task, container: Container, backends: Backends) -> None:
         self._task, self._container, self._backends, self._store = task, container, backends, backends.volumes
         self._outcome = types.DATA_OUTCOME_CHANGED
-        self._may_have_run = self._has_begun = False
+        self._may_have_run = self._has_begun = self._has_concluded = False
         self._before: dict[Path, str] = {}  # fingerprints; empty if there is nothing to compare
         self._snapshots: dict[str, str] = {}  # by volume
         self._namespace: Path | None = None  # set if all clients must come through it
+        self._earlier: dict[tuple[Path, str], Inventory] | None = (
+            None  # by path and target, while it may only have added files
+        )
+        self._has_only_added = False
+        self._snapshot_problem = ""
+
+    def added_to(self, status: types.TaskStatus) -> types.TaskStatus:
+        status = deepcopy(status)
+        status.has_only_added = self._has_only_added
+        status.snapshot_problem = self._snapshot_problem or status.snapshot_problem
+        return status
 
     def resume(self, spec: types.ServiceSpec | None, recorded: types.TaskStatus) -> None:
         """Finds out whether an earlier agent process may have started the task.
 
-        A power cut may have left an older record. But nothing starts before all snapshots are on the disk."""
+        A power cut may have left an older record. But no database starts before all snapshots are on the disk."""
         templates = () if spec is None else written_volumes(spec)
-        names = (in_slot(each, self._task.service_name, self._task.slot) for each in templates)
+        names = self._volumes(in_slot(each, self._task.service_name, self._task.slot) for each in templates)
         lacks_snapshot = any(not exists(self._store.path(each)) for each in self._wanted_snapshots(names).values())
-        is_unstarted = lacks_snapshot and recorded.state < types.TASK_STATE_STARTING
+        is_unstarted = lacks_snapshot and recorded.state < types.TASK_STATE_STARTING and not self._is_undeclared
         self._may_have_run = self._task.desired_state != types.TASK_STATE_READY and not is_unstarted
+
+    @property
+    def _is_undeclared(self) -> bool:
+        return self._task.upgrade.is_undeclared
+
+    def _volumes(self, written: Iterable[str]) -> list[str]:
+        """The volumes in which earlier tasks may have left data: the named ones of `written`, and those that it inherits."""
+        named = (name for name in written if not name.startswith("anonymous."))
+        return sorted({*named, *inherited_volumes(self._task, self._store)})
 
     def _wanted_snapshots(self, names: Iterable[str]) -> dict[str, str]:
         """The names of the snapshots that the task needs, by volume."""
         upgrade, store = self._task.upgrade, self._store
         if not upgrade.takes_snapshot:
             return {}
-        named = (name for name in names if "{{" not in name and not name.startswith("anonymous."))
+        named = (name for name in names if "{{" not in name)
         local = (name for name in named if store.is_directory(name) and exists(store.path(name)))
         return {name: superseded_volume(name, upgrade.snapshot_at.seconds) for name in local}
 
@@ -71,31 +99,43 @@ class DataUpgrade:
         Call this when `first`, a step or `main`, has been created. Raises SwarmError.
 
         The old task serves until `wait_for_turn` is called."""
-        from agent.volumes.upgrades import fingerprint  # most hosts never need it
-
         if self._has_begun:
             return
-        spec = types.ServiceSpec(task=main.spec)
-        names = [name for name in sorted(written_volumes(spec)) if not name.startswith("anonymous.")]
+        names = self._volumes(written_volumes(types.ServiceSpec(task=main.spec)))
         if wanted := self._wanted_snapshots(names):
             missing = {name: kept for name, kept in wanted.items() if not exists(self._store.path(kept))}
-            self._may_have_run = not missing  # nothing starts before all snapshots are on the disk
-            if missing:
+            # No database starts before all snapshots are on the disk.
+            self._may_have_run = not missing or (self._may_have_run and self._is_undeclared)
+            if not self._may_have_run:
                 await self._take_snapshots(missing, wait_for_turn)
         await wait_for_turn()
         binds = [
             each for each in main.spec.container.mounts if each.type == types.MOUNT_TYPE_BIND and not each.read_only
         ]
         has_host_directory = await asyncio.to_thread(lambda: any(is_dir(Path(each.source)) for each in binds))
-        if list(self._snapshots) == names and not (has_host_directory or self._task.sidecars or partner_of(main.spec)):
+        is_closed = not (has_host_directory or self._task.sidecars or partner_of(main.spec))
+        if names and list(self._snapshots) == names and is_closed:
             self._namespace = first.paths.network_namespace  # otherwise clients may come through a Unix socket
         if not self._may_have_run:
             with suppress(OSError, SwarmError):  # then the files count as changed
-                paths = (*map(self._store.path, names), *map(Path, written_paths(spec)))
-                self._before = {path: await fingerprint(path) for path in paths}
-                if self._namespace is not None:
-                    await count_traffic(self._namespace)
+                await self._record_files(names, main.spec.container)
         self._may_have_run = self._has_begun = True
+
+    async def _record_files(self, names: Iterable[str], container: types.ContainerSpec) -> None:
+        """Notes how the files are before the task starts. Raises OSError, SwarmError."""
+        from agent.volumes.upgrades import fingerprint  # most hosts never need it
+
+        binds = data_directories(container, is_database=not self._is_undeclared)
+        # Whatever its mount is called, a volume that is named or inherited holds data.
+        places = {self._store.path(name): "/volume" for name in names} | {
+            Path(each.source): each.target for each in binds
+        }
+        if self._is_undeclared:
+            self._earlier = {place: await take_inventory(*place) for place in places.items()}
+        new = map(self._store.path, self._store.anonymous_of(self._task.id))
+        self._before = {path: await fingerprint(path) for path in (*places, *(() if places else new))}
+        if self._namespace is not None:
+            await count_traffic(self._namespace)
 
     async def _take_snapshots(self, snapshots: dict[str, str], wait_for_turn: Callable[[], Awaitable[None]]) -> None:
         from agent.volumes.upgrades import take_snapshots
@@ -116,18 +156,46 @@ class DataUpgrade:
 
         try:
             await take_snapshots(store, snapshots, quiesce, self._backends.clock)
-        except ResourceExhausted as error:
-            raise ResourceExhausted(
-                f"its node has no room for a snapshot of {', '.join(names)}, so the new version was not started; "
-                f"free some space, or give the container the label {SNAPSHOT_LABEL}=false"
-            ) from error
-        self._snapshots = snapshots
+        except (OSError, SwarmError) as error:
+            if self._is_undeclared:
+                self._snapshot_problem = f"no snapshot of {', '.join(names)} was taken: {error}"
+            elif isinstance(error, ResourceExhausted):
+                raise ResourceExhausted(
+                    f"its node has no room for a snapshot of {', '.join(names)}, so the new version was not started; "
+                    f"free some space, or give the container the label {SNAPSHOT_LABEL}=false"
+                ) from error
+            else:
+                raise
+        else:
+            self._snapshots = snapshots
+
+    async def look_for_additions(self) -> None:
+        """Finds out whether the task has still only added files. Once it has done more, the answer stays."""
+        earlier, has_only_added = self._earlier, False
+        if earlier is not None:
+            with suppress(OSError, SwarmError):
+                has_only_added = all([(await take_inventory(*place)).only_adds_to(earlier[place]) for place in earlier])
+        if not has_only_added:
+            self._earlier = None
+        self._has_only_added = self._earlier is not None
+
+    async def watch_additions(self) -> None:
+        """Returns when a running task can no longer be said to have only added files."""
+        clock = self._backends.clock
+        began, took = clock.monotonic(), 0.0
+        while self._earlier is not None and (age := clock.monotonic() - began) < ADDITIONS_WATCH:
+            await asyncio.sleep(max(MIN_PAUSE, age / 20, 10 * took))
+            looked_at = clock.monotonic()
+            await self.look_for_additions()
+            took = clock.monotonic() - looked_at
+        self._earlier, self._has_only_added = None, False
 
     def looks_at_files(self, status: types.TaskStatus) -> bool:
         """Whether `conclude` has work to do, which may take long. `status` is the final one if the task has exited."""
         has_exited = status.state in (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED)
         is_early = has_exited and seconds_of(status.at) <= seconds_of(status.running_since) + EARLY
-        return bool(self._before) and (is_early or not status.HasField("running_since"))
+        has_evidence = bool(self._before) or self._earlier is not None
+        return has_evidence and (is_early or not status.HasField("running_since"))
 
     async def conclude(self, status: types.TaskStatus) -> types.DataOutcome.ValueType:
         """Finds out whether the task changed its data, and restores the snapshots if it may.
@@ -135,24 +203,30 @@ class DataUpgrade:
         Call this when the task ends, while it still has its network. Further calls only repeat the result."""
         if not self._may_have_run:
             return types.DATA_OUTCOME_UNSPECIFIED
-        if not self.looks_at_files(status):
+        if self._has_concluded:
             return self._outcome
-        before, self._before = self._before, {}
+        self._has_concluded = True
+        if not self.looks_at_files(status):
+            self._earlier, self._has_only_added = None, False
+            return self._outcome
+        before, self._before, self._has_only_added = self._before, {}, False
         from agent.volumes.upgrades import fingerprint, restore
 
         try:
             await self._backends.runtime.delete(self._task.id)  # a step may still run
+            await self.look_for_additions()
             changed = {path for path, known in before.items() if await fingerprint(path) != known}
             is_covered = changed <= set(map(self._store.path, self._snapshots))
-            if not changed:
+            if before and not changed:
                 self._outcome = types.DATA_OUTCOME_UNCHANGED
-            elif is_covered and status.state != types.TASK_STATE_COMPLETE and await self._may_restore():
+            elif changed and is_covered and status.state != types.TASK_STATE_COMPLETE and await self._may_restore():
                 await restore(self._store, self._snapshots, self._is_alone, self._backends.clock)
                 self._outcome = types.DATA_OUTCOME_RESTORED
                 # Otherwise a failover would start the old version on a copy of the converted files.
                 await asyncio.gather(*map(self._store.swarm.catch_up, self._snapshots))
         except (OSError, SwarmError) as error:
             log.warning("task %s: its data stays as it left it: %s", self._task.id, error)
+        self._earlier = None
         return self._outcome
 
     async def _may_restore(self) -> bool:

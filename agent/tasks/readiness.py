@@ -3,13 +3,16 @@
 This begins when the container runs and is healthy. A task that is not ready within its start timeout fails if the managers
 gave it a deadline, as in an update. No other task is ever stopped for this.
 
-Nor is a database's new version, unless the user has set its timeout, because it may be converting its files. It has any time
-to open a port. If it listens and is still not ready, it reports an error, which pauses its update.
+Nor is a database, unless the user has set its timeout, because it may be converting or recovering its files. It has any time
+to open a port. If it listens and is still not ready, it reports an error, which fails its update.
+
+Any other program may be working on its files too. So its timeout counts from its last write of data, up to a limit.
 """
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, replace
+from math import inf
 
 from swarm.v1 import types_pb2 as types
 
@@ -21,6 +24,12 @@ from agent.tasks.ports import AwaitedPorts, open_ports
 MIN_POLL, MAX_POLL = 0.05, 1.0  # seconds between two looks at the ports of a task that is awaited
 ROUTE_POLL = 2.0  # seconds between two route checks
 FIRST_SURVEY = 0.25  # seconds
+MAX_TIMEOUTS = 10  # after so many start timeouts, a task is late although it still writes
+
+
+def is_late(timeout: float, age: float, since_write: float) -> bool:
+    """Whether the start timeout is over. `age` and `since_write` are the seconds since its beginning and the last write."""
+    return min(age, since_write) >= timeout or age >= MAX_TIMEOUTS * timeout
 
 
 @dataclass(eq=False)
@@ -38,6 +47,7 @@ class Readiness:
     timeout: float
     has_deadline: bool
     may_convert: bool = False
+    last_write: Callable[[], float] = lambda: -inf  # of data, by the monotonic clock
     _posted: events.Event | None = None
 
     async def watch(self, monitor: HealthMonitor | None) -> None:
@@ -83,20 +93,24 @@ class Readiness:
             now = self.backends.clock.monotonic()
             if listeners != known:
                 known, changed_at = listeners, now
-            problem, is_late = awaited.problem(listeners), now - began >= self.timeout
+            problem, is_over = awaited.problem(listeners), self._is_late(began)
             if problem and self.may_convert and not listeners:
                 self._say(events.NotReady(f"{problem}; it may be converting its data, so it has no start timeout"))
                 await self._pause(now - changed_at)
                 began = now
                 continue
-            if not problem or awaited.is_excused(listeners, now - changed_at, is_late=is_late):
+            if not problem or awaited.is_excused(listeners, now - changed_at, is_late=is_over):
                 return problem if awaited.is_routed else "", True
-            if is_late and self._gives_up(problem):
+            if is_over and self._gives_up(problem):
                 break
-            if not is_late and now - began >= MAX_POLL:  # a quick start needs no explanation
+            if not is_over and now - began >= MAX_POLL:  # a quick start needs no explanation
                 self._say(events.NotReady(self._waiting(problem)))
             await self._pause(now - began)
         return "", not awaited
+
+    def _is_late(self, began: float) -> bool:
+        now = self.backends.clock.monotonic()
+        return is_late(self.timeout, now - began, now - self.last_write())
 
     async def _pause(self, age: float) -> None:
         await self.backends.sleep(min(MAX_POLL, max(MIN_POLL, age / 10)))
@@ -106,7 +120,7 @@ class Readiness:
 
         Only a task with a deadline has route checks."""
         while problem := await self.route_problem():
-            if self.backends.clock.monotonic() - began < self.timeout:
+            if not self._is_late(began):
                 self._say(events.NotReady(self._waiting(problem)))
             elif self._gives_up(problem):
                 return False
@@ -115,7 +129,7 @@ class Readiness:
 
     async def _wait_for_check(self, monitor: HealthMonitor, began: float) -> bool:
         while not (result := await monitor.next_probe()).healthy:
-            if not 0 < self.timeout <= self.backends.clock.monotonic() - began:
+            if not (self.timeout and self._is_late(began)):
                 self._say(events.NotReady(result.summary))
             elif self._gives_up(result.summary, may_stop=self.has_deadline):
                 return False
@@ -138,10 +152,15 @@ class Readiness:
                 self._say(events.BecameReady(is_checked=True) if result.healthy else events.NotReady(result.summary))
 
     def _waiting(self, problem: str) -> str:
-        return f"{problem}; waiting up to {self.timeout:g} s"
+        return f"{problem}; waiting up to {self.timeout:g} s{self._after_write}"
 
     def _overdue(self, problem: str) -> str:
-        return f"not ready after {self.timeout:g} s (--start-timeout, x-start-timeout): {problem}"
+        return f"not ready after {self.timeout:g} s{self._after_write} (--start-timeout, x-start-timeout): {problem}"
+
+    @property
+    def _after_write(self) -> str:
+        limit = f" without a write of data, or {MAX_TIMEOUTS * self.timeout:g} s in all"
+        return limit if self.last_write() > -inf else ""
 
     def _say(self, event: events.Event) -> None:
         if event != self._posted:

@@ -1,7 +1,8 @@
-"""Keeps a snapshot of an application's volumes before its new version starts, if that is cheap.
+"""Keeps a snapshot of volumes that other tasks may use too, before a new version starts.
 
-Unlike that of a database (`data`), it never fails the task, and is never restored automatically: others may use the volume.
-All tasks of one release get the same time for it, so the first one takes it for all.
+An application gets it if that is cheap, and an undeclared service if there is room. Unlike that of a database (`data`), it
+never fails the task, and is never restored automatically. All tasks of one release get the same time for it, so the first one
+takes it for all.
 """
 
 import asyncio
@@ -13,19 +14,26 @@ from copy import deepcopy
 from swarm.basics.errors import SwarmError
 from swarm.basics.names import superseded_volume
 from swarm.host.paths import exists
+from swarm.specs.storage.anonymous import belongs_to
 from swarm.specs.storage.volumes import is_cache
 from swarm.specs.storage.writers import written_data, written_volumes
 from swarm.v1 import types_pb2 as types
 
 from agent.containers.backends import Backends
+from agent.volumes.store import VolumeStore
 
 log = logging.getLogger(__name__)
 
-TIMEOUT = 60.0  # seconds by which a snapshot may delay a task, before and again after its turn has come
+TIMEOUT = 60.0  # seconds by which a snapshot may delay an application, before and again after its turn has come
 type Turn = Callable[[], Awaitable[None]]
 
 
-class ApplicationSnapshots:
+def inherited_volumes(task: types.Task, store: VolumeStore) -> list[str]:
+    """The anonymous volumes on this node that the task may continue with, without those of its sidecars."""
+    return [each.name for each in task.inherited if belongs_to(task, each.name) and exists(store.path(each.name))]
+
+
+class ReleaseSnapshots:
     """The snapshots of one task's volumes."""
 
     def __init__(self, backends: Backends) -> None:
@@ -39,13 +47,14 @@ class ApplicationSnapshots:
         Call this before the task starts. If a snapshot is needed, it calls `wait_for_turn`, which stops the old task."""
         if not task.HasField("snapshot_at") or self._snapshots:
             return
-        self._snapshots = {name: superseded_volume(name, task.snapshot_at.seconds) for name in self._volumes(spec)}
+        names = (*self._volumes(spec), *inherited_volumes(task, self._store))
+        self._snapshots = {name: superseded_volume(name, task.snapshot_at.seconds) for name in names}
         async with AsyncExitStack() as locks:
             try:
-                async with asyncio.timeout(TIMEOUT) as deadline:
+                async with asyncio.timeout(None if task.upgrade.is_undeclared else TIMEOUT) as deadline:
                     for name in self._snapshots.values():
                         await locks.enter_async_context(self._store.activation_lock(name))
-                    await self._take_missing(task.id, lambda: _off_the_clock(deadline, wait_for_turn))
+                    await self._take_missing(task, lambda: _off_the_clock(deadline, wait_for_turn))
             except TimeoutError:
                 self._give_up(dict.fromkeys(self._missing(), f"the copy took more than {TIMEOUT:g} s"))
             except (OSError, SwarmError) as error:
@@ -75,19 +84,19 @@ class ApplicationSnapshots:
         found = (name for name, kept in self._snapshots.items() if not exists(self._store.path(kept)))
         return [name for name in found if name not in self._problems]
 
-    async def _take_missing(self, task_id: str, wait_for_turn: Turn) -> None:
+    async def _take_missing(self, task: types.Task, wait_for_turn: Turn) -> None:
         from agent.volumes.upgrades import take_for_application, too_costly  # most hosts never need it
 
         store, freezer = self._store, self._backends.freezer
         for name in self._missing():  # the new version may have written there by now
             kept, why = store.skipped_snapshots.get(name, ("", ""))
-            if kept == self._snapshots[name]:
+            if kept == self._snapshots[name] and not task.upgrade.is_undeclared:
                 self._problems[name] = why
-        self._give_up(await too_costly(store, self._missing()))
+        self._give_up(await too_costly(store, self._missing(), is_bounded=not task.upgrade.is_undeclared))
         names = self._missing()
 
         def others() -> set[str]:
-            return {user for name in names for user in store.users(name)} - {task_id}
+            return {user for name in names for user in store.users(name)} - {task.id}
 
         @asynccontextmanager
         async def quiesce() -> AsyncIterator[None]:
@@ -109,6 +118,8 @@ class ApplicationSnapshots:
 
 async def _off_the_clock(deadline: asyncio.Timeout, wait: Turn) -> None:
     """Suspends the deadline during the wait, and then restarts it."""
+    is_set = deadline.when() is not None
     deadline.reschedule(None)
     await wait()
-    deadline.reschedule(asyncio.get_running_loop().time() + TIMEOUT)
+    if is_set:
+        deadline.reschedule(asyncio.get_running_loop().time() + TIMEOUT)

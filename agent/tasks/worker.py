@@ -24,6 +24,8 @@ from swarm.rules.task_causes import cause_of
 from swarm.specs.containers import stopping
 from swarm.specs.containers.health import has_check, start_timeout
 from swarm.specs.networking.networks import partner_of
+from swarm.specs.networking.ports import exposed_ports
+from swarm.specs.storage.roles import DATABASE_PORTS, has_no_start_timeout
 from swarm.specs.templates import Values, values_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
@@ -32,6 +34,7 @@ from agent.containers import settings
 from agent.containers.states import State
 from agent.exec.files import ProcessView
 from agent.host.layout import ContainerOwner
+from agent.images.interface import ImageConfig
 from agent.runtime.interface import ContainerState
 from agent.runtime.masks import Masks
 from agent.runtime.observation import KILLED
@@ -54,7 +57,7 @@ from agent.tasks.readiness import Readiness
 from agent.tasks.records import TaskRecord, differs, next_status, with_memory_kills
 from agent.tasks.restarts import InPlaceRestarts
 from agent.tasks.route_checks import RouteChecks
-from agent.tasks.snapshots import ApplicationSnapshots
+from agent.tasks.snapshots import ReleaseSnapshots
 from agent.tasks.writes import TaskWrites
 from agent.volumes import guard
 
@@ -108,7 +111,7 @@ class TaskWorker:
         self._upgrade: DataUpgrade | None = None
         self._writes = TaskWrites(self.container, host.backends)
         self._anonymous = AnonymousVolumes(self.container, host.backends)
-        self._snapshots = ApplicationSnapshots(host.backends)
+        self._snapshots = ReleaseSnapshots(host.backends)
         self._restarts = InPlaceRestarts(host, self.container)
         self._may_start = asyncio.Event()
         self._has_short_grace = asyncio.Event()
@@ -244,6 +247,7 @@ class TaskWorker:
                 self._spawn(self._record_ports, failures.unhealthy)
                 self._spawn(self._record_project_files, failures.unhealthy)
                 self._spawn(self._record_writes, failures.unhealthy)
+                self._spawn(self._record_additions, failures.unhealthy)
                 self._spawn(self._watch_anonymous_volumes, failures.unhealthy)
             case events.WatchReadiness():
                 self._spawn(partial(self._watch_readiness, command.was_running), failures.unhealthy)
@@ -265,6 +269,11 @@ class TaskWorker:
 
     async def _report(self, reports: tuple[events.Report, ...]) -> None:  # noqa: C901
         """Records the status after all these reports, then sends it to the managers."""
+        begins_to_run = not self.status.HasField("running_since") and any(
+            report.state == types.TASK_STATE_RUNNING for report in reports
+        )
+        if begins_to_run and self._upgrade is not None:
+            await self._upgrade.look_for_additions()  # a release may decide as soon as the task runs
         before = status = self.status
         for report in reports:
             status = next_status(status, report, self._backends.clock.wall(), self.task_id)
@@ -280,7 +289,10 @@ class TaskWorker:
                 await self.keep_anonymous_data()
         status = self._anonymous.added_to(self._writes.added_to(status))
         status = self._snapshots.added_to(status)
-        if status.HasField("running_since") and not before.HasField("running_since"):
+        if self._upgrade is not None:
+            status = self._upgrade.added_to(status)
+        if begins_to_run:
+            status.start_seconds = self._seconds_since_start()
             self._host.counters.starts.observe(self._backends.clock.monotonic() - self._assigned_at)
         self.record = replace(self.record, status=status)
         if not is_final(status.state) and (not before.state or status.container.pid):  # no steps of the start
@@ -313,6 +325,7 @@ class TaskWorker:
                 launches = [step for step in launches if not step.finds_its_volumes()]
             await steps.run(launches, launch, self._may_start)
         await self.container.create(launch)
+        self._note_exposed_ports(launch.image.config)
         await self._writes.begin(launch)
         if self._upgrade is not None or task.lease or task.HasField("snapshot_at"):
             await self._before_start(launch, launch)
@@ -325,6 +338,12 @@ class TaskWorker:
             await self._anonymous.look(task, self.spec)  # the managers must know them before it has run
         self.record = replace(self.record, stop_signal=settings.stop_signal(container, image.config), health=check)
         self._post(events.Prepared(image.digest, check is not None, launch.notices, self._has_readiness))
+
+    def _note_exposed_ports(self, image: ImageConfig) -> None:
+        """The next report carries them."""
+        status, exposed = deepcopy(self.status), exposed_ports(image.exposed)
+        status.exposed_ports[:] = sorted(port for port in DATABASE_PORTS if (port, "tcp") in exposed)
+        self.record = replace(self.record, status=status)
 
     async def _before_step(self, main: TaskLaunch, step: TaskLaunch) -> None:
         await self._writes.begin(step)
@@ -414,8 +433,13 @@ class TaskWorker:
             await self._backends.sleep(left)
 
     @property
+    def _start_timeout(self) -> float:
+        timeout = start_timeout(self.spec or types.ServiceSpec())
+        return timeout and max(timeout, self.task.expected.least_timeout)
+
+    @property
     def _may_convert(self) -> bool:
-        is_starting = self._upgrade is not None and self.status.state < types.TASK_STATE_RUNNING
+        is_starting = has_no_start_timeout(self.task) and self.status.state < types.TASK_STATE_RUNNING
         return is_starting and not self._container_spec.HasField("start_timeout")
 
     @property
@@ -445,7 +469,6 @@ class TaskWorker:
             return await self._host.listeners(state.pid) if state is not None and state.pid else None
 
         listeners = partial(self.container.retry, "its ports cannot be read", read)
-        timeout, has_deadline = start_timeout(self.spec or types.ServiceSpec()), self.task.expected.has_deadline
         return Readiness(
             self._backends,
             listeners,
@@ -453,8 +476,8 @@ class TaskWorker:
             self._first_ports,
             self._route_problem,
             self.pod.post,
-            timeout,
-            has_deadline,
+            self._start_timeout,
+            self.task.expected.has_deadline,
             self._may_convert,
         )
 
@@ -480,8 +503,21 @@ class TaskWorker:
         async for ports in self._readiness().survey():
             if self.machine.phase is events.Phase.RUNNING:
                 status = deepcopy(self.status)
+                if not status.open_ports:
+                    status.start_seconds = self._seconds_since_start()
                 status.open_ports[:] = ports
                 await self._note(status)
+
+    def _seconds_since_start(self) -> int:
+        return round(self._backends.clock.monotonic() - self._started_at)
+
+    async def _record_additions(self) -> None:
+        if self._upgrade is None:
+            return
+        await self.container.until(lambda: self.status.state >= types.TASK_STATE_RUNNING)
+        await self._upgrade.watch_additions()
+        if self.status.has_only_added:
+            await self._note(self._upgrade.added_to(self.status), urgent=True)
 
     async def _record_writes(self) -> None:
         await self._resume_writes()

@@ -67,8 +67,10 @@ async def take_snapshots(store: VolumeStore, snapshots: Mapping[str, str], quies
             await store.change(store.keep, snapshots[name], content, {SNAPSHOT: await fingerprint(content)})
 
 
-async def too_costly(store: VolumeStore, names: Collection[str]) -> dict[str, str]:
-    """The volumes of an application that get no snapshot, each with the reason. Small ones get theirs first."""
+async def too_costly(store: VolumeStore, names: Collection[str], *, is_bounded: bool) -> dict[str, str]:
+    """The volumes that get no snapshot, each with the reason. Small ones get theirs first.
+
+    If the copy `is_bounded`, it must be cheap. Otherwise it only needs room."""
     sizes = {}
     for name in names:
         if not has_reflinks(store.local(name), store.path(name).parent):
@@ -77,7 +79,7 @@ async def too_costly(store: VolumeStore, names: Collection[str]) -> dict[str, st
     found, total = {}, 0
     for name in sorted(sizes, key=sizes.__getitem__):
         total += sizes[name]
-        if total >= MAX_COPIED:
+        if is_bounded and total >= MAX_COPIED:
             found[name] = "the file system has no reflinks, and the copy would take 1 GiB or more"
             continue
         try:

@@ -451,4 +451,5 @@ def parse_configuration(document: dict[str, Any]) -> ImageConfig:
         healthcheck=dict(health) if health else None,
         shell=tuple(config.get("Shell") or ImageConfig.shell),
         labels=dict(config.get("Labels") or {}),
+        exposed=tuple(sorted(config.get("ExposedPorts") or {})),
     )

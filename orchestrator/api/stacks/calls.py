@@ -43,7 +43,7 @@ from orchestrator.api.stacks.checks import check_stack
 from orchestrator.core.controllers.progress import measure
 from orchestrator.core.images.trust import added_by_specs, has_rules
 from orchestrator.core.queries.clones import stack_named
-from orchestrator.core.services.databases import is_database
+from orchestrator.core.queries.roles import is_database
 from orchestrator.core.store import Create, Snapshot, kinds
 from orchestrator.core.store.hidden import without_hidden
 from orchestrator.core.store.threads import in_thread

@@ -9,6 +9,7 @@ from swarm.basics.names import STACK_LABEL
 from swarm.rules.routing import routed_service, task_port
 from swarm.rules.task_causes import is_silent
 from swarm.specs.scheduling.modes import is_job
+from swarm.specs.storage.roles import DATABASE_PORTS
 from swarm.v1.proxy_pb2 import RoutedService
 from swarm.v1.routes_pb2 import ROUTE_PROTOCOL_H2C, Route
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Expectation, Node, RouteCheck, Service, Task
@@ -16,7 +17,6 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, Expectation, Node, RouteCheck, S
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.pods import sidecars_of
 from orchestrator.core.services.update_defaults import (
-    DATABASE_PORTS,
     clients_of,
     has_loose_sidecar,
     has_safe_updates,

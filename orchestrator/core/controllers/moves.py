@@ -20,7 +20,7 @@ from orchestrator.core.controllers.rebalancing import Move, plan_moves
 from orchestrator.core.services.roles import with_role
 from orchestrator.core.services.sole_writers import runs_once
 from orchestrator.core.services.update_defaults import effective_update
-from orchestrator.core.services.upgrades import with_data_settings
+from orchestrator.core.services.upgrades import DataSettings
 from orchestrator.core.store import Create, Decision, Snapshot
 
 SETTLE_DELAY = 30.0  # seconds without a change of any node before automatic rebalancing begins
@@ -59,4 +59,4 @@ def _successor(snapshot: Snapshot, move: Move, now: float, task_id: str) -> Task
         sidecars=move.task.sidecars,
     )
     task = with_role(snapshot, service, task)
-    return with_data_settings(snapshot, service, Expectations(snapshot, service).applied_to(task))
+    return DataSettings(snapshot, service).applied_to(Expectations(snapshot, service).applied_to(task))

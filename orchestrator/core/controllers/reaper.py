@@ -15,9 +15,10 @@ from itertools import chain
 
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, TASK_STATE_ASSIGNED, TASK_STATE_REMOVE, Service, Task
 
+from orchestrator.core.queries.roles import may_keep_data
 from orchestrator.core.queries.singletons import may_hold_lease
 from orchestrator.core.queries.update_status import IN_PROGRESS
-from orchestrator.core.services.databases import may_be_database, may_have_written, was_ready
+from orchestrator.core.services.databases import may_have_written, was_ready
 from orchestrator.core.services.revisions import KEPT_REVISIONS
 from orchestrator.core.store import Change, Decision, Remove, SetDesiredState, Snapshot, kinds
 from orchestrator.core.store.states import has_run, is_confirmed_stopped, is_wanted
@@ -103,10 +104,11 @@ def _beyond_limit(snapshot: Snapshot, service: Service, tasks: Sequence[Task], h
     if not oldest:
         return []
     needed = [_last(history, has_run)]
-    if may_be_database(service.spec):
+    if may_keep_data(snapshot, service):
         needed += (
             _last(tasks, lambda task: was_ready(task, service.spec)),
             _last(history, may_have_written),
+            _last(history, lambda task: may_have_written(task) and not task.status.has_only_added),
             _last(tasks, lambda task: task.upgrade.HasField("snapshot_at")),
         )
     needed_ids = {task.id for task in needed if task is not None}

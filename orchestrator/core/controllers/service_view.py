@@ -47,7 +47,7 @@ from orchestrator.core.services import sole_writers
 from orchestrator.core.services.revisions import meets, only_constrains, replaces
 from orchestrator.core.services.roles import with_role
 from orchestrator.core.services.update_defaults import default_order
-from orchestrator.core.services.upgrades import with_data_settings
+from orchestrator.core.services.upgrades import DataSettings
 from orchestrator.core.services.watching import watched_until
 from orchestrator.core.store import Change, Create, SetDesiredState, Snapshot, copy_of
 from orchestrator.core.store.states import is_confirmed_stopped, is_ended, is_wanted
@@ -386,7 +386,11 @@ class ServiceView(ServiceState):
             earlier = () if opens_slot else reversed(self.snapshot.tasks.in_slot(self.service.id, key))
             old = next((each for each in earlier if revision_id in ("", each.revision_id)), None)
             task.sidecars[:] = next_sidecars(self.snapshot, self.service.id, old, is_update=not revision_id)
-        return Create(with_data_settings(self.snapshot, self.service, self._expectations.applied_to(task)))
+        return Create(self._data_settings.applied_to(self._expectations.applied_to(task)))
+
+    @cached_property
+    def _data_settings(self) -> DataSettings:
+        return DataSettings(self.snapshot, self.service)
 
     @cached_property
     def _expectations(self) -> Expectations:

@@ -12,7 +12,7 @@ from swarm.specs.scheduling.declarations import label_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.roles import database_port, record_in_force
 from swarm.specs.storage.volumes import is_cache_path
-from swarm.specs.storage.writers import has_writable_mount
+from swarm.specs.storage.writers import has_writable_mount, writable_paths, written_data, written_volumes
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.caches import find_cache_user
@@ -98,6 +98,33 @@ def may_keep_data(snapshot: Snapshot, service: types.Service) -> bool:
         return False
     tasks = snapshot.tasks.of_service(service.id)
     return has_writable_mount(service.spec) or any(task.status.anonymous_volumes for task in tasks)
+
+
+def has_data(snapshot: Snapshot, service: types.Service) -> bool:
+    """Whether the service writes to a named volume that is no cache, or its tasks have written data to another mount.
+
+    A database's directory of the host counts even before a node has seen a write."""
+    spec = service.spec
+    if is_job(spec):
+        return False
+    if not all(is_cache_volume(snapshot, name) for name in written_data(spec) & written_volumes(spec)):
+        return True
+    if writable_paths(spec) and is_database(snapshot, service):
+        return True
+    return any(map(_has_written, snapshot.tasks.of_service(service.id)))
+
+
+def _has_written(task: types.Task) -> bool:
+    """Nodes do not watch the directories of file servers, so these count as written."""
+    status = task.status
+    in_volume = any(each.name for each in status.anonymous_volumes)
+    return bool(status.changed_directories or status.network_directories or in_volume)
+
+
+def always_stops_first(snapshot: Snapshot, service: types.Service) -> bool:
+    """Whether the service is a database with data. One that an upgrade has only recorded keeps its written order."""
+    role = role_of(snapshot, service)
+    return role.is_database and not role.is_recorded and has_data(snapshot, service)
 
 
 def _seen_ports(snapshot: Snapshot, service: types.Service) -> Iterator[int]:

@@ -3,6 +3,7 @@
 from swarm.basics.names import STACK_LABEL
 from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import is_job, replicas_of
+from swarm.specs.storage.roles import DATABASE_PORTS
 from swarm.specs.storage.writers import shared_mounts
 from swarm.v1 import types_pb2 as types
 
@@ -11,7 +12,6 @@ from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.task_networks import is_ingress
 from orchestrator.core.services.revisions import meets, only_constrains, replaces
 from orchestrator.core.services.update_defaults import (
-    DATABASE_PORTS,
     effective_update,
     has_loose_sidecar,
     must_stop_first,
@@ -40,7 +40,7 @@ def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
         stored, spec = main, main.spec
     if is_job(spec) or spec.docker_defaults or not (spec.routes or STACK_LABEL in spec.labels):
         return []
-    service = types.Service(id=stored.id, spec=spec)
+    service = types.Service(id=stored.id, spec=spec, earlier_role=stored.earlier_role)
     ports = open_ports(snapshot, service)
     if not (spec.routes or spec.ports or ports) or not _stops_all_tasks(snapshot, service):
         return []

@@ -4,8 +4,9 @@ from swarm.basics.errors import FailedPrecondition, SwarmError
 from swarm.basics.ids import IdSource
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.core.queries.roles import role_of
 from orchestrator.core.queries.update_status import set_status
-from orchestrator.core.services.databases import endangers_data, is_database, is_other_version, opened_revision
+from orchestrator.core.services.databases import endangers_data, is_other_version, may_convert_data, opened_revision
 from orchestrator.core.services.edits import after_first_change
 from orchestrator.core.services.gate import Proposal, admit, check_transaction
 from orchestrator.core.services.rollbacks import restored_spec
@@ -73,11 +74,17 @@ def paused(snapshot: Snapshot, service: types.Service, reason: str, now: float) 
 def rollback_target(snapshot: Snapshot, service: types.Service) -> types.ServiceRevision | None:
     """The previous revision, unless a later version of a database opened its data just as this update replaced it."""
     previous = snapshot.revisions.get(service.previous_revision_id)
-    opened = opened_revision(snapshot, service) if is_database(snapshot, service) else None
+    opened = opened_revision(snapshot, service) if may_convert_data(snapshot, service) else None
     is_between = (
         previous and opened and opened.id != service.revision_id and is_other_version(opened.spec, previous.spec)
     )
     return opened if is_between else previous
+
+
+def _insists_on_rollback(snapshot: Snapshot, service: types.Service) -> bool:
+    """Whether the user has written `failure_action: rollback` for an undeclared service."""
+    is_written = service.spec.update.failure_action == types.FAILURE_ACTION_ROLLBACK
+    return is_written and role_of(snapshot, service).is_undeclared
 
 
 def _rolled_back(
@@ -94,7 +101,7 @@ def _rolled_back(
         raise FailedPrecondition("no earlier revision has served")
     if gone := snapshot.missing(previous.spec.task):
         raise FailedPrecondition(f"{gone} of the previous version was removed")
-    if endangers_data(snapshot, service, previous.spec):
+    if endangers_data(snapshot, service, previous.spec) and not _insists_on_rollback(snapshot, service):
         raise FailedPrecondition("the new version may have converted its data")
     if one_way := snapshot.releases.one_way_between(previous, snapshot.revisions[service.revision_id]):
         raise FailedPrecondition(f"release {one_way.number} is one-way")

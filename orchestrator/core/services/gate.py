@@ -26,7 +26,7 @@ from orchestrator.core.services.isolation import check_clones, remember_in_clone
 from orchestrator.core.services.placement_warnings import placement_warnings
 from orchestrator.core.services.quotas import check_quotas
 from orchestrator.core.services.routes import check_routes
-from orchestrator.core.services.sole_writers import order_warnings, runs_once
+from orchestrator.core.services.sole_writers import lease_warnings, order_warnings, runs_once
 from orchestrator.core.services.splits import split_warnings
 from orchestrator.core.services.upgrades import snapshot_warnings
 from orchestrator.core.services.virtual_ips import check_virtual_ips
@@ -110,7 +110,8 @@ def _warnings(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change])
     old, new = proposal.old, proposal.new
     if is_singleton(new.spec) or not runs_once(snapshot, new):
         yield from writer_warnings(snapshot, new.spec, old.spec)
-    yield from order_warnings(snapshot, new, old.spec)
+    yield from order_warnings(snapshot, old, new)
+    yield from lease_warnings(snapshot, old, new)
     yield from guard_warnings(snapshot, old, new, rollback=proposal.is_rollback)
     yield from checks.avoidance_warnings(snapshot, new.spec, known=old.spec)
     yield from label_warnings(new.spec, old.spec)

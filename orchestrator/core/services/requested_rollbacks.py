@@ -11,7 +11,7 @@ from swarm.v1 import types_pb2
 
 from orchestrator.core.queries.update_status import is_automatic_rollback, is_paused
 from orchestrator.core.services.changes import check_updatable, scale_sidecars, update_service
-from orchestrator.core.services.databases import is_database
+from orchestrator.core.services.databases import may_convert_data
 from orchestrator.core.services.edits import (
     OwnChange,
     change_at,
@@ -196,7 +196,9 @@ def _without_previous(snapshot: Snapshot, service: types_pb2.Service) -> str:
     if is_automatic_rollback(service):
         reason = "went back already, because its update failed"
     elif (
-        is_paused(service) and is_database(snapshot, service) and last_served(snapshot, service) == service.revision_id
+        is_paused(service)
+        and may_convert_data(snapshot, service)
+        and last_served(snapshot, service) == service.revision_id
     ):
         reason = "has opened its data with the new version, and an earlier one may not read it"
     elif service.rolled_back_revisions:

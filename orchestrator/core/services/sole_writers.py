@@ -13,10 +13,10 @@ from swarm.specs.scheduling.modes import mode_name, most_replicas
 from swarm.specs.storage.volumes import is_single_writer
 from swarm.specs.storage.writers import holds_data
 from swarm.specs.templates import in_slot
-from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, NODE_ROLE_WORKER, Service, ServiceSpec
+from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, NODE_ROLE_WORKER, Service
 
 from orchestrator.core.queries.pods import pod_of
-from orchestrator.core.services.databases import is_database
+from orchestrator.core.queries.roles import always_stops_first, is_database, role_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_confirmed_stopped
 from orchestrator.core.volumes.directories import directories_of
@@ -42,7 +42,7 @@ def is_sole_writer(snapshot: Snapshot, service: Service) -> bool:
 
 def runs_once(snapshot: Snapshot, service: Service) -> bool:
     """Whether an old task always stops before its successor starts."""
-    if is_singleton(service.spec):
+    if is_singleton(service.spec) or any(always_stops_first(snapshot, each) for each in _pod_of(snapshot, service)):
         return True
     return is_sole_writer(snapshot, service) and (_has_choice(snapshot, service) or _must_leave(snapshot, service))
 
@@ -56,16 +56,42 @@ def needs_lease(snapshot: Snapshot, service: Service) -> bool:
     return may_fail_over and not _is_bound_by_directory(snapshot, service)
 
 
-def order_warnings(snapshot: Snapshot, service: Service, before: ServiceSpec) -> Iterator[str]:
-    """Says that start-first has no effect, unless the service had that order `before`. Singletons have their own warning."""
-    spec = service.spec
-    if not starts_first(spec) or starts_first(before) or is_singleton(spec) or not runs_once(snapshot, service):
+def order_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
+    """Says that start-first has no effect, if the change adds that order or replaces tasks.
+
+    Singletons have their own warning."""
+    spec = new.spec
+    is_news = not starts_first(old.spec) or old.revision_id != new.revision_id
+    if not (starts_first(spec) and is_news) or is_singleton(spec) or not runs_once(snapshot, new):
         return
-    if any(shared_volumes(snapshot, spec.task)) or _has_network_directory(snapshot, service):
+    if (role := role_of(snapshot, new)).is_database:
         yield (
-            f"service {spec.name} counts as a database on shared storage, so its old task always stops first; "
-            f"if two of its tasks may write at once, give it the label {DATABASE_LABEL}=false"
+            f"service {spec.name} stops its old task first, despite start-first, because it is {role}; "
+            f"if two of its tasks may write to its files at once, give it the label {DATABASE_LABEL}=false"
         )
+    else:
+        yield (
+            f"service {spec.name} stops its old task first, despite start-first, "
+            "because only one task may write to its volume, or to that of its sidecar"
+        )
+
+
+def lease_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
+    """Names the label to an undeclared service that begins to have one replica on shared storage."""
+    storage = _sole_storage(snapshot, new)
+    is_news = storage and storage != _sole_storage(snapshot, old)
+    if is_news and role_of(snapshot, new).is_undeclared and not runs_once(snapshot, new):
+        yield (
+            f"service {new.spec.name} writes to the shared volume {storage}, and a host that is cut off keeps its task running "
+            f"beside the next one; if only one may write, give it the label {DATABASE_LABEL}=true, and otherwise false"
+        )
+
+
+def _sole_storage(snapshot: Snapshot, service: Service) -> str:
+    """A shared volume that the service's only replica writes to. Empty if there is none."""
+    spec = service.spec
+    is_single = mode_name(spec) == "replicated" and most_replicas(spec) <= 1 and not spec.task.HasField("one_off")
+    return min((each.source for each in shared_volumes(snapshot, spec.task)), default="") if is_single else ""
 
 
 def _pod_of(snapshot: Snapshot, service: Service) -> Sequence[Service]:

@@ -12,6 +12,7 @@ from swarm.basics.names import PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.specs.containers.devices import is_cdi_kind
 from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import is_job
+from swarm.specs.storage.roles import DATABASE_PORTS
 from swarm.specs.storage.writers import shared_mounts
 from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
@@ -20,6 +21,7 @@ from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_PAUSED, UPDATE_STATE_ROLLBA
 from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.pods import main_of, sidecars_of
 from orchestrator.core.queries.quorums import forms_quorum
+from orchestrator.core.queries.roles import always_stops_first
 from orchestrator.core.queries.task_networks import is_ingress
 from orchestrator.core.services.clients import clients_at
 from orchestrator.core.store import Snapshot
@@ -28,11 +30,6 @@ from orchestrator.core.volumes.anonymous import written_path
 
 DEFAULT_MONITOR = 5.0  # seconds
 
-# SQL Server, Oracle, MQTT, ZooKeeper, etcd, MySQL, NATS, PostgreSQL, AMQP, CouchDB, Redis, Neo4j, Cassandra, Kafka,
-# Elasticsearch, Memcached, Beanstalk, CockroachDB, MongoDB
-DATABASE_PORTS = frozenset(
-    (1433, 1521, 1883, 2181, 2379, 3306, 4222, 5432, 5672, 5984, 6379, 7687, 9042, 9092, 9200, 11211, 11300, 26257, 27017)
-)  # fmt: skip
 METRICS_PORTS = range(9100, 10000)  # of Prometheus's exporters; workers have them too
 
 
@@ -94,7 +91,7 @@ def effective_update(snapshot: Snapshot, service: types.Service) -> types.Update
     config = deepcopy(service.spec.update)
     config.failure_action = failure_action(snapshot, service.spec)
     config.order = config.order or default_order(snapshot, service)
-    if is_singleton(service.spec) or written_path(snapshot, service):
+    if is_singleton(service.spec) or always_stops_first(snapshot, service) or written_path(snapshot, service):
         config.order = types.UPDATE_ORDER_STOP_FIRST
     return config
 
@@ -102,7 +99,8 @@ def effective_update(snapshot: Snapshot, service: types.Service) -> types.Update
 def would_start_first(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether its updates start first as long as no task has written to an anonymous volume."""
     order = service.spec.update.order or default_order(snapshot, service)
-    return order == types.UPDATE_ORDER_START_FIRST and not is_singleton(service.spec)
+    is_allowed = not (is_singleton(service.spec) or always_stops_first(snapshot, service))
+    return order == types.UPDATE_ORDER_START_FIRST and is_allowed
 
 
 def serving_task(snapshot: Snapshot, service: types.Service) -> types.Task | None:
@@ -163,6 +161,8 @@ def _conflicts(snapshot: Snapshot, service: types.Service) -> Iterator[str]:
         yield "it uses a host port"
     if found := DATABASE_PORTS & {*open_ports(snapshot, service), *(port.target_port for port in spec.ports)}:
         yield f"port {min(found)} is that of a database"
+    if always_stops_first(snapshot, service):
+        yield "it is a database"
 
 
 def serves_requests(snapshot: Snapshot, service: types.Service) -> bool:

@@ -1,7 +1,7 @@
-"""What a new task needs for its data: a lasting host name, and protection if it is a new version. Pure.
+"""What a new task needs for its data: a lasting host name, time to start, and protection if it is a new version. Pure.
 
-`agent.tasks.data` takes a database's snapshots, and reports what the new version did to the files.
-`agent.tasks.snapshots` takes those of an application.
+`agent.tasks.data` takes the snapshots that may be restored, and reports what the new version did to the files.
+`agent.tasks.snapshots` takes those that never return by themselves.
 """
 
 import re
@@ -10,45 +10,77 @@ from collections.abc import Iterator, Sequence
 from swarm.basics.names import SNAPSHOT_LABEL, STACK_LABEL, some_of
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.declarations import label_of, quorum_of
+from swarm.specs.scheduling.modes import most_replicas
 from swarm.specs.storage.volumes import is_directory, volume_mounts
 from swarm.specs.storage.writers import written_paths, written_volumes
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.roles import Role, has_data, may_keep_data, role_of
 from orchestrator.core.queries.update_status import is_paused, is_rollback
 from orchestrator.core.services import databases
 from orchestrator.core.services.update_defaults import failure_action
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.store.states import is_ended
+from orchestrator.core.store.states import is_ended, is_live
 from orchestrator.core.store.task_table import slot_key
 
 
-def with_data_settings(snapshot: Snapshot, service: types.Service, new: types.Task) -> types.Task:
-    """Sets `new.hostname`, `new.upgrade`, `new.snapshot_at` and `new.is_database`."""
-    spec = (snapshot.revisions.get(new.revision_id) or service).spec
-    if not databases.may_be_database(spec):
+class DataSettings:
+    """Completes the new tasks of one service, in one snapshot."""
+
+    def __init__(self, snapshot: Snapshot, service: types.Service) -> None:
+        self._snapshot, self._service = snapshot, service
+        self._role = role_of(snapshot, service) if may_keep_data(snapshot, service) else None
+        self._has_data = self._role is not None and has_data(snapshot, service)
+
+    def applied_to(self, new: types.Task) -> types.Task:
+        """Sets `new.hostname`, `new.is_database`, its start timeout, `new.upgrade` and `new.snapshot_at`."""
+        snapshot, service, role = self._snapshot, self._service, self._role
+        if role is None:
+            return new
+        spec = (snapshot.revisions.get(new.revision_id) or service).spec
+        # Without a limit, a team's service could take the memory of all other teams, and be killed last.
+        is_bounded = bool(spec.task.limits.memory_bytes) or snapshot.teams.owner_of(spec.name) is None
+        new.is_database = is_bounded and role.is_database
+        if service.keeps_hostnames and written_volumes(spec) and not partner_of(spec.task):
+            key = spec.name.removeprefix(f"{spec.labels.get(STACK_LABEL, '')}_")  # so a clone has the same
+            new.hostname = f"{re.sub('[^a-z0-9]', '-', key.lower())[:40]}-slot{new.slot or new.node_id[:8]}"
+        slot = snapshot.tasks.in_slot(service.id, slot_key(new))
+        ready = next((task for task in reversed(slot) if databases.was_ready(task, _spec_of(snapshot, task))), None)
+        if self._has_data and role.is_database and not role.is_recorded:
+            new.expected.has_no_timeout = True
+        elif self._has_data and ready and (new.desired_state == types.TASK_STATE_READY or not is_live(ready)):
+            new.expected.least_timeout = 2 * ready.status.start_seconds
+        earlier = _spec_of(snapshot, ready) if ready else databases.renamed_from(snapshot, spec)
+        if earlier and databases.is_other_version(earlier, spec):
+            self._protect(new, role, ready, slot[slot.index(ready) + 1 :] if ready else slot)
         return new
-    # Without a limit, a team's service could take the memory of all other teams, and be killed last.
-    is_bounded = bool(spec.task.limits.memory_bytes) or snapshot.teams.owner_of(spec.name) is None
-    new.is_database = is_bounded and databases.is_database(snapshot, service)
-    if service.keeps_hostnames and written_volumes(spec) and not partner_of(spec.task):
-        key = spec.name.removeprefix(f"{spec.labels.get(STACK_LABEL, '')}_")  # so a clone has the same
-        new.hostname = f"{re.sub('[^a-z0-9]', '-', key.lower())[:40]}-slot{new.slot or new.node_id[:8]}"
-    slot = snapshot.tasks.in_slot(service.id, slot_key(new))
-    ready = next((task for task in reversed(slot) if databases.was_ready(task, _spec_of(snapshot, task))), None)
-    earlier = _spec_of(snapshot, ready) if ready else databases.renamed_from(snapshot, spec)
-    if not (earlier and databases.is_other_version(earlier, spec)):
-        return new
-    attempts = slot[slot.index(ready) + 1 :] if ready else slot
-    if databases.is_database(snapshot, service):
-        new.upgrade.CopyFrom(_upgrade(snapshot, service, new, attempts))
+
+    def _protect(self, new: types.Task, role: Role, ready: types.Task | None, attempts: Sequence[types.Task]) -> None:
+        """Prepares the first task of another version. `attempts` are the slot's tasks since the last `ready` one."""
+        snapshot, service = self._snapshot, self._service
+        may_restore = role.is_database or (role.is_undeclared and not _shares_volume(snapshot, service))
+        if may_restore:
+            new.upgrade.CopyFrom(_upgrade(snapshot, service, new, attempts))
+        elif _gets_release_snapshot(snapshot, service, new, attempts):
+            # No snapshot of a database has this name.
+            new.snapshot_at.seconds = _released_at(snapshot, service, new) - 1
+        if role.is_application:
+            return
+        new.upgrade.is_undeclared = role.is_undeclared
         new.upgrade.listens = ready is None or bool(ready.status.open_ports)
-        if ready and not new.expected.ports:
+        if ready and not new.expected.ports and self._has_data:
             new.expected.ports.extend(ready.status.open_ports)  # it gets no clients while it converts
             new.expected.has_deadline = True
-    elif _protects_application(snapshot, service, new, attempts):
-        new.snapshot_at.seconds = _released_at(snapshot, service, new) - 1  # no snapshot of a database has this name
-    return new
+
+
+def _shares_volume(snapshot: Snapshot, service: types.Service) -> bool:
+    """Whether other tasks write to one of its named volumes. A snapshot of that could never be restored."""
+    names = {name for name in written_volumes(service.spec) if ".Task.Slot" not in name}
+    others = (each for name in names for each in snapshot.services.may_mount(name) if each.id != service.id)
+    return bool(names) and (
+        most_replicas(service.spec) > 1 or any(names & written_volumes(each.spec) for each in others)
+    )
 
 
 def _spec_of(snapshot: Snapshot, task: types.Task) -> types.ServiceSpec:
@@ -60,7 +92,7 @@ def _upgrade(
 ) -> types.DataUpgrade:
     """Decides whether a new task snapshots its data, and whether it restores it after a failure.
 
-    `attempts` are the slot's tasks since the last ready one. Retries take no snapshots, which would displace the good one."""
+    Retries take no snapshots, which would displace the good one."""
     for task in reversed(attempts):
         is_repeated = task.revision_id == new.revision_id and task.status.data == types.DATA_OUTCOME_UNCHANGED
         if is_repeated or databases.may_have_written(task):
@@ -76,10 +108,10 @@ def _upgrade(
     return upgrade
 
 
-def _protects_application(
+def _gets_release_snapshot(
     snapshot: Snapshot, service: types.Service, new: types.Task, attempts: Sequence[types.Task]
 ) -> bool:
-    """Whether the application's volumes get snapshots before the new task starts.
+    """Whether the volumes get snapshots that all tasks of the release share.
 
     Rollbacks and retries take no snapshots, which would displace the good one."""
     is_retry = any(task.revision_id == new.revision_id and databases.may_have_written(task) for task in attempts)
@@ -105,9 +137,9 @@ def snapshot_warnings(snapshot: Snapshot, old: types.Service, spec: types.Servic
     """Says beforehand if a service gets a new version without a snapshot of all its data."""
     if not (databases.may_be_database(spec) and databases.is_other_version(old.spec, spec)):
         return
-    if _declines_snapshots(spec) and not databases.is_database(snapshot, old):
+    if _declines_snapshots(spec) and not databases.may_convert_data(snapshot, old):
         return
-    elsewhere = sorted(written_paths(spec))
+    elsewhere = sorted(written_paths(spec)) if has_data(snapshot, old) else []
     for mount in volume_mounts(spec.task):
         declared = snapshot.table(kinds.VOLUME).by_name(mount.source) or types.Volume()
         if not mount.read_only and not is_directory(mount.volume.spec, declared.spec):

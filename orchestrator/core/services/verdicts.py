@@ -17,6 +17,7 @@ from swarm.basics.names import STACK_LABEL, task_name
 from swarm.rules.task_causes import cause_of
 from swarm.specs.containers.health import start_timeout
 from swarm.specs.scheduling.modes import is_job
+from swarm.specs.storage.roles import has_no_start_timeout
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Release
 
@@ -24,7 +25,7 @@ from orchestrator.core.queries.closed_ports import has_closed_port
 from orchestrator.core.queries.restarts import exited_by_itself, failures_up_to, restart_at, running_seconds
 from orchestrator.core.queries.servers import is_server
 from orchestrator.core.queries.update_status import is_paused, is_rollback
-from orchestrator.core.services.databases import has_opened_data, is_database
+from orchestrator.core.services.databases import has_opened_data, may_convert_data
 from orchestrator.core.services.revisions import KEPT_REVISIONS
 from orchestrator.core.services.update_defaults import config_of, monitor_period
 from orchestrator.core.store import Snapshot
@@ -46,7 +47,7 @@ def failed_task(service: types.Service, slot: Sequence[types.Task], now: float) 
             continue
         if task.verdict.failure or (is_unready(task) and unready_until(service, task) <= now):
             return task
-        if task.HasField("upgrade") and task.status.state == types.TASK_STATE_STARTING and task.status.error:
+        if has_no_start_timeout(task) and task.status.state == types.TASK_STATE_STARTING and task.status.error:
             return task  # it is overdue, but its node does not stop a database
         is_early = exited_by_itself(task) and running_seconds(task) <= monitor
         counts = (is_early and not _is_meant_to_end(service, task, slot)) or _has_crashed_in_update(service, task)
@@ -212,7 +213,7 @@ def crashing_release(snapshot: Snapshot, service: types.Service) -> Release | No
 
 
 def _has_served(snapshot: Snapshot, service: types.Service) -> bool:
-    if is_database(snapshot, service) and has_opened_data(snapshot, service):
+    if may_convert_data(snapshot, service) and has_opened_data(snapshot, service):
         return True  # so that no earlier version gets its data by accident
     return crashing_release(snapshot, service) is None and _has_taken_over(snapshot, service)
 

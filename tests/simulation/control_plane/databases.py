@@ -1,8 +1,9 @@
 """A world with several stacks whose services have data. It fails at once if a release harms that data.
 
-* The image `db:N` listens on 5432. It converts its volume to format N as soon as it starts, and cannot read a higher one.
-  `db:0` exits without a change. `db:N-broken` converts and exits. `db:N-reached` also confirms a write before it exits.
+* The image `db:N` listens on the world's `port`. It converts its volume to format N as soon as it starts, and cannot read a
+  higher one. `db:0` exits without a change. `db:N-broken` converts and exits. `db:N-reached` also confirms a write first.
   `db:N-brief` opens its port for a moment, but answers nobody.
+  `db:N-adding` only adds files, confirms a write, and exits. Other images only add files too.
 * Agents report what a new version did to its files, and restore snapshots, as `agent.tasks.data` does.
 * A service with the variable PASSWORD exits soon if that is not the world's password.
 * The image `slow` crashes after 20 s.
@@ -54,6 +55,7 @@ class DataWorld(StackWorld):
     def __init__(self, seed: int, **options: Any) -> None:
         self.formats: Counter[str] = Counter()  # by volume
         self.formats_before: dict[str, tuple[str, int]] = {}  # by task: its volume, and the format at its start
+        self.port = 5432
         self.reports_outcomes = True
         self.may_downgrade = False  # a user has asked for it
         self.may_interrupt = False
@@ -119,16 +121,19 @@ class DataWorld(StackWorld):
         super()._advance(agent, task, types.TASK_STATE_STARTING)
 
     def report(self, agent: Agent, task_id: str, status: types.TaskStatus) -> None:
+        if (task := self.snapshot.tasks.get(task_id)) and task.upgrade.is_undeclared and self.reports_outcomes:
+            volume, before = self.formats_before.get(task_id, ("", 0))
+            has_looked = status.state in (types.TASK_STATE_RUNNING, types.TASK_STATE_FAILED)
+            status.has_only_added = has_looked and self.formats[volume] == before
         if status.state >= types.TASK_STATE_COMPLETE and (before := self.formats_before.pop(task_id, None)):
             status.container.exit_code = 1
-            task = self.snapshot.tasks.get(task_id)
             if task is not None and task.HasField("upgrade") and self.reports_outcomes:
                 status.data = self._conclude(task, status, *before)
         super().report(agent, task_id, status)
 
     def _conclude(self, task: types.Task, status: types.TaskStatus, volume: str, before: int) -> Any:
         fault = self._spec(task).task.container.image.partition("-")[2]
-        is_reached = fault == "reached" or (status.HasField("running_since") and fault != "brief")
+        is_reached = fault in ("reached", "adding") or (status.HasField("running_since") and fault != "brief")
         if is_reached or status.cause == types.TASK_CAUSE_HOST_RESTARTED:
             return types.DATA_OUTCOME_CHANGED
         if self.formats[volume] == before:
@@ -140,7 +145,7 @@ class DataWorld(StackWorld):
 
     def _report_port(self, agent: Agent, task_id: str) -> None:
         if task_id in agent.running:
-            agent.tasks[task_id].open_ports[:] = [5432]
+            agent.tasks[task_id].open_ports[:] = [self.port]
             self.report(agent, task_id, agent.tasks[task_id])
 
     def _reject(self, agent: Agent, task: types.Task, cause: types.TaskCause.ValueType) -> None:

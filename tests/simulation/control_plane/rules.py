@@ -8,6 +8,7 @@ from swarm.specs.networking.ports import port_key
 from swarm.specs.scheduling.modes import current_replicas, is_job, mode_name, replicas_of
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
+    DATA_ROLE_DATABASE,
     NODE_STATE_READY,
     PUBLISH_MODE_HOST,
     REBALANCE_AUTO,
@@ -176,7 +177,7 @@ class Rules:
 
     def _was_replaced_in_order(self, world: World, service: Service, old: Task, new: Task) -> None:
         """With the order start-first, an old task stops after the new one has outlived the monitor period."""
-        if old.lease or new.lease or new.is_sole_writer:
+        if old.lease or new.lease or new.is_sole_writer or new.role == DATA_ROLE_DATABASE:
             return
         if config_of(service).order != UPDATE_ORDER_START_FIRST or new.meta.created_index < old.meta.created_index:
             return

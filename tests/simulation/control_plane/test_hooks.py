@@ -7,7 +7,7 @@ from swarm.basics.names import DATABASE_LABEL, HOOK_LABEL, HOOK_WEIGHT_LABEL
 from swarm.specs.manifests import clear_later_settings
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.services.databases import is_database
+from orchestrator.core.queries.roles import is_database
 from orchestrator.features.delivery.releases.contents import current_objects
 from orchestrator.stacks.hooks import keep_order
 from orchestrator.stacks.model import Stack

@@ -10,8 +10,9 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
-from orchestrator.core.services.databases import has_opened_data, is_database, role_of
-from orchestrator.core.services.upgrades import with_data_settings
+from orchestrator.core.queries.roles import is_database, role_of
+from orchestrator.core.services.databases import has_opened_data
+from orchestrator.core.services.upgrades import DataSettings
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.delivery.releases import carrying
 from orchestrator.features.findings.stacks.releases import release_findings
@@ -206,47 +207,43 @@ def test_which_services_are_databases(world: DataWorld) -> None:
 
 
 @pytest.mark.parametrize(
-    ("ports", "published", "role"),
+    ("sign", "port", "role"),
     [
-        ([8123], False, "a database: it writes to shop_data"),
-        ([8123], True, "a database: it writes to shop_data"),
-        ([80], True, "an application: it is a web server"),
-        ([], False, "a database: it writes to shop_data"),
+        ("open", 5432, "a database: it uses port 5432"),
+        ("exposed", 6379, "a database: it uses port 6379"),
+        ("published", 3306, "a database: it uses port 3306"),
+        ("domain", 5432, "a database: it uses port 5432"),
+        ("domain", 8086, "an application: it has a domain"),
+        ("open", 8123, "undeclared"),
+        ("published", 80, "undeclared"),
+        ("depends_on", 3000, "undeclared"),
     ],
 )
-def test_a_service_that_nothing_names_is_protected_if_it_may_be_a_database(
-    ports: list, published: bool, role: str
-) -> None:
+def test_only_ports_and_domains_say_what_a_service_without_the_label_is(sign: str, port: int, role: str) -> None:
     world = DataWorld(1)
-    (entry,) = world.release_of(only(service("shop", "db", "db:1", volume="data"))).services
-    assert entry.role.startswith("a database: it writes to shop_data")
-    db = copy_of(world.service("db"))
-    (task,) = map(copy_of, world.serving(db.id))
-    task.status.open_ports[:] = ports
-    db.spec.ports.extend(types.PortConfig(target_port=port) for port in ports if published)
-    assert str(role_of(world.snapshot.with_changes([Update(task)]), db)).startswith(role)
+    world.release_of(only(service("shop", "store", "good", volume="data")))
+    store = copy_of(world.service("store"))
+    (task,) = map(copy_of, world.serving(store.id))
+    (task.status.exposed_ports if sign == "exposed" else task.status.open_ports).extend([port] * (sign != "published"))
+    if sign in ("published", "depends_on"):
+        store.spec.ports.add(target_port=port)
+    if sign == "domain":
+        store.spec.routes.add(domain="shop.test")
+    if sign == "depends_on":
+        store.spec.depends_on.add(service="shop_other")
+    assert str(role_of(world.snapshot.with_changes([Update(task)]), store)).startswith(role)
 
 
-def test_a_worker_without_a_port_is_an_application_only_with_the_files_of_a_site(world: DataWorld) -> None:
-    worker = copy_of(world.service("worker"))
-    mounts = worker.spec.task.container.mounts
-    del worker.spec.depends_on[:], mounts[:]
-    mounts.extend(world.service("web").spec.task.container.mounts)
-    assert str(role_of(world.snapshot, worker)) == "an application: it accepts no connections"
-    mounts.add(type=types.MOUNT_TYPE_VOLUME, source="own", target="/own")
-    assert is_database(world.snapshot, worker)
-
-
-def test_a_first_release_does_not_call_a_worker_a_database() -> None:
-    web, worker = (service("shop", name, "good", volume="uploads") for name in ("web", "a-worker"))
-    web.routes.add(domain="shop.test", port=80)
-    for each in web, worker:
-        each.task.container.env.append("SHARED=1")
-    release = DataWorld(1).release_of(only(worker, web, service("shop", "db", "db:1", volume="data")))
-    assert {each.name: each.role for each in release.services} == {
-        "shop_a-worker": "an application: it is a background worker, unless it opens a port",
-        "shop_web": "an application: it has a domain",
-        "shop_db": "a database: it writes to shop_data",
+def test_a_first_release_names_the_roles_of_the_services_that_can_have_data() -> None:
+    stack = forum("A")
+    stack.services[0].ports.add(target_port=5432)
+    stack.services.append(service("shop", "store", "good", volume="files"))
+    assert {
+        each.name: each.role.partition(":")[0] for each in DataWorld(1).release_of(stack).services if each.role
+    } == {
+        "shop_db": "a database",
+        "shop_web": "an application",
+        "shop_store": "undeclared",
     }
 
 
@@ -258,7 +255,7 @@ def test_the_tasks_of_databases_lose_last_and_those_of_teams_need_a_limit(
         for key in ("db", "web", "worker"):
             each = copy_of(world.service(key))
             each.spec.task.limits.memory_bytes = limit
-            found += [key] * with_data_settings(world.snapshot, each, types.Task(slot=1)).is_database
+            found += [key] * DataSettings(world.snapshot, each).applied_to(types.Task(slot=1)).is_database
         return found
 
     assert databases() == ["db"]
@@ -560,7 +557,7 @@ def test_stacks_with_data_under_lost_managers_and_nodes(seed: int, monkeypatch: 
 def test_a_conversion_has_a_deadline(world: DataWorld) -> None:
     db = copy_of(world.service("db"))
     db.spec.task.container.image = "db:2"
-    new = with_data_settings(world.snapshot, db, types.Task(service_id=db.id, slot=1))
+    new = DataSettings(world.snapshot, db).applied_to(types.Task(service_id=db.id, slot=1))
     assert new.HasField("upgrade") and new.expected.has_deadline
 
 

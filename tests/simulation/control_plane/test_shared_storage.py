@@ -53,6 +53,7 @@ class StorageWorld(LeasingWorld):
 
 def writer(source: str = "rows", replicas: int = 1, **volume: object) -> types.ServiceSpec:
     spec = service_spec(replicas)
+    spec.image_ports.append(5432)
     if source.startswith("/"):
         spec.task.container.mounts.add(type=types.MOUNT_TYPE_BIND, source=source, target="/data")
     else:
@@ -65,6 +66,12 @@ def writer(source: str = "rows", replicas: int = 1, **volume: object) -> types.S
 
 def application(spec: types.ServiceSpec) -> types.ServiceSpec:
     spec.labels[DATABASE_LABEL] = "false"
+    return spec
+
+
+def undeclared() -> types.ServiceSpec:
+    spec = writer()
+    spec.image_ports[:] = [8096]
     return spec
 
 
@@ -87,6 +94,7 @@ def global_writer() -> types.ServiceSpec:
 SOLE_WRITERS = {"volume": writer(), "directory": writer("/nfs/rows"), "single writer": single_writer()}
 OTHERS = {
     "application": application(writer()),
+    "undeclared": undeclared(),
     "two replicas": writer(replicas=2),
     "global": global_writer(),
     "pinned": edited(placement={"constraints": ["node.hostname==n4"]}),

@@ -80,7 +80,7 @@ BY_ROLE = {
         TaskStatusUpdate: task_id
         TaskStatus: state at message error health running_since open_ports partner_id cause data
         TaskStatus: changed_directories network_directories project_files snapshots snapshot_problem route_problem
-        TaskStatus: written_volumes
+        TaskStatus: written_volumes exposed_ports has_only_added start_seconds
         AnonymousVolume: target name is_unused
         ContainerStatus: container_id pid exit_code last_output image_digest out_of_memory
         MemoryKills: count last_at

@@ -48,8 +48,8 @@ from orchestrator.stacks.plan import StackPlan, plan
 from orchestrator.stacks.replicas import keep_replicas
 
 _ABOUT_ROLES = (
-    "Only databases must get a snapshot before each new image. "
-    f"If a guess is wrong, label that service {DATABASE_LABEL}=true or false."
+    "Only a database always stops first, and may take any time to start. "
+    f"To say whether a service is one, give it the label {DATABASE_LABEL}=true or false."
 )
 
 
@@ -230,7 +230,7 @@ def _show_notes(
 
     A service's role is news only if it has written no data so far."""
     writers = {name for name, service in current.by_name("service").items() if written_data(service.spec)}
-    news = {name: f"{name} counts as {role}" for name, role in roles if name not in writers}
+    news = {name: f"{name} is {role}" for name, role in roles if name not in writers}
     labelled = {spec.name for spec in stack.services if DATABASE_LABEL in (*spec.labels, *spec.task.container.labels)}
     for note in (*news.values(), *([_ABOUT_ROLES] if news.keys() - labelled else []), *notes):
         output.long_note(note)

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from swarm.specs.containers.stopping import DEFAULT_GRACE_PERIOD, grace_period
 from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, Task, Volume
 
-from orchestrator.core.services.databases import is_database
+from orchestrator.core.services.databases import may_convert_data
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_ended
 from orchestrator.core.volumes.homes import volumes_with_primary
@@ -49,11 +49,9 @@ def _users(snapshot: Snapshot, volumes: Sequence[Volume]) -> Iterator[Task]:
 
 
 def _is_needed(snapshot: Snapshot, task: Task) -> bool:
-    """Whether the task is a database that accepts connections.
-
-    A worker that writes to a volume may count as a database too, but it accepts no connections."""
+    """Whether the task accepts connections, and is a database or undeclared."""
     service = snapshot.services.get(task.service_id)
-    return service is not None and bool(task.status.open_ports) and is_database(snapshot, service)
+    return service is not None and bool(task.status.open_ports) and may_convert_data(snapshot, service)
 
 
 def _grace_of(snapshot: Snapshot, task: Task) -> float:

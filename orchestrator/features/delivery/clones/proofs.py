@@ -12,8 +12,8 @@ from swarm.specs.templates import in_slot
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import StackCopy
 
+from orchestrator.core.queries.roles import is_database
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.services.databases import is_database
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.usage import tasks_using
 from orchestrator.features.delivery.releases.contents import service_named

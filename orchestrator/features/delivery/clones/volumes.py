@@ -16,9 +16,9 @@ from swarm.specs.templates import in_slot
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import StackCopy
 
+from orchestrator.core.queries.roles import is_database
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.queries.team_rules import constraints_of
-from orchestrator.core.services.databases import is_database
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import is_serving
 from orchestrator.core.store.tables import node_name, reported_volumes

@@ -10,15 +10,16 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Release, ReleasedService
 
 from orchestrator.core.controllers.runs import running_task
+from orchestrator.core.queries.roles import role_of
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.queries.update_status import is_paused
+from orchestrator.core.queries.update_status import is_automatic_rollback, is_paused
 from orchestrator.core.services.databases import (
     downgrade_warning,
     endangers_data,
     has_been_ready,
-    is_database,
     is_other_version,
     may_be_database,
+    may_convert_data,
     may_have_written,
     opened_revision,
     removed_databases,
@@ -40,7 +41,7 @@ def interrupted_jobs(before: Snapshot, after: Snapshot, stack: str, pruned: Coll
         return []
     replaced = [service for service in services if _is_replaced(before, after, service)]
     names = {service.spec.name for service in replaced}
-    has_database = any(is_database(before, service) for service in replaced)
+    has_database = any(may_convert_data(before, service) for service in replaced)
     return [
         job.spec.name
         for job in jobs
@@ -80,14 +81,16 @@ def last_opened(snapshot: Snapshot, service: types.Service) -> types.ServiceSpec
     Returns None if the service is not a database."""
     if not _is_database(snapshot, service):
         return None
+    if is_automatic_rollback(service) and role_of(snapshot, service).is_undeclared:
+        return service.spec  # its failure action has allowed that version to return
     revision = opened_revision(snapshot, service) or snapshot.revisions.get(last_served(snapshot, service))
     return None if revision is None else revision.spec
 
 
 def _is_database(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether the service is a database. A renamed database is recognized by its data, before it has opened a port."""
+    """Whether the service may convert its data. A renamed database is recognized by its data, before it has opened a port."""
     stack = Stack(service.spec.labels.get(STACK_LABEL, ""), services=[service.spec])
-    return is_database(snapshot, service) or any(
+    return may_convert_data(snapshot, service) or any(
         _heir(snapshot, stack, each) for each in removed_databases(snapshot, stack.name)
     )
 
@@ -96,7 +99,8 @@ def _heir(snapshot: Snapshot, stack: Stack, database: types.ServiceSpec) -> type
     """The service of `stack` that is this database: by its name, or by its data if it was renamed."""
     if ("service", database.name) in stack.external:
         return None
-    writers = {spec.name: spec for spec in stack.services if may_be_database(spec)}
+    is_anonymous = not written_data(database)  # then its data stays with its name
+    writers = {spec.name: spec for spec in stack.services if is_anonymous or may_be_database(spec)}
     if database.name in writers:
         return writers[database.name]
     beside = _ever_beside(snapshot, stack.name, database.name)  # these only share its data, for example to back it up

@@ -13,7 +13,7 @@ from swarm.specs.storage.writers import holds_data, source_of, written_data, wri
 from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.services.databases import is_database
+from orchestrator.core.services.databases import may_convert_data
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.emptying import Replacement, emptied, had_files, replacements
 from orchestrator.features.delivery.releases.contents import by_name
@@ -37,12 +37,12 @@ def left_data(snapshot: Snapshot, stack: Stack, *, prune: bool, empty: Collectio
         heirs = [after.get(name, ServiceSpec()), *added]  # it may be renamed
         kept = {place for spec in heirs for place in data_mounts(spec)}
         for source, _, target in sorted(data_mounts(service.spec) - kept):
-            if source not in empty and (source in volumes - mounted or is_database(snapshot, service)):
+            if source not in empty and (source in volumes - mounted or may_convert_data(snapshot, service)):
                 left.add(source)
                 change = f"start without that data at {target}" if name in after else "be removed"
                 found.append(f"{name} has data in {source}, and would {change}")
         heir = next((spec for spec in heirs if data_mounts(spec) & data_mounts(service.spec)), None)
-        if heir and (paths := _changed_paths(service.spec, heir)) and is_database(snapshot, service):
+        if heir and (paths := _changed_paths(service.spec, heir)) and may_convert_data(snapshot, service):
             found.append(f"{name} may look for its data elsewhere, because its setting for {min(paths)} changes")
     others = emptied(snapshot, replacements(snapshot, stack.services), empty)
     return [*found, *(str(each) for each in others if source_of(each.mounts.before, each.mounts.old) not in left)]

@@ -14,7 +14,7 @@ from swarm.v1.stacks_pb2 import Release
 from orchestrator.core.objects.snapshots import ask_for_snapshots
 from orchestrator.core.queries.clones import is_filled, stack_named
 from orchestrator.core.queries.isolated_nodes import is_from_original
-from orchestrator.core.services.databases import expected_role
+from orchestrator.core.queries.roles import may_keep_data, role_of
 from orchestrator.core.store import Change, Snapshot, copy_of
 from orchestrator.features.delivery.releases.contents import by_name, captured, current_objects
 from orchestrator.features.delivery.releases.crashes import is_watched, reassess
@@ -146,10 +146,10 @@ def _is_overtaken(history: ReleaseHistory, release: Release, stack: Stack) -> bo
 
 
 def _note_roles(release: Release, after: Snapshot) -> None:
-    """Records which services are databases. That depends on the others of the stack, so all must be written."""
+    """Records the roles of the services that can have data, for the command to show."""
     for service in release.services:
-        if service.decides and service.id in after.services:
-            service.role = str(expected_role(after, after.services[service.id]))
+        if service.decides and (stored := after.services.get(service.id)) and may_keep_data(after, stored):
+            service.role = str(role_of(after, stored))
 
 
 def _mark_written(history: ReleaseHistory, release: Release, result: Stack, pruned: Sequence[str]) -> None:

@@ -1,7 +1,7 @@
 """Says whether a service with data is a database, an application or undeclared. Pure.
 
-Only three facts decide: the label `swarm.database`, a standard port of a database, and a domain. Managers and nodes use the same
-rule, each with the ports that they know.
+Only three facts decide: the label `swarm.database`, a standard port of a database, and a domain. Managers and nodes use the
+same rule, each with the ports that they know.
 """
 
 from collections.abc import Iterable
@@ -36,3 +36,8 @@ def runs_database(task: Task, spec: ServiceSpec, seen: Iterable[int]) -> bool:
     if (label := label_of(spec, DATABASE_LABEL)) is not None:
         return label
     return task.role == DATA_ROLE_DATABASE or task.is_database or bool(database_port(spec, seen))
+
+
+def has_no_start_timeout(task: Task) -> bool:
+    """Whether the task is a database's, and may take any time to start unless its spec names a timeout."""
+    return task.expected.has_no_timeout or (task.HasField("upgrade") and not task.upgrade.is_undeclared)

@@ -3,7 +3,7 @@
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from swarm.basics.clock import duration
@@ -27,9 +27,10 @@ pytestmark = pytest.mark.slow
 SNAPSHOT = superseded_volume("data", 1000)
 
 
-def world(desired: types.TaskState.ValueType = RUNNING) -> Mirror:
+def world(desired: types.TaskState.ValueType = RUNNING, **upgrade: bool) -> Mirror:
     task = make_task(desired=desired, attached=True)
     task.upgrade.CopyFrom(types.DataUpgrade(snapshot_at={"seconds": 1000}, takes_snapshot=True, restores=True))
+    task.upgrade.MergeFrom(types.DataUpgrade(**upgrade))
     task.expected.ports.append(3306)
     mount = types.Mount(type=types.MOUNT_TYPE_VOLUME, source="data", target="/data")
     return mirror_of(make_revision(types.ContainerSpec(image="web", mounts=[mount])), task)
@@ -53,8 +54,8 @@ def contents(rows: Path) -> list[str]:
     return [path.read_text() for path in sorted(rows.parent.parent.glob("data*/rows"))]
 
 
-async def started(agents: Agents) -> None:
-    agents.current.apply(world())
+async def started(agents: Agents, **upgrade: bool) -> None:
+    agents.current.apply(world(**upgrade))
     await until(lambda: agents.current.workers["t1"].status.container.pid, timeout=60)
 
 
@@ -186,6 +187,42 @@ async def test_without_room_the_old_task_never_stops(
     assert "READY" not in agents.host.sink.states("t1")
 
 
+@pytest.mark.parametrize(("file", "has_only_added"), [("photo", True), ("rows", False), ("rows-wal", False)])
+async def test_an_undeclared_service_starts_without_room_and_its_node_tells_additions_from_changes(
+    agents: Agents, rows: Path, monkeypatch: pytest.MonkeyPatch, file: str, has_only_added: bool
+) -> None:
+    monkeypatch.setattr(upgrades, "check_room", Mock(side_effect=ResourceExhausted("the disk is full")))
+    agents.host.listeners = lambda: [types.Listener(address="0.0.0.0", port=3306)]
+    await agents.start()
+    await started(agents, is_undeclared=True)
+    rows.with_name(file).write_text("new")
+    assert await outcome(agents) == types.DATA_OUTCOME_CHANGED
+    status = agents.host.sink.last("t1")
+    assert status.has_only_added == has_only_added
+    assert status.snapshot_problem == "no snapshot of data was taken: the disk is full"
+
+
+@pytest.mark.parametrize("ending", ["change", "time", "new agent", "stop"])
+async def test_a_running_task_has_only_added_files_until_its_node_cannot_vouch_for_that(
+    agents: Agents, rows: Path, monkeypatch: pytest.MonkeyPatch, ending: str
+) -> None:
+    monkeypatch.setattr(data, "MIN_PAUSE", 0.01)
+    agents.host.listeners = lambda: [types.Listener(address="0.0.0.0", port=3306)]
+    await agents.start()
+    await started(agents, is_undeclared=True)
+    assert (await agents.host.sink.until("t1", RUNNING)).has_only_added
+    match ending:
+        case "change":
+            rows.write_text("converted")
+        case "time":
+            monkeypatch.setattr(data, "ADDITIONS_WATCH", 0)
+        case "new agent":
+            (await agents.start()).apply(world(is_undeclared=True))
+        case "stop":
+            agents.current.apply(world(types.TASK_STATE_SHUTDOWN, is_undeclared=True))
+    await until(lambda: not agents.host.sink.last("t1").has_only_added, timeout=60)
+
+
 async def test_two_snapshots_stay_and_those_that_a_user_wrote_to(agents: Agents, rows: Path) -> None:
     for number in range(4):
         rows.write_text(str(number))
@@ -197,14 +234,32 @@ async def test_two_snapshots_stay_and_those_that_a_user_wrote_to(agents: Agents,
 
 
 @pytest.mark.parametrize("has_timeout", [False, True])
-async def test_only_a_timeout_of_the_user_stops_a_conversion(tmp_path: Path, has_timeout: bool) -> None:
+@pytest.mark.parametrize("is_new_version", [False, True])
+async def test_only_a_timeout_of_the_user_stops_a_database(
+    tmp_path: Path, has_timeout: bool, is_new_version: bool
+) -> None:
     settings = {"start_timeout": duration(60)} if has_timeout else {}
     async with Program(tmp_path, "0.0.0.0:3306", expected={"ports": [3306], "has_deadline": True}, **settings) as db:
-        db.task.upgrade.listens = True
+        db.task.expected.has_no_timeout = not is_new_version  # the previous release sets only `upgrade`
+        if is_new_version:
+            db.task.upgrade.listens = True
         db.began += 300
         await db.start_agent()
         status = await db.status(lambda status: status.state >= RUNNING)
         assert (status.state == RUNNING) != has_timeout
+
+
+@pytest.mark.parametrize(("least_timeout", "state"), [(0, types.TASK_STATE_FAILED), (120, RUNNING)])
+async def test_an_undeclared_service_has_a_timeout_of_at_least_twice_its_last_start(
+    tmp_path: Path, least_timeout: int, state: int
+) -> None:
+    expected = {"ports": [9000], "has_deadline": True, "least_timeout": least_timeout}
+    async with Program(tmp_path, "0.0.0.0:9000", expected=expected) as program:
+        program.task.upgrade.is_undeclared = True
+        program.began += 45
+        await program.start_agent()
+        status = await program.status(lambda status: status.state >= RUNNING)
+        assert status.state == state and (state != RUNNING or 70 <= status.start_seconds <= 73)
 
 
 async def test_a_new_version_that_stays_unready_is_reported_and_keeps_running(tmp_path: Path) -> None:
