@@ -1,5 +1,7 @@
 """Converts the progress of a service to messages. `orchestrator.core.controllers.progress` measures it."""
 
+from itertools import islice
+
 from swarm.basics.clock import duration
 from swarm.basics.names import STACK_LABEL
 from swarm.v1 import control_pb2, types_pb2
@@ -9,12 +11,16 @@ from swarm.v1.traffic_pb2 import Traffic
 from orchestrator.api.listing import fitting
 from orchestrator.core.controllers.own_progress import measure_own
 from orchestrator.core.controllers.progress import RolloutProgress, TaskCounts, measure, measure_canary
-from orchestrator.core.controllers.user_waits import awaits_user
+from orchestrator.core.controllers.user_waits import find_task_awaiting_user
 from orchestrator.core.queries.closed_ports import show_route_problem
+from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.services.edits import change_at, change_by
 from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes.waits import remedy_of
+from orchestrator.features.findings.storage.waits import explain_wait
 
 MAX_TASKS = 2000  # in one message; failed and pending tasks come first
+MAX_ADVISED = 20  # waiting tasks whose message gets the advice; the others say where to find it
 
 
 def summarize(counts: TaskCounts, service: types_pb2.Service) -> control_pb2.ServiceSummary:
@@ -51,7 +57,8 @@ def needed_of_user(
     A release waits for all the services that decide it."""
     release = snapshot.releases.numbered(service.spec.labels.get(STACK_LABEL, ""), request.release)
     others = (snapshot.services.by_name(each.name) for each in (release.services if release else ()) if each.decides)
-    return awaits_user(snapshot, [service, *filter(None, others)], now)
+    task = find_task_awaiting_user(snapshot, [service, *filter(None, others)], now)
+    return "" if task is None else f"{name_of_task(task)} cannot start: {explain_wait(snapshot, task)}"
 
 
 def shown_progress(
@@ -73,6 +80,8 @@ def shown_progress(
     )
     for task in shown.tasks:
         show_route_problem(service, task)
+    for task in islice(filter(remedy_of, shown.tasks), MAX_ADVISED):
+        task.status.message = explain_wait(snapshot, task)
     return shown
 
 

@@ -22,7 +22,8 @@ from orchestrator.core.store.states import has_run, is_live
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.homes import volumes_with_primary
 from orchestrator.core.volumes.slots import primary_of
-from orchestrator.core.volumes.ways_out import why_removed
+from orchestrator.core.volumes.waits import why_removed
+from orchestrator.features.findings.storage.waits import advise
 
 
 def create_one_off(snapshot: Snapshot, request: CreateOneOffRequest, *, ids: IdSource) -> list[Change]:
@@ -64,8 +65,8 @@ def _node_with_data(snapshot: Snapshot, service: types.Service) -> types.Node | 
     if not keeps_data(spec) or any(each.home.node_id for each in volumes_with_primary(snapshot, spec, name, 1)):
         return None
     first = types.Task(service_id=service.id, service_name=name, slot=1)
-    if removed := why_removed(snapshot, first, spec):
-        raise FailedPrecondition(f'service "{name}": {removed.message}')
+    if (removed := why_removed(snapshot, first, spec)) and (remedy := removed.remedy):
+        raise FailedPrecondition(f'service "{name}": {remedy.problem}; {advise(snapshot, first, spec, remedy)}')
     of_nodes = [task for task in snapshot.tasks.of_service(service.id) if not task.slot and has_run(task)]
     primary = primary_of(snapshot, max(of_nodes, key=is_live, default=first), spec)
     if primary is None:

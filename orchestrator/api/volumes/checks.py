@@ -1,12 +1,23 @@
-"""What moves and promotions both check."""
+"""What moves, promotions and removals of volumes check."""
 
-from swarm.basics.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition, InUse
 from swarm.specs.scheduling.modes import mode_name
 from swarm.v1 import types_pb2
 
 from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_wanted
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.contents import (
+    candidates,
+    conflict_on,
+    on_node,
+)
+from orchestrator.core.volumes.homes import users_of
+from orchestrator.core.volumes.remedies import volume_named
+from orchestrator.core.volumes.slots import primaries_of, primary_of
 from orchestrator.core.volumes.usage import mounts_volume
+from orchestrator.core.volumes.writers import volume_names
+from orchestrator.features.findings.storage.remedies import remedy_commands
 
 
 def check_not_global(snapshot: Snapshot, name: str) -> None:
@@ -18,3 +29,32 @@ def check_not_global(snapshot: Snapshot, name: str) -> None:
 def check_ready(node: types_pb2.Node) -> None:
     if node.status.state != types_pb2.NODE_STATE_READY:
         raise FailedPrecondition(f'node "{node_name(node)}" is down')
+
+
+def check_dispensable(snapshot: Snapshot, node: types_pb2.Node, name: str) -> None:
+    """Raises InUse if a service would start with the node's volume, or waits because the volume has newer writes."""
+    volume, own = volume_named(snapshot, name), on_node(candidates(snapshot, name), node.id, own=True)
+    if own is None or own.is_empty:
+        return
+    for service in users_of(snapshot, volume):
+        for primary in filter(None, map(snapshot.nodes.get, sorted(primaries_of(snapshot, service, name)))):
+            conflict = conflict_on(snapshot, name, primary)
+            if conflict is not None and own in conflict.rivals:
+                raise InUse(f'volume "{name}" {conflict}; choose its contents: {remedy_commands(snapshot, volume)}')
+            if conflict is None and primary.id == node.id and _keeps_slot(snapshot, service, volume, node):
+                raise InUse(
+                    f'volume "{name}" on node "{node_name(node)}" has the data of service "{service.spec.name}"; remove '
+                    f"that service first, or replace the data: swarmctl volume restore {name} < ARCHIVE"
+                )
+
+
+def _keeps_slot(snapshot: Snapshot, service: types_pb2.Service, volume: types_pb2.Volume, node: types_pb2.Node) -> bool:
+    """Whether a slot of the service needs the node's volume.
+
+    False if the node only has the data of a replica that the service no longer has."""
+    spec, last = service.spec, [tasks[-1] for _, tasks in snapshot.tasks.slots(service.id)]
+    kept = list(filter(is_wanted, last)) or last
+    using = [task for task in kept if volume.spec.name in volume_names(spec.task, spec.name, task.slot)]
+    if volume.home.node_id:
+        return bool(using) or mounts_volume(spec.task, volume.spec.name)
+    return any((primary := primary_of(snapshot, task, spec.task)) and primary.node_id == node.id for task in using)

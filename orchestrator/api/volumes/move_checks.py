@@ -22,11 +22,11 @@ from orchestrator.core.volumes.contents import conflict_on, nodes_with, reported
 from orchestrator.core.volumes.directories import directories_on
 from orchestrator.core.volumes.groups import Group, GroupedVolume, is_superseded
 from orchestrator.core.volumes.homes import is_lost, to_allow, where_lost
-from orchestrator.core.volumes.remedies import remedy_commands, volume_named
+from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.room import Need, Rooms, needs_of
 from orchestrator.core.volumes.targets import Targets
 from orchestrator.core.volumes.users import Users
-from orchestrator.core.volumes.waits import Way
+from orchestrator.features.findings.storage.remedies import remedy_commands
 
 
 def holder_of(snapshot: Snapshot, users: Users, name: str) -> Node:
@@ -103,7 +103,7 @@ def _check_free(snapshot: Snapshot, node: Node, member: GroupedVolume) -> None:
         )
     if member.cause and (conflict := conflict_on(snapshot, name, node)):
         remedy = remedy_commands(snapshot, volume_named(snapshot, name))
-        raise FailedPrecondition(f'volume "{name}" {conflict}{Way.CHOOSE}{remedy}')
+        raise FailedPrecondition(f'volume "{name}" {conflict}; choose its contents: {remedy}')
     services = {user.service.id for user in member.users} if member.cause == control.STAY_CAUSE_LINKED else set()
     if bound := sorted({str(each) for each in directories_on(snapshot, node.id) if each.service.id in services}):
         raise FailedPrecondition(

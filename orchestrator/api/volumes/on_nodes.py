@@ -26,6 +26,7 @@ from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from orchestrator.api.listing import MAX_PAGE, Predicate, matching, page
 from orchestrator.api.nodes.agents import call_agent
 from orchestrator.api.nodes.reads import AgentReader
+from orchestrator.api.volumes.checks import check_dispensable
 from orchestrator.api.volumes.emptiness import empty_volumes
 from orchestrator.core.objects.backups import backed_up
 from orchestrator.core.objects.in_use import check_removable
@@ -36,11 +37,12 @@ from orchestrator.core.store.tables import node_name, reported_volumes
 from orchestrator.core.teams.sight import Sight
 from orchestrator.core.volumes.backups.schedule import repository
 from orchestrator.core.volumes.contents import candidates, on_node
+from orchestrator.core.volumes.dependents import warn_of_dependents
 from orchestrator.core.volumes.emptying import Replacement
-from orchestrator.core.volumes.homes import copies_of, is_gone, is_lost, report_of
+from orchestrator.core.volumes.homes import copies_of, is_gone, is_lost, report_of, users_of
 from orchestrator.core.volumes.leftovers import removable_on
 from orchestrator.core.volumes.patterns import follows_pattern, pattern_for
-from orchestrator.core.volumes.removal import check_dispensable, check_idle
+from orchestrator.core.volumes.removal import check_idle
 from orchestrator.core.volumes.stranded import stranded_volumes
 from orchestrator.core.volumes.usage import mounts_volume, services_using, tasks_using
 
@@ -316,6 +318,8 @@ def _summary(snapshot: Snapshot, volume: types_pb2.Volume) -> control_pb2.Volume
     if volume.home.node_id:
         summary.home.CopyFrom(volume.home)
         summary.backup.CopyFrom(volume.backup)
+        if is_lost(snapshot, volume):
+            summary.empty_warning = warn_of_dependents(snapshot, users_of(snapshot, volume)).strip()
         summary.froze.CopyFrom(report_of(snapshot.nodes.get(volume.home.node_id), volume).froze)
         for copy in copies_of(snapshot, volume):
             comparison = copy.held.comparison

@@ -23,6 +23,7 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import candidates, on_node
 from orchestrator.core.volumes.copies import siblings
+from orchestrator.core.volumes.dependents import warn_of_dependents
 from orchestrator.core.volumes.homes import (
     copies_of,
     default_copy,
@@ -34,14 +35,14 @@ from orchestrator.core.volumes.homes import (
     users_of,
     written,
 )
-from orchestrator.core.volumes.members import caution
 from orchestrator.core.volumes.promotion import take_promoted
-from orchestrator.core.volumes.remedies import remedy_commands, to_unpin, volume_named
+from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.removal import check_idle
 from orchestrator.core.volumes.removed_nodes import forget_primary
 from orchestrator.core.volumes.sets import promoted_with
 from orchestrator.core.volumes.stranded import DataPlace, has_one_place, places_of, stranded
 from orchestrator.core.volumes.usage import mounts_volume
+from orchestrator.features.findings.storage.remedies import caution, remedy_commands, to_unpin
 
 
 def promote(
@@ -191,9 +192,10 @@ def _promoted_together(
     if not is_empty and is_lost(snapshot, volume) and (other := left_behind(snapshot, volume, node)):
         restore = swarmctl("volume restore --restart --node {} {}", reference(snapshot, node), other)
         empty = swarmctl("volume promote --empty --node {} {}", reference(snapshot, node), other)
+        others = warn_of_dependents(snapshot, users_of(snapshot, volume_named(snapshot, other)))
         raise FailedPrecondition(
-            f'the tasks of volume "{name}" also need "{other}", which has no copy; '
-            f"first restore it: {restore} < ARCHIVE, or give it up: {empty}"
+            f'the tasks of volume "{name}" also need "{other}", which has no copy; {others}'
+            f"{'First' if others else 'first'} restore it: {restore} < ARCHIVE, or give it up: {empty}"
         )
     together = [copy_of(volume)]
     of_set = [each for each in promoted_with(snapshot, volume) if not to_allow_users(snapshot, each, node)]
@@ -217,4 +219,4 @@ def advice_without_primary(snapshot: Snapshot, service: types_pb2.Service, name:
     empty = unpin + swarmctl("volume promote --empty {}", name)
     restore = unpin + swarmctl("volume restore --restart --node NODE {} < ARCHIVE", name)
     commands = empty if quorum_of(service.spec) else f"{restore}, or without a backup: {empty}"
-    return caution(snapshot, service.spec) + commands
+    return caution(snapshot, service) + commands

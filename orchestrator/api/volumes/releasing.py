@@ -15,6 +15,7 @@ from orchestrator.api.volumes.checks import check_ready
 from orchestrator.core.queries.lookup import find_node, find_service
 from orchestrator.core.store import Change, Remove, Snapshot, Update, kinds
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.dependents import warn_of_dependents
 from orchestrator.core.volumes.directories import directories_of_service
 from orchestrator.core.volumes.homes import to_allow
 from orchestrator.core.volumes.slot_data import released, with_data
@@ -43,7 +44,10 @@ def release(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, place
     """Lets the stranded slots among `places` start without that data. Raises NotFound, FailedPrecondition, InvalidArgument."""
     if not request.empty or request.own:
         empty = swarmctl("volume promote --empty {}", request.reference)
-        raise InvalidArgument(f"{request.reference} has no copies; to start without it: {empty}")
+        others = warn_of_dependents(snapshot, (each.service for each in places))
+        raise InvalidArgument(
+            f"{request.reference} has no copies; {others}{'To' if others else 'to'} start without it: {empty}"
+        )
     if not (chosen := stranded(snapshot, places)):
         nodes = some_of(sorted({snapshot.nodes.name_of(each.data.node_id) for each in places}))
         reason = f", because its tasks can run on {nodes}" if nodes else ""

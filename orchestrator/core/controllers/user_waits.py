@@ -12,7 +12,6 @@ from orchestrator.core.controllers.dependencies import unmet_dependency
 from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.controllers.progress import measure
 from orchestrator.core.controllers.service_view import ServiceState
-from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.changes import key_of_change
@@ -20,19 +19,14 @@ from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes.waits import needs_user
 
 
-def awaits_user(snapshot: Snapshot, services: Iterable[Service], now: float) -> str:
-    """Names a task that waits for a user, and without which one of these services cannot converge. Empty if there is none."""
+def find_task_awaiting_user(snapshot: Snapshot, services: Iterable[Service], now: float) -> Task | None:
+    """A task that waits for a user, and without which one of these services cannot converge."""
     waiting = [task for service in _with_awaited(snapshot, services, now) for task in _waiting(snapshot, service, now)]
     if not waiting:
-        return ""
+        return None
     # The last command may have ended the wait, and the scheduler has not seen that yet.
     outdated = {id_ for _, id_ in map(key_of_change, scheduler.step(snapshot, now).changes)}
-    task = next((task for task in waiting if task.id not in outdated), None)
-    return (
-        ""
-        if task is None
-        else f"{name_of_task(task)} cannot start: {task.status.remedy.problem}; {task.status.remedy.advice}"
-    )
+    return next((task for task in waiting if task.id not in outdated), None)
 
 
 def _with_awaited(snapshot: Snapshot, services: Iterable[Service], now: float) -> Iterator[Service]:

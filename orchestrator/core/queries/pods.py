@@ -160,6 +160,15 @@ def whole_pod(revision: ServiceRevision, sidecars: Iterable[ServiceRevision]) ->
     return whole
 
 
+def planned_pod(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
+    """The task's revision, with what its sidecars need. That includes those that will join it later."""
+    revision, listed = snapshot.revisions.get(task.revision_id), listed_sidecars(snapshot, task)
+    sidecars = sidecars_of(snapshot, task.service_id)
+    return revision and whole_pod(
+        revision, (listed.get(each.id) or snapshot.revisions[each.revision_id] for each in sidecars)
+    )
+
+
 def pod_of_task(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
     """The task's revision, combined with those of its sidecars as in `whole_pod`."""
     revision = snapshot.revisions.get(task.revision_id)

@@ -3,8 +3,8 @@
 The label `swarm.quorum` declares that tasks replicate each other. The *members* are the slots of all services with the same
 name in that label. A slot stays a member while it has no running task, because the other members still count it.
 
-A service without the label may replicate too, if it has a volume for each slot. Its slots are then each other's *peers*, like
-members: they stay apart, and a drain moves them in turn. But nothing counts their majority.
+Without the label, nothing counts a majority, and nothing joins several services. But replicas that declare a volume for each
+slot are each other's *peers*, like members: a move keeps them apart, and a drain moves them in turn.
 """
 
 from collections.abc import Iterator, Sequence
@@ -80,7 +80,7 @@ def forms_quorum(snapshot: Snapshot, service: Service) -> bool:
 
 
 def peers_of(snapshot: Snapshot, service: Service) -> list[Service]:
-    """The services whose slots may replicate those of this one, including itself. Empty for most services."""
+    """The services of its quorum, or only itself if it has a volume for each slot. Empty for most services."""
     if quorum := quorum_of(service.spec):
         return services_of(snapshot, quorum) if _has_members(snapshot, service) else []
     has_own_data = any(is_for_slot(mount.source) for mount in volume_mounts(service.spec.task))

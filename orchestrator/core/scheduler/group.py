@@ -37,13 +37,18 @@ from orchestrator.core.volumes.contents import awaited_node
 from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.homes import set_primary, volumes_with_primary
 from orchestrator.core.volumes.locations import Location, SharedVolumes, awaited_anonymous, locate
-from orchestrator.core.volumes.remedies import why_not_on_primary, why_undecided
 from orchestrator.core.volumes.shared_storage import why_not_alone
 from orchestrator.core.volumes.slots import (
     local_volumes,
-    why_missing,
 )
-from orchestrator.core.volumes.ways_out import REMOVED, waits_at, why_removed
+from orchestrator.core.volumes.waits import (
+    REMOVED,
+    waits_at,
+    why_missing,
+    why_not_on_primary,
+    why_removed,
+    why_undecided,
+)
 from orchestrator.core.volumes.writers import OldWriters
 
 
@@ -166,12 +171,12 @@ class Group:
                 return True
         if location.is_required:
             reasons = (explain_one(reason, refusals, self.assigner.demand) for reason in refusals.counts)
-            yield from self.assigner.wait(task, self._wait_for(task, location, next(reasons, REMOVED)))
+            yield from self.assigner.wait(task, self._wait_for(location, next(reasons, REMOVED)))
         return location.is_required
 
-    def _wait_for(self, task: Task, location: Location, why: str) -> Waiting:
+    def _wait_for(self, location: Location, why: str) -> Waiting:
         self.wakes.append(location.awaited_until)
-        return waits_at(self.snapshot, task, self.spec, location, why)
+        return waits_at(self.snapshot, self.spec, location, why)
 
     def _place_bound(self, task: Task) -> Iterable[Change]:
         """Places a task whose node a global service or rebalancing has chosen."""
@@ -212,5 +217,5 @@ class Group:
         for location in awaited_anonymous(self.snapshot, assigned, self.now):
             if location.node_id != assigned.node_id:
                 why = f"is not {self.snapshot.nodes.name_of(assigned.node_id)}, where it must run"
-                return self._wait_for(assigned, location, why)
+                return self._wait_for(location, why)
         return None

@@ -22,7 +22,7 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.core.queries.pods import listed_sidecars, sidecars_of, whole_pod
+from orchestrator.core.queries.pods import planned_pod
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.quorums import MemberId
 from orchestrator.core.scheduler.assignment import Assigner
@@ -104,18 +104,9 @@ def _groups(snapshot: Snapshot, waiting: Iterable[Task], faults: Faults) -> Grou
     groups = []
     for tasks in by_pod.values():
         with faults.guard(STEP, kinds.SERVICE, tasks[0].service_id):
-            if (whole := _whole(snapshot, tasks[0])) is not None:
+            if (whole := planned_pod(snapshot, tasks[0])) is not None:
                 groups.append((_turn(snapshot, whole, tasks[0]), whole, tasks))
     return [(whole, tasks) for _, whole, tasks in sorted(groups, key=itemgetter(0))]
-
-
-def _whole(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
-    """The task's revision, with what its sidecars need. That includes those that will join it later."""
-    revision, listed = snapshot.revisions.get(task.revision_id), listed_sidecars(snapshot, task)
-    sidecars = sidecars_of(snapshot, task.service_id)
-    return revision and whole_pod(
-        revision, (listed.get(each.id) or snapshot.revisions[each.revision_id] for each in sidecars)
-    )
 
 
 def _turn(snapshot: Snapshot, revision: ServiceRevision, task: Task) -> tuple[bool, int]:

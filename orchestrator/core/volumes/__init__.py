@@ -23,7 +23,7 @@ are, and `Service.slot_data` stores only what no task can show.
     why a task waits
         stranded                        the slots that cannot run where their data is
         waits, anonymous_waits          the status of their tasks
-        ways_out, remedies, members     the advice
+        members, dependents             whose data is at risk if a slot starts empty; `features.findings` words the advice
 
     how data leaves a node
         departures, groups, targets     what a drain moves, what moves together, and where it may go

@@ -13,7 +13,7 @@ from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import candidates, conflict_on, on_node
 from orchestrator.core.volumes.directories import directories_of
-from orchestrator.core.volumes.remedies import stayed_behind, volume_named, waits_for_choice
+from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.replicas import why_taken
 from orchestrator.core.volumes.slots import (
     has_single_slot,
@@ -21,7 +21,7 @@ from orchestrator.core.volumes.slots import (
     local_volumes,
     volumes_of,
 )
-from orchestrator.core.volumes.ways_out import waits_for
+from orchestrator.core.volumes.waits import stayed_behind, waits_for, waits_for_choice
 
 
 def why_refused(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:
@@ -29,7 +29,7 @@ def why_refused(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> W
     if is_on_standby(snapshot.cluster) and (target := _written_on_server(snapshot, spec)):
         return Waiting(f"the original may use the file server of {target}, and {ON_STANDBY}")
     if apart := next((each for each in directories_of(snapshot, task) if each.data.node_id != node.id), None):
-        return waits_for(snapshot, task, spec, apart.data, f"it cannot leave for {node_name(node)}")
+        return waits_for(snapshot, apart.data, f"it cannot leave for {node_name(node)}")
     if taken := why_taken(snapshot, task, node):
         return taken
     known = {each.name: each.node_id for each in volumes_of(snapshot, task, spec)}
@@ -43,7 +43,7 @@ def why_refused(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> W
         if has_primary(volume) or not (is_new or known.get(name, "") not in ("", node.id)):
             continue  # thousands of nodes may have a volume of this name, so do not list them
         if node_id := _node_with_contents(snapshot, task, source, node, known.get(name), is_new=is_new):
-            return stayed_behind(snapshot, task, name, snapshot.nodes[node_id], node)
+            return stayed_behind(snapshot, name, snapshot.nodes[node_id], node)
     return None
 
 

@@ -19,6 +19,7 @@ from typing import NamedTuple
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import STACK_LABEL
 from swarm.specs.scheduling.constraints import Constraint, parse_constraint
+from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.storage.volumes import asks_to_spread
 from swarm.specs.templates import in_service
@@ -30,7 +31,6 @@ from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.queries.team_rules import constraints_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
-from orchestrator.core.volumes.members import group_of
 from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.replicas import exclusive_places, nodes_in_use, nodes_with_files, wants_one_node
 from orchestrator.core.volumes.slots import local_volumes
@@ -113,8 +113,8 @@ class _Facts:
 
     @cached_property
     def is_copied(self) -> bool:
-        """Whether the service's volumes have copies. False for the members of a group, which stay apart."""
-        return self.has_copies and not group_of(self.snapshot, self.service.spec)
+        """Whether the service's volumes have copies. False for the members of a quorum, which stay apart."""
+        return self.has_copies and not quorum_of(self.service.spec)
 
     @cached_property
     def constraints(self) -> list[Constraint]:
@@ -317,7 +317,7 @@ def _companions(snapshot: Snapshot, revision: ServiceRevision, sharing: _Sharing
     linked = sharing.linked_to(own)  # not the revision, because scaling does not change that
     together = linked.located() if len(linked.services) > 1 else _replicas(snapshot, own, linked)
     stack = own.spec.labels.get(STACK_LABEL)
-    is_copied = linked.has_copies and not group_of(snapshot, own.spec)
+    is_copied = linked.has_copies and not quorum_of(own.spec)
     copied = sharing.copied_beside(stack, linked) if stack and is_copied else (Services(), frozenset[Constraint]())
     taken = frozenset(node_id for _, node_id in exclusive_places(snapshot, own))
     return Companions(direct, together, linked.constraints() if together.ids else frozenset(), *copied, taken)

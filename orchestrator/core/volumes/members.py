@@ -1,4 +1,4 @@
-"""Finds the volumes of members, and words what advice must say before it replaces one.
+"""Finds the volumes of the members of clusters.
 
 A member's volume holds its votes and the writes that it has confirmed. With an older copy, it breaks these promises, and
 the program may crash or lose confirmed writes. An empty member can even make the others copy its empty state. So a declared
@@ -14,21 +14,11 @@ from swarm.specs.scheduling.declarations import Quorum, quorum_of
 from swarm.specs.storage.replication import lookalikes
 from swarm.specs.storage.writers import written_volumes
 from swarm.specs.templates import in_slot
-from swarm.v1.types_pb2 import ServiceSpec, Volume
+from swarm.v1.types_pb2 import Service, ServiceSpec, Volume
 
-from orchestrator.core.queries.quorums import all_quorums, has_majority, members_of, services_of
+from orchestrator.core.queries.quorums import all_quorums, has_majority, members_of, peers_of, services_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.homes import slots_of, users_of
-
-STARTS_EMPTY = (
-    "this member then loses its data, and starts empty. The other members must have a majority, and you must first "
-    "prepare them as the program's manual says (etcd: remove the member, and add it again). Otherwise it may fail, or "
-    "destroy their data too. Then: "
-)
-MAY_REPLICATE = (
-    "this may be a member of a cluster that replicates its data; that is a guess from its volumes. If so, an empty or "
-    "older volume can destroy the data of the other members, so follow the program's manual first. "
-)
 
 
 class MemberSlot(NamedTuple):
@@ -42,8 +32,7 @@ class MemberSlot(NamedTuple):
 def group_of(snapshot: Snapshot, spec: ServiceSpec) -> list[ServiceSpec]:
     """The services of its declared or guessed group, by name, and including it. Empty if it has none.
 
-    Advice, the forecast and backups follow this guess. Placement follows `queries.quorums.peers_of`, whose guess never
-    joins several services."""
+    The guess may choose a sentence of the advice or the forecast, but never a node."""
     if quorum := quorum_of(spec):
         return [each.spec for each in services_of(snapshot, quorum)]
     named = partial(snapshot.services.with_host_name, spec.labels.get(STACK_LABEL, ""))
@@ -52,7 +41,7 @@ def group_of(snapshot: Snapshot, spec: ServiceSpec) -> list[ServiceSpec]:
 
 def quorum_using(snapshot: Snapshot, volume: Volume) -> Quorum | None:
     """The declared quorum of the member that writes to the volume. None for a quorum of one, which is whole by itself."""
-    quorums = (quorum_of(spec) for spec, _ in _writers(snapshot, volume))
+    quorums = (quorum_of(service.spec) for service, _ in _writers(snapshot, volume))
     return next((each for each in quorums if each and len(members_of(snapshot, each)) > 1), None)
 
 
@@ -74,25 +63,23 @@ def volumes_by_quorum(snapshot: Snapshot) -> dict[Quorum, set[str]]:
 
 
 def member_using(snapshot: Snapshot, volume: Volume) -> MemberSlot | None:
-    """The member that writes to the volume. None unless a declared or guessed member does."""
-    for spec, slot in _writers(snapshot, volume):
-        if peers := group_of(snapshot, spec):
-            return MemberSlot(peers[0].name, spec.name, slot)
+    """The slot that writes to the volume, if it should stay apart from its peers (`queries.quorums.peers_of`)."""
+    for service, slot in _writers(snapshot, volume):
+        if peers := peers_of(snapshot, service):
+            return MemberSlot(peers[0].spec.name, service.spec.name, slot)
     return None
 
 
-def _writers(snapshot: Snapshot, volume: Volume) -> Iterator[tuple[ServiceSpec, int]]:
+def may_be_member(snapshot: Snapshot, volume: Volume) -> bool:
+    """Whether a declared or guessed member writes to the volume."""
+    return any(group_of(snapshot, service.spec) for service, _ in _writers(snapshot, volume))
+
+
+def _writers(snapshot: Snapshot, volume: Volume) -> Iterator[tuple[Service, int]]:
     for service in users_of(snapshot, volume):
         slots = slots_of(snapshot, service)
-        yield from ((service.spec, slot) for slot in slots if volume.spec.name in _written(service.spec, slot))
+        yield from ((service, slot) for slot in slots if volume.spec.name in _written(service.spec, slot))
 
 
 def _written(spec: ServiceSpec, slot: int) -> set[str]:
     return {in_slot(name, spec.name, slot) for name in written_volumes(spec)}
-
-
-def caution(snapshot: Snapshot, spec: ServiceSpec) -> str:
-    """The text before a command that starts a task of the service with an empty volume. Empty unless it may be a member."""
-    if quorum_of(spec):
-        return STARTS_EMPTY
-    return f"{MAY_REPLICATE}To give up its data: " if group_of(snapshot, spec) else ""

@@ -12,6 +12,7 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 from orchestrator.core.queries.advice import reference
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.dependents import warn_of_dependents
 from orchestrator.core.volumes.node_data import NodeData, listed, only_on
 
 _NEVER_MOVES = (
@@ -62,4 +63,6 @@ def _refusal(snapshot: Snapshot, node: Node, found: Sequence[NodeData]) -> str:
             f"a directory never moves: {first}release it with `{release}`, "
             f"or let the service start anywhere with `{label}`"
         )
+        if others := warn_of_dependents(snapshot, filter(None, map(snapshot.services.by_name, directory.services))):
+            ways.append(others.removesuffix(". "))
     return f'only node "{node_name(node)}" has {listed(found)}; {"; ".join(ways)}'

@@ -11,19 +11,16 @@ from swarm.rules.task_causes import is_silent
 from swarm.specs.storage.volumes import is_directory, volume_mounts
 from swarm.specs.storage.writers import holds_data
 from swarm.specs.templates import in_slot
-from swarm.text.advice import swarmctl
 from swarm.v1.types_pb2 import (
-    NODE_ROLE_MANAGER,
-    TASK_CAUSE_AWAITS_DATA,
     TASK_STATE_ASSIGNED,
     Mount,
     Node,
     Remedy,
+    SlotData,
     Task,
     TaskSpec,
 )
 
-from orchestrator.core.queries.advice import reference
 from orchestrator.core.queries.node_filters import whole_demand
 from orchestrator.core.queries.pods import pod_of_task, sidecar_task, sidecars_of
 from orchestrator.core.queries.singletons import may_hold_lease
@@ -33,6 +30,7 @@ from orchestrator.core.store.states import has_run, is_confirmed_stopped, is_wan
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.slot_data import tasks_of_slot
+from orchestrator.core.volumes.waits import awaits_data
 
 _IN_MEMORY = ("tmpfs", "ramfs")
 
@@ -103,7 +101,7 @@ def why_not_alone(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Waiting | N
         if old.lease:
             return Waiting(f"waits until the lease of the old task that writes to {storage} has expired")
         if any(node.id != old.node_id for node in allowed_nodes(snapshot, task.service_id, spec)):
-            return _waits_for_removal(snapshot, snapshot.nodes[old.node_id], storage)
+            return _waits_for_removal(snapshot.nodes[old.node_id], storage)
     return None
 
 
@@ -128,10 +126,6 @@ def shared_storage_of(snapshot: Snapshot, task: Task) -> set[str]:
     return paths | {in_slot(mount.source, task.service_name, task.slot) for mount in mounts}
 
 
-def _waits_for_removal(snapshot: Snapshot, node: Node, storage: str) -> Waiting:
-    command = swarmctl("node rm {}", reference(snapshot, node))
-    if node.role == NODE_ROLE_MANAGER:
-        command = f"{swarmctl('node demote {}', reference(snapshot, node))} && {command}"
+def _waits_for_removal(node: Node, storage: str) -> Waiting:
     problem = f"its old task may still write to {storage} on {node_name(node)}, which is down"
-    advice = f"bring the node back. Or make sure that its host is off, and remove it: {command}"
-    return Waiting(f"{problem}; {advice}", TASK_CAUSE_AWAITS_DATA, Remedy(problem=problem, advice=advice))
+    return awaits_data(Remedy.KIND_OLD_WRITER, SlotData(name=storage, node_id=node.id), problem)

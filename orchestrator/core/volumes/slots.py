@@ -12,11 +12,9 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
-from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import most_replicas
 from swarm.specs.storage.volumes import binds, is_directory, volume_mounts
 from swarm.specs.templates import expanded, in_slot, is_for_slot, values_of
-from swarm.text.advice import swarmctl
 from swarm.v1.types_pb2 import (
     NODE_STATE_READY,
     TASK_STATE_ASSIGNED,
@@ -30,20 +28,14 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.core.queries.advice import reference
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.queries.node_filters import demand_of
 from orchestrator.core.queries.roles import is_cache_mount
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.states import has_run, is_confirmed_stopped
-from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import conflict_on, ignored_nodes, nodes_with
 from orchestrator.core.volumes.directories import directories_of
-from orchestrator.core.volumes.homes import MISSING
-from orchestrator.core.volumes.members import caution
 from orchestrator.core.volumes.slot_data import data_of, tasks_of_slot
-from orchestrator.core.volumes.waits import Way, awaits_data
 from orchestrator.core.volumes.writers import volume_names
 
 
@@ -221,20 +213,3 @@ def primaries_of(snapshot: Snapshot, service: Service, name: str) -> set[str]:
             # The slot may have continued with its other volumes, or wait for that.
             found |= holders if len(holders) == 1 and primary.volume != name else {primary.node_id}
     return found
-
-
-def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:
-    """The status of a task whose node has lost the files of one of its volumes. None if it has lost none."""
-    names = (
-        in_slot(source, task.service_name, task.slot) for source in local_volumes(snapshot, spec, with_fresh=False)
-    )
-    name = next((name for name in names if name in node.description.missing_volumes), "")
-    if not name:
-        return None
-    there = reference(snapshot, node)
-    remove = swarmctl("volume rm --node {} {}", there, name)
-    restore = swarmctl("volume restore --node {} {} < ARCHIVE", there, name)
-    problem = f"its volume {name} {MISSING} {node_name(node)}"
-    service = (snapshot.services.get(task.service_id) or Service()).spec
-    commands = remove if quorum_of(service) else f"{remove}, or with a backup: {restore}"
-    return awaits_data(problem, Way.START_EMPTY, caution(snapshot, service) + commands, lacks_files=True)

@@ -1,58 +1,78 @@
-"""Writes and reads the status of a task that waits for its data: a problem, and the commands that help.
+"""Writes and reads the status of a task that waits for its data.
 
-The status has them as one message, and apart as its `Remedy`.
+The status has only facts: a sentence, and in its `Remedy` the kind of problem and the data concerned. Advice depends on much
+that changes while the task waits, so `features.findings.storage.waits` words it when somebody asks.
 """
 
-from enum import StrEnum
+from collections.abc import Sequence
 
 from swarm.rules.task_causes import cause_of
-from swarm.v1.types_pb2 import TASK_CAUSE_AWAITS_DATA, TASK_CAUSE_AWAITS_PATH, Remedy, Task
-
-from orchestrator.core.store.decisions import Waiting
-
-_FOR_PATH = (
-    "mount its disk, or bring the files back. Or start empty, on that host: mkdir -p DIRECTORY && touch DIRECTORY"
+from swarm.specs.scheduling.schedules import show_time
+from swarm.specs.storage.volumes import has_primary
+from swarm.specs.templates import in_slot
+from swarm.v1.types_pb2 import (
+    NODE_STATE_DOWN,
+    NODE_STATE_READY,
+    TASK_CAUSE_AWAITS_DATA,
+    TASK_CAUSE_AWAITS_PATH,
+    TASK_CAUSE_NO_SUITABLE_NODE,
+    Node,
+    Remedy,
+    SlotData,
+    Task,
+    TaskSpec,
+    Volume,
 )
 
+from orchestrator.core.queries.advice import reference
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.decisions import Waiting
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.anonymous import Inherited, awaited_until
+from orchestrator.core.volumes.contents import (
+    ContentsConflict,
+    candidates,
+    conflict_on,
+    has_unknown_backups,
+)
+from orchestrator.core.volumes.directories import directories_of
+from orchestrator.core.volumes.homes import (
+    MISSING,
+    copies_of,
+    is_gone,
+    is_lost,
+    stops_service,
+    volumes_with_primary,
+    where_lost,
+)
+from orchestrator.core.volumes.locations import Location
+from orchestrator.core.volumes.members import quorum_using
+from orchestrator.core.volumes.remedies import volume_named
+from orchestrator.core.volumes.slots import local_volumes, volumes_of
 
-class Way(StrEnum):
-    """What the commands do. The value stands between the problem and the commands."""
-
-    CHOOSE = "; choose its contents: "
-    TOGETHER = "; to bring them together: "
-    CONTINUE_ELSEWHERE = "; to continue elsewhere: "
-    CONTINUE = "; to continue "
-    START_EMPTY = "; to start empty: "
-
-
-_ADVICE = {
-    Way.CHOOSE: "choose its contents: ",
-    Way.TOGETHER: "to bring them together: ",
-    Way.CONTINUE_ELSEWHERE: "{}. Or continue elsewhere: ",
-    Way.CONTINUE: "continue ",
-    Way.START_EMPTY: "{}. Or start empty: ",
-}
+REMOVED = "was removed from the swarm"
+MAX_CONTENTS = 6  # that a sentence lists
+_WHERE_TO_ASK = "for advice, see `swarmctl status` or `swarmctl service explain`"
 
 
 def awaits_data(
+    kind: Remedy.Kind.ValueType,
+    data: SlotData,
     problem: str,
-    way: Way,
-    commands: str,
-    *,
-    lacks_files: bool = False,
     cause: Remedy.Cause.ValueType = Remedy.CAUSE_UNSPECIFIED,
+    *,
+    other_node_id: str = "",
 ) -> Waiting:
-    """The status of a task that no node can give its data. `lacks_files`: the node is there, but has lost the files."""
-    back = f"bring the {'files' if lacks_files else 'node'} back"
-    advice = _ADVICE[way].format("let its host join again" if cause == Remedy.CAUSE_REMOVED_NODE else back)
-    remedy = Remedy(problem=problem, advice=f"{advice}{commands}", cause=cause)
-    return Waiting(f"no suitable node: {problem}{way}{commands}", TASK_CAUSE_AWAITS_DATA, remedy)
+    """The status of a task that no node can give its data."""
+    subject = SlotData(kind=data.kind, name=data.name, node_id=data.node_id, hostname=data.hostname)
+    remedy = Remedy(kind=kind, data=subject, other_node_id=other_node_id, problem=problem, cause=cause)
+    return Waiting(f"no suitable node: {problem}; {_WHERE_TO_ASK}", TASK_CAUSE_AWAITS_DATA, remedy)
 
 
 def remedy_of(task: Task) -> Remedy | None:
-    """The problem and the advice for a task that waits for its data. None for other tasks."""
+    """Why the task waits for its data. None for other tasks."""
     if cause_of(task.status) == TASK_CAUSE_AWAITS_PATH:
-        return Remedy(problem=task.status.message, advice=_FOR_PATH)
+        return Remedy(problem=task.status.message)
     is_described = cause_of(task.status) == TASK_CAUSE_AWAITS_DATA and task.status.HasField("remedy")
     return task.status.remedy if is_described else None
 
@@ -60,3 +80,154 @@ def remedy_of(task: Task) -> Remedy | None:
 def needs_user(task: Task) -> bool:
     """Whether the task waits for a choice of contents, or for a removed node."""
     return (remedy := remedy_of(task)) is not None and remedy.cause != Remedy.CAUSE_UNSPECIFIED
+
+
+def waits_at(snapshot: Snapshot, spec: TaskSpec, location: Location, why: str) -> Waiting:
+    """The status of a task whose data is on a node that cannot run it. `why` completes a sentence that begins with the node."""
+    match location.data:
+        case Volume() as volume:
+            return _waits_for_primary(snapshot, volume, why)
+        case Inherited() as inherited:
+            return _waits_for_anonymous(snapshot, inherited, why)
+        case SlotData() as data:
+            return waits_for(snapshot, data, why)
+    if (node := snapshot.nodes.get(location.node_id)) is None:
+        return Waiting("it shares a volume with replicas that wait for a removed node")
+    name = min((each for each in local_volumes(snapshot, spec, with_fresh=False) if "{{" not in each), default="")
+    problem = f"it shares volumes with tasks on {node_name(node)}, which {why}"
+    return awaits_data(Remedy.KIND_NODE_UNUSABLE, SlotData(name=name, node_id=node.id), problem)
+
+
+def waits_for(snapshot: Snapshot, data: SlotData, why: str) -> Waiting:
+    """Like `waits_at`, for a directory or for a volume without a primary node."""
+    node = snapshot.nodes.get(data.node_id)
+    kind = "directory" if data.kind == SlotData.KIND_DIRECTORY else "volume"
+    problem = f"its {kind} {data.name} is on {data.hostname if node is None else node_name(node)}, which {why}"
+    cause = Remedy.CAUSE_REMOVED_NODE if node is None else Remedy.CAUSE_UNSPECIFIED
+    return awaits_data(Remedy.KIND_NODE_UNUSABLE, data, problem, cause)
+
+
+def _waits_for_primary(snapshot: Snapshot, volume: Volume, why: str) -> Waiting:
+    home, node = volume.home, snapshot.nodes.get(volume.home.node_id)
+    if node is not None and node.status.state == NODE_STATE_READY and home.next_node_id:
+        return _waits_for_move(snapshot, volume)
+    where = home.removed.hostname or snapshot.nodes.name_of(home.node_id)
+    fails_over = volume.spec.copies.HasField("failover") and copies_of(snapshot, volume) and not home.conflict
+    continues = home.promoted_node_id or (fails_over and not quorum_using(snapshot, volume))
+    cause = Remedy.CAUSE_REMOVED_NODE if node is None and not continues else Remedy.CAUSE_UNSPECIFIED
+    problem = f"its volume {volume.spec.name} is on {where}, which {why}"
+    return awaits_data(Remedy.KIND_NODE_UNUSABLE, _on_primary(volume), problem, cause)
+
+
+def _on_primary(volume: Volume) -> SlotData:
+    return SlotData(name=volume.spec.name, node_id=volume.home.node_id)
+
+
+def _waits_for_anonymous(snapshot: Snapshot, each: Inherited, why: str) -> Waiting:
+    node = snapshot.nodes[each.node_id]
+    if node.status.state == NODE_STATE_READY and not node.description.shutting_down:
+        return waits_for(snapshot, SlotData(name=each.name, node_id=node.id), why)
+    message = f"no suitable node: its data at {each.volume.target} is on {node_name(node)}, which {why}"
+    if node.status.state == NODE_STATE_DOWN:
+        message += f"; from {show_time(awaited_until(snapshot, each), '')} it may start empty elsewhere"
+    return Waiting(message, TASK_CAUSE_NO_SUITABLE_NODE)
+
+
+def why_removed(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Waiting | None:
+    """The status of a task whose slot has data on a node that was removed. None if it has none."""
+    volumes = list(volumes_with_primary(snapshot, spec, task.service_name, task.slot))
+    if lost := next((each for each in volumes if each.home.node_id and each.home.node_id not in snapshot.nodes), None):
+        return _waits_for_primary(snapshot, lost, REMOVED)
+    with_home = {each.spec.name for each in volumes if each.home.node_id}
+    plain = (each for each in volumes_of(snapshot, task, spec) if each.name not in with_home)
+    for data in (*plain, *(each.data for each in directories_of(snapshot, task))):
+        if data.node_id and data.node_id not in snapshot.nodes:
+            return waits_for(snapshot, data, REMOVED)
+    return None
+
+
+def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:
+    """The status of a task whose node has lost the files of one of its volumes. None if it has lost none."""
+    names = (
+        in_slot(source, task.service_name, task.slot) for source in local_volumes(snapshot, spec, with_fresh=False)
+    )
+    name = next((name for name in names if name in node.description.missing_volumes), "")
+    if not name:
+        return None
+    problem = f"its volume {name} {MISSING} {node_name(node)}"
+    return awaits_data(Remedy.KIND_FILES_MISSING, SlotData(name=name, node_id=node.id), problem)
+
+
+def waits_for_choice(snapshot: Snapshot, name: str, conflict: ContentsConflict) -> Waiting:
+    """The status of a task whose volume has newer or diverged contents."""
+    volume = volume_named(snapshot, name)
+    may_end = conflict.may_be_late_report or volume.home.promoted_node_id
+    cause = Remedy.CAUSE_UNSPECIFIED if may_end else Remedy.CAUSE_CHOICE
+    return awaits_data(Remedy.KIND_CONFLICT, SlotData(name=name), f"its volume {name} {conflict}", cause)
+
+
+def why_undecided(snapshot: Snapshot, volumes: Sequence[Volume]) -> Waiting | None:
+    """Why a task waits although no node refuses it: backups are unknown, or a volume has contents but no primary."""
+    for volume in volumes:
+        if has_unknown_backups(snapshot, volume):
+            return Waiting(f"waits until the managers have looked at the backups of its volume {volume.spec.name}")
+        if has_primary(volume) and not volume.home.node_id and (problem := undecided(snapshot, volume)):
+            problem = f"its volume {volume.spec.name} {problem}"
+            return awaits_data(Remedy.KIND_CONFLICT, _on_primary(volume), problem, Remedy.CAUSE_CHOICE)
+    return None
+
+
+def undecided(snapshot: Snapshot, volume: Volume) -> str:
+    """Completes a sentence that begins with a volume that has contents but no primary node. Empty if it has no contents."""
+    found = [str(each) for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
+    return (
+        f"has no contents that are certainly the newest; there is {' and '.join(found[:MAX_CONTENTS])}" if found else ""
+    )
+
+
+def why_not_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -> Waiting | None:
+    """Why the task cannot start on the primary node of its volumes, whatever the state of that node. None if it can."""
+    if gone := next((volume for volume in volumes if is_gone(snapshot, volume)), None):
+        reason = f"its volume {gone.spec.name} {where_lost(snapshot, gone)}"
+        return awaits_data(Remedy.KIND_FILES_MISSING, _on_primary(gone), reason)
+    primaries = {volume.home.node_id: volume.spec.name for volume in volumes}
+    where = [f"{name} on {snapshot.nodes.name_of(node_id)}" for node_id, name in primaries.items()]
+    if len(primaries) > 1:
+        return _why_apart(snapshot, volumes, where)
+    if primaries and task.node_id and task.node_id not in primaries:
+        message = f"no suitable node: it belongs to another node than its volume ({where[0]})"
+        return Waiting(message, TASK_CAUSE_NO_SUITABLE_NODE)
+    moving = next((volume for volume in volumes if volume.home.next_node_id), None)
+    if moving is not None and stops_service(moving.home, task.service_id):
+        return _waits_for_move(snapshot, moving)
+    return None
+
+
+def _waits_for_move(snapshot: Snapshot, volume: Volume) -> Waiting:
+    target = snapshot.nodes.name_of(volume.home.next_node_id)
+    return Waiting(f"waits for its volume {volume.spec.name}, which moves to {target}")
+
+
+def _why_apart(snapshot: Snapshot, volumes: Sequence[Volume], where: Sequence[str]) -> Waiting:
+    """The status of a task whose volumes have different primaries. Lost and conflicting ones cannot move, so they come
+    first."""
+    if lost := next((volume for volume in volumes if is_lost(snapshot, volume)), None):
+        reason = f"its volume {lost.spec.name} {where_lost(snapshot, lost)}"
+        return awaits_data(Remedy.KIND_NODE_UNUSABLE, _on_primary(lost), reason)
+    for volume in volumes:
+        if conflict := conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id]):
+            return waits_for_choice(snapshot, volume.spec.name, conflict)
+    if moving := next((volume for volume in volumes if volume.home.next_node_id), None):
+        return _waits_for_move(snapshot, moving)
+    reason = f"its volumes are on different nodes ({', '.join(where)})"
+    return awaits_data(Remedy.KIND_VOLUMES_APART, _on_primary(volumes[0]), reason)
+
+
+def stayed_behind(snapshot: Snapshot, name: str, holder: Node, here: Node) -> Waiting:
+    """The status of a task that would start on `here` with an empty volume, although `holder` has its contents."""
+    problem = (
+        f"its volume {name} is on {reference(snapshot, holder)}, but its other data is on {reference(snapshot, here)}"
+    )
+    return awaits_data(
+        Remedy.KIND_STAYED_BEHIND, SlotData(name=name, node_id=holder.id), problem, other_node_id=here.id
+    )

@@ -3,6 +3,7 @@
 import pytest
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.features.findings.storage.waits import explain_wait
 from tests.simulation.advice.cases import Advice, advised, change, follows, found, opened
 from tests.simulation.advice.test_waiting_slots import PATH, WAITS, write
 from tests.simulation.volumes.anonymous_world import AnonymousWorld
@@ -28,7 +29,7 @@ def test_a_slot_that_waits_for_a_full_node_can_be_released() -> None:
     change(world, world.snapshot.nodes[home], description={"resources": {"nano_cpus": 1}})
     world.container_ends(world.agents[home], world.task().id)
     with opened(world) as terminal:
-        assert f"volume promote --empty {name}" in world.tasks(world.cache)[-1].status.message
+        assert f"volume promote --empty {name}" in explain_wait(world.snapshot, world.tasks(world.cache)[-1])
         terminal.enter(f"swarmctl volume promote --empty {name}")
         world.run(60)
     assert world.task().node_id != home and not world.read() and world.disks[home] == {name: {"a"}}

@@ -11,9 +11,9 @@ from swarm.v1.control_pb2 import RestoreStackRequest
 
 from orchestrator.api.restores.plan import plan_restore
 from orchestrator.cli import main as program
-from orchestrator.core.controllers.progress import MAX_PROBLEM, TaskCounts
 from orchestrator.core.store import kinds
 from orchestrator.core.volumes.backups.sets import groups
+from orchestrator.features.findings.storage.waits import explain_wait
 from orchestrator.features.forecast.maintenance import maintenance_of
 from tests.simulation.advice.cases import Advice, advised, change, follows, found, lose, opened
 from tests.simulation.advice.command_line import CommandLine
@@ -82,8 +82,8 @@ class User:
 
     def all_advice(self) -> str:
         """That of `status`, and that of the waiting tasks."""
-        findings = (each.advice for each in self.terminal.findings())
-        return " ".join((*findings, *(task.status.message for task in self.world.snapshot.tasks)))
+        findings, snapshot = (each.advice for each in self.terminal.findings()), self.world.snapshot
+        return " ".join((*findings, *(explain_wait(snapshot, task) for task in snapshot.tasks)))
 
 
 @pytest.fixture
@@ -151,15 +151,6 @@ def test_a_lost_member_is_replaced_by_an_empty_one(user: User, finding: str, fil
     Advice(user.terminal, waits.advice).enter("promote --empty")
     user.world.run(60)
     assert len(user.hosts()) == 3 and not found(user.terminal, finding)
-
-
-def test_a_list_shows_no_half_of_long_advice(user: User) -> None:
-    user.deploy(with_slots())
-    lose(user.world, max(user.hosts()))
-    (service,) = user.world.snapshot.services
-    problem = TaskCounts(user.world.snapshot).problem(service)
-    whole = max((task.status.message for task in user.world.snapshot.tasks), key=len)
-    assert 0 < len(problem) < MAX_PROBLEM < len(whole) and whole.removeprefix(problem).startswith((". ", "; "))
 
 
 @follows("service:no-majority")

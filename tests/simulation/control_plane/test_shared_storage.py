@@ -9,6 +9,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.controllers.stall_reason import stall_reason
 from orchestrator.core.services import roles
 from orchestrator.core.store import Update, copy_of
+from orchestrator.features.findings.storage.waits import advise_task
 from tests.simulation.control_plane.leasing import LeasingWorld
 from tests.simulation.control_plane.world import service_spec
 
@@ -49,6 +50,11 @@ class StorageWorld(LeasingWorld):
 
     def reason(self, name: str = "db") -> str:
         return stall_reason(self.snapshot, self.snapshot.services.by_name(name), self.now)
+
+    def advice(self, name: str = "db") -> str:
+        return "".join(
+            advise_task(self.snapshot, task) for task in self.snapshot.tasks.unplaced() if task.service_name == name
+        )
 
 
 def writer(source: str = "rows", replicas: int = 1, **volume: object) -> types.ServiceSpec:
@@ -137,7 +143,7 @@ def test_with_few_managers_the_successor_waits_for_the_node(kind: str, ending: s
     task = world.start(copy_of(SOLE_WRITERS[kind]))
     (world.cut if ending == "return" else world.crash)(task.node_id)
     world.run(300)
-    assert world.reason().endswith(f"remove it: swarmctl node rm {task.node_id}")
+    assert world.advice().endswith(f"remove it: swarmctl node rm {task.node_id}")
     (world.heal if ending == "return" else world.remove_node)(task.node_id)
     world.run(20)
     assert [each.id == task.id for each in world.serving(task.service_id)] == [ending == "return"]
@@ -152,7 +158,7 @@ def test_a_prepared_successor_waits_too_and_says_why() -> None:
     world.run(10)
     world.cut(task.node_id)
     world.run(100)
-    assert "node rm" in world.reason()
+    assert "may still write" in world.reason() and "node rm" in world.advice()
 
 
 @pytest.mark.parametrize("managers", [1, 3])
@@ -164,7 +170,7 @@ def test_a_new_service_waits_for_the_writer_of_a_removed_one(managers: int) -> N
     world.run(10)
     renamed = world.create_service("postgres", writer())
     world.run(60)
-    assert bool(world.serving(renamed)) == (managers == 3) != ("node rm" in world.reason("postgres"))
+    assert bool(world.serving(renamed)) == (managers == 3) != ("node rm" in world.advice("postgres"))
 
 
 @pytest.mark.parametrize("managers", [1, 3])

@@ -28,6 +28,7 @@ from orchestrator.core.store import Update, copy_of, kinds
 from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes.node_data import only_on
 from orchestrator.features.findings.stacks.unfinished import unfinished_findings
+from orchestrator.features.findings.storage.waits import explain_wait
 from orchestrator.features.findings.workloads.services import service_findings
 from tests.simulation.control_plane.world import World, service_spec
 
@@ -149,7 +150,7 @@ def waits(world: World, service_id: str) -> str:
     down = world.snapshot.nodes.ids_in(NODE_STATE_DOWN)
     (task,) = [task for task in world.tasks(service_id) if is_live(task) and task.node_id not in down]
     assert not task.node_id
-    return task.status.message
+    return explain_wait(world.snapshot, task)
 
 
 def test_a_task_waits_for_its_volume_while_no_node_can_take_it_from_a_drained_one() -> None:
@@ -158,7 +159,7 @@ def test_a_task_waits_for_its_volume_while_no_node_can_take_it_from_a_drained_on
         world.set_availability(other, AVAILABILITY_PAUSE)
     world.set_availability(primary, AVAILABILITY_DRAIN)
     world.run(3600)
-    assert f"its volume data is on {primary}, which is drained; to continue elsewhere with its data" in waits(world, db)
+    assert f"its volume data is on {primary}, which is drained; continue elsewhere with its data" in waits(world, db)
     world.rules.at_rest(world)
     world.set_availability(primary, AVAILABILITY_ACTIVE)
     world.run(60)
@@ -285,7 +286,7 @@ def test_the_way_out_for_one_slot_leaves_the_others_with_their_data() -> None:
     world.cut(before[1])
     world.run(60)
     (waiting,) = [task for task in world.tasks(db) if is_live(task) and not task.node_id]
-    start_empty(world, waiting.status.message.split()[-1])
+    start_empty(world, explain_wait(world.snapshot, waiting).split()[-1])
     world.run(120)
     after = primaries(world, db)
     assert after[1] != before[1] and (after[2], after[3]) == (before[2], before[3])
@@ -351,8 +352,9 @@ def restart_without(world: World, service_id: str, node_id: str, *names: str) ->
 def test_a_task_waits_while_its_node_misses_its_volume() -> None:
     world, db, primary = a_database()
     restart_without(world, db, primary, "data")
-    assert f"its volume data is missing on {primary}; to start empty: swarmctl volume rm --node {primary}" in waits(
-        world, db
+    assert (
+        f"its volume data is missing on {primary}; bring the files back. Or start empty: swarmctl volume rm --node {primary}"
+        in waits(world, db)
     )
     report_missing(world, primary)  # the files are back, or the operator gave them up
     world.run(60)

@@ -11,9 +11,10 @@ from swarm.v1.types_pb2 import AVAILABILITY_ACTIVE, AVAILABILITY_DRAIN, NODE_STA
 
 from orchestrator.api.nodes import changes as nodes
 from orchestrator.api.volumes import moves, promotion
+from orchestrator.api.volumes.checks import check_dispensable
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import kinds
-from orchestrator.core.volumes.removal import check_dispensable, check_idle
+from orchestrator.core.volumes.removal import check_idle
 from orchestrator.core.volumes.usage import services_using
 from tests.simulation.volumes.hosts import Disk
 from tests.simulation.volumes.world import VolumeWorld

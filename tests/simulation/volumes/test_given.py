@@ -12,13 +12,14 @@ from swarm.v1.control_pb2 import MoveVolumeRequest, PromoteVolumeRequest
 from swarm.v1.stacks_pb2 import Stack
 
 from agent.volumes.copies import About
+from orchestrator.api.volumes.checks import check_dispensable
 from orchestrator.api.volumes.moves import move_volume
 from orchestrator.api.volumes.promotion import promote
 from orchestrator.core.dispatcher.leader.nodes import Down, NodeIntent, NodeIntents, Ready
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from orchestrator.core.volumes.contents import not_given
 from orchestrator.core.volumes.given_volumes import MAX_UNREPORTED, after_report, before_forgetting, give_volumes
-from orchestrator.core.volumes.removal import check_dispensable, volume_users
+from orchestrator.core.volumes.removal import volume_users
 from orchestrator.core.volumes.usage import holders_of
 from tests.simulation.control_plane.world import World
 from tests.simulation.volumes.histories import Operator

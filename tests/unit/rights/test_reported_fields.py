@@ -63,7 +63,8 @@ SHOWN = """
 # The managers overwrite it, or do not read it from a node.
 IGNORED = """
     TaskStatus: recorded_at stopped anonymous_data
-    Remedy: problem advice cause
+    Remedy: problem advice cause kind other_node_id
+    SlotData: slot kind name node_id hostname task_id past_tasks
     Resources: pids swap_bytes memory_swappiness
     GenericResource: wanted_id
     Finding: name kind severity since team

@@ -13,7 +13,7 @@ from agent.volumes.store import SwarmHooks
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.objects.task_table import MAX_ERROR, TaskLine, task_row
 from orchestrator.core.store import Snapshot, Update
-from orchestrator.core.volumes.slots import why_missing
+from orchestrator.core.volumes.waits import why_missing
 from tests.unit.volumes.test_volumes import STANDALONE, Swarm, mounting, swarm
 
 __all__ = ["swarm"]
@@ -87,13 +87,13 @@ def test_a_missing_volume_that_has_become_a_cache_starts_empty(swarm: Swarm) -> 
     assert not swarm.nodes["w1"].missing()
 
 
-def test_service_ps_shows_a_long_way_out_whole() -> None:
+def test_service_ps_shows_a_long_reason_whole() -> None:
     waiting, spec, primary = (
         types.Task(slot=1),
-        mounting("db", "d" * 100).task,
+        mounting("db", "d" * 150).task,
         types.Node(spec=types.NodeSpec(name="w1")),
     )
-    primary.description.missing_volumes.append("d" * 100)
+    primary.description.missing_volumes.append("d" * 150)
     waiting.desired_state, waiting.status.state = types.TASK_STATE_RUNNING, types.TASK_STATE_PENDING
     waiting.status.cause = types.TASK_CAUSE_AWAITS_DATA
     waiting.status.message = why_missing(Snapshot(), waiting, spec, primary).message

@@ -190,7 +190,7 @@ def promote(
     if not (empty or own or ":" in volume) and (summary := summary_of(managers, volume)).copies:
         warn_of_quorum(managers, summary)
     if not force:
-        confirm_off(managers, volume)
+        confirm_off(managers, volume, starts_empty=empty)
     request = control.PromoteVolumeRequest(reference=volume, node=node, empty=empty, own=own)
     response = managers.call(lambda stub: stub.PromoteVolume, request)
     primary = wait_for_promotion(managers, response).home
@@ -215,7 +215,7 @@ def warn_of_quorum(managers: Managers, volume: control.VolumeSummary) -> None:
             output.alert("Warning", f"{volume.spec.name} belongs to the quorum {quorum.name}: {danger}")
 
 
-def confirm_off(managers: Managers, reference: str) -> None:
+def confirm_off(managers: Managers, reference: str, *, starts_empty: bool = False) -> None:
     """Asks the user if the volume's primary node is down, and no lease stops its tasks. Raises FailedPrecondition,
     typer.Abort."""
     try:
@@ -228,6 +228,8 @@ def confirm_off(managers: Managers, reference: str) -> None:
     is_leased = any(held.name == volume.spec.name and held.leased for held in node.description.volumes)
     if node.status.state != types.NODE_STATE_DOWN or is_leased:
         return
+    if starts_empty and (warning := summary_of(managers, volume.spec.name).empty_warning):
+        output.alert("Warning", warning)
     name = node.spec.name or node.description.hostname
     danger = f"{name} may only be cut off and still write to {volume.spec.name}"
     if not sys.stdin.isatty():

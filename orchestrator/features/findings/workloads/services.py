@@ -37,6 +37,7 @@ from orchestrator.features.findings.stacks.releases import crashing_finding, pau
 from orchestrator.features.findings.storage.majorities import of_member
 from orchestrator.features.findings.storage.replicas import split_replicas
 from orchestrator.features.findings.storage.volumes import copy_that_takes_over, has_conflict, other_contents
+from orchestrator.features.findings.storage.waits import advise_task
 from orchestrator.features.findings.workloads.outages import abandoned_findings, start_timeout, unready_task, why_down
 
 ROLLED_BACK_FOR = 86400.0  # seconds for which a rollback is mentioned
@@ -83,7 +84,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
         )
     elif waiting := [(task, remedy) for task in filter(is_live, tasks) if (remedy := remedy_of(task))]:
         first, remedy = waiting[0]
-        where, advice = remedy.problem, remedy.advice
+        where, advice = remedy.problem, advise_task(snapshot, first)
         volumes = list(homes.volumes_with_primary(snapshot, service.spec.task, name, first.slot))
         if volumes and all(copy_that_takes_over(snapshot, each) for each in volumes):
             advice = "wait, because a copy takes over by itself; the volume's finding says when"

@@ -11,6 +11,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.volumes import moves, promotion
+from orchestrator.api.volumes.checks import check_dispensable
 from orchestrator.core.controllers.volumes.evictions import Evictions
 from orchestrator.core.controllers.volumes.primaries import decide_primary
 from orchestrator.core.objects import volumes as declarations
@@ -18,10 +19,11 @@ from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 from orchestrator.core.store.faults import STRICT
 from orchestrator.core.volumes.admission import why_refused
 from orchestrator.core.volumes.copies import choose_copies
-from orchestrator.core.volumes.remedies import remedy_commands, why_not_on_primary
-from orchestrator.core.volumes.removal import check_dispensable
 from orchestrator.core.volumes.slots import Primary, primary_of
+from orchestrator.core.volumes.waits import why_not_on_primary
+from orchestrator.features.findings.storage.remedies import remedy_commands
 from orchestrator.features.findings.storage.volumes import volume_findings
+from orchestrator.features.findings.storage.waits import advise
 
 
 def node(number: int, *, down: bool = False, copy_at: float = 0.0) -> types.Node:
@@ -354,7 +356,7 @@ def test_a_primary_that_no_longer_has_the_contents_is_lost() -> None:
     assert (data.home.node_id, data.home.filled) == ("n1", True)
     (found,) = volume_findings(snapshot, 2000.0)
     assert found.severity == "critical" and found.problem.startswith("is missing on w1; its copy on w2")
-    assert "volume promote data" in why_not_on_primary(snapshot, task(1, ""), [data]).message
+    assert "volume promote data" in advice_for(snapshot, [data])
     assert (promote(snapshot), promote(snapshot, "w1", empty=True)) == ("n2", "n1")
     with pytest.raises(InUse, match="stop these tasks first"):
         promote(world(node(1), copy, service(), task(1, "n1"), data))
@@ -411,9 +413,15 @@ def apart(*nodes: types.Node) -> tuple[Snapshot, list[types.Volume]]:
     return world(*nodes, db, task(1, ""), volume(), logs), [volume(), logs]
 
 
+def advice_for(snapshot: Snapshot, volumes: list[types.Volume]) -> str:
+    """Why a task cannot start on the primary node of these volumes, and what helps."""
+    remedy = why_not_on_primary(snapshot, task(1, ""), volumes).remedy
+    return f"{remedy.problem}; {advise(snapshot, task(1, ''), service().spec.task, remedy)}"
+
+
 def test_the_advice_brings_volumes_on_different_nodes_together() -> None:
     snapshot, volumes = apart(node(1), node(2))
-    said = why_not_on_primary(snapshot, task(1, ""), volumes).message
+    said = advice_for(snapshot, volumes)
     assert said.endswith("(data on w1, logs-1 on w2); to bring them together: swarmctl service move db.1 NODE")
     _, answer = move(snapshot, "db.1", "w2")
     assert [(each.spec.name, each.home.next_node_id) for each in answer.volumes] == [("data", "n2")]
@@ -421,8 +429,11 @@ def test_the_advice_brings_volumes_on_different_nodes_together() -> None:
 
 def test_a_lost_volume_must_be_replaced_before_it_can_join_the_others() -> None:
     snapshot, volumes = apart(node(1, down=True), node(2, copy_at=1000.0))
-    said = why_not_on_primary(snapshot, task(1, ""), volumes).message
-    assert "its volume data is on w1, which is down; to continue elsewhere: its tasks lose the writes" in said
+    said = advice_for(snapshot, volumes)
+    assert (
+        "its volume data is on w1, which is down; bring the node back. Or continue elsewhere: its tasks lose the writes"
+        in said
+    )
     assert "To accept that: swarmctl volume promote data" in said
     assert promote(snapshot) == "n2"
 
@@ -432,5 +443,5 @@ def test_an_outdated_volume_needs_a_choice_before_it_can_join_the_others() -> No
     for each, generation in ((outdated, 1), (newer, 2)):
         each.description.volumes.add(name="data", volume_id="v", generation=generation)
     snapshot, volumes = apart(outdated, node(2), newer)
-    said = why_not_on_primary(snapshot, task(1, ""), volumes).message
+    said = advice_for(snapshot, volumes)
     assert "; choose its contents: swarmctl volume promote --node w3 data" in said

@@ -15,10 +15,7 @@ from orchestrator.core.store import Create, Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.history import EventHistory
 from orchestrator.core.store.objects import StoreObject
-from orchestrator.core.volumes.remedies import why_undecided
-from orchestrator.core.volumes.slot_data import in_place_of
-from orchestrator.core.volumes.slots import why_missing
-from orchestrator.core.volumes.ways_out import waits_for
+from orchestrator.core.volumes.waits import waits_for, why_missing, why_undecided
 from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.findings.cluster.nodes import losses
 from orchestrator.features.findings.storage.volumes import volume_findings
@@ -285,7 +282,8 @@ def test_a_database_that_waits_for_its_data_is_critical_and_the_way_out_is_named
         lost.status.state = types.NODE_STATE_DOWN
         snapshot = Snapshot().with_changes([Create(lost), Create(db)])
         data = types.SlotData(name="rows", node_id=lost.id)
-        (found,) = of_service(db, pending(waits_for(snapshot, in_place_of(db, 1), db.spec.task, data, "is not ready")))
+        snapshot = snapshot.with_changes([Create(pending(waits_for(snapshot, data, "is not ready")))])
+        (found,) = service_findings(snapshot, NOW)
         return found
 
     found = waiting_for_m2()

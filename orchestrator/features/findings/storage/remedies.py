@@ -1,0 +1,206 @@
+"""Gives a command for each way to continue with a lost or conflicting volume, and says what it loses."""
+
+from collections.abc import Iterable, Sequence
+
+from swarm.basics.names import STACK_LABEL
+from swarm.rules.copy_comparisons import file_count
+from swarm.specs.scheduling.constraints import parse_constraint
+from swarm.specs.scheduling.declarations import quorum_of
+from swarm.text.advice import swarmctl
+from swarm.v1.types_pb2 import (
+    NODE_STATE_READY,
+    Node,
+    NodeDescription,
+    Service,
+    Volume,
+)
+
+from orchestrator.core.queries.advice import origin_of, reference
+from orchestrator.core.store import Snapshot, kinds
+from orchestrator.core.store.states import is_serving
+from orchestrator.core.volumes.contents import (
+    Candidate,
+    best_first,
+    candidates,
+    conflict_on,
+    on_node,
+)
+from orchestrator.core.volumes.dependents import warn_of_dependents
+from orchestrator.core.volumes.homes import (
+    avoided_for,
+    copies_of,
+    default_copy,
+    is_lost,
+    origin_of_constraints,
+    report_of,
+    to_allow_users,
+    users_of,
+)
+from orchestrator.core.volumes.members import group_of, may_be_member, quorum_using
+
+MAX_REMEDIES = 6
+STARTS_EMPTY = (
+    "this member then loses its data, and starts empty. The other members must have a majority, and you must first "
+    "prepare them as the program's manual says (etcd: remove the member, and add it again). Otherwise it may fail, or "
+    "destroy their data too. Then: "
+)
+MAY_REPLICATE = (
+    "this may be a member of a cluster that replicates its data; that is a guess from its volumes. If so, an empty or "
+    "older volume can destroy the data of the other members, so follow the program's manual first. "
+)
+_NAMES_ONE = ("node.hostname==", "node.id==")
+
+
+def caution(snapshot: Snapshot, service: Service) -> str:
+    """The text before a command that starts a task of the service without its data. Empty if that harms no other data."""
+    others = warn_of_dependents(snapshot, [service])
+    if quorum_of(service.spec):
+        return others + STARTS_EMPTY
+    warning = (MAY_REPLICATE if group_of(snapshot, service.spec) else "") + others
+    return warning and f"{warning}To give up its data: "
+
+
+def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
+    """The commands that let the services of a lost or conflicting volume run again, the best first.
+
+    The text before them says what they lose."""
+    found = best_first(candidates(snapshot, volume.spec.name))
+    if quorum_using(snapshot, volume):
+        return _for_member(snapshot, volume, found)
+    found = _in_advised_order(snapshot, volume, found)
+    unpin = to_unpin(snapshot, users_of(snapshot, volume), volume.home.node_id, volume.home.removed.hostname)
+    remedies = _remedies(snapshot, volume, found, unpin)
+    commands = ", or: ".join(f"{command} ({effect})" for command, effect in remedies[:MAX_REMEDIES])
+    if unpin and unpin in commands:
+        commands = max(origin_of(snapshot, each.spec.labels) for each in users_of(snapshot, volume)).lasting(commands)
+    may_start_empty = _to_start_empty(volume) in commands
+    others = warn_of_dependents(snapshot, users_of(snapshot, volume)) if may_start_empty else ""
+    return others + _warning_of_loss(snapshot, volume, found) + commands
+
+
+def _to_start_empty(volume: Volume) -> str:
+    return swarmctl("volume promote --empty {}", volume.spec.name)
+
+
+def _in_advised_order(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> list[Candidate]:
+    """Moves contents that are in use to the front, and copies on avoided nodes to the back."""
+    ordered = list(found)
+    if runs_despite_backup(snapshot, volume):
+        ordered.sort(key=lambda each: not (each.is_own and each.node_id == volume.home.node_id))
+    if default := default_copy(snapshot, volume):
+        avoided = {each.node.id for each in avoided_for(snapshot, volume, default, copies_of(snapshot, volume))}
+        ordered.sort(key=lambda each: not each.is_own and each.node_id in avoided)
+    return ordered
+
+
+def _remedies(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate], unpin: str) -> list[tuple[str, str]]:
+    """Each command with its effect. `unpin` goes before the commands that start the volume on a new node."""
+    remedies = [(_command(snapshot, volume, each, found), _effect(volume, each)) for each in filter(_is_usable, found)]
+    absent = [each for each in found if not each.is_reachable and each.node_id != volume.home.node_id]
+    better = f"a node that is down has {absent[0]}" if absent else ""
+    empty = unpin + _to_start_empty(volume)
+    has_copy = any(each.is_reachable and not each.is_own for each in found)
+    if not has_copy and (not remedies or _is_lost(snapshot, volume)):
+        restore = unpin + swarmctl("volume restore --restart --node NODE {} < ARCHIVE", volume.spec.name)
+        remedies.append((f"{restore}, or without a backup: {empty}", better or "no node has a copy"))
+    elif better:
+        command, effect = remedies[0]
+        remedies[0] = command, f"{effect}; {better}"
+    if _has_only_backups(volume, found):
+        remedies.append((empty, "starts empty; the backups stay"))
+    return remedies
+
+
+def _is_usable(candidate: Candidate) -> bool:
+    return candidate.is_reachable and not candidate.is_empty
+
+
+def _has_only_backups(volume: Volume, found: Sequence[Candidate]) -> bool:
+    return bool(found) and not volume.home.node_id and all(each.node is None for each in found)
+
+
+def _warning_of_loss(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> str:
+    """What any of the remedies loses. Empty if the volume is not lost, and its service does not seem to replicate."""
+    may_replicate = may_be_member(snapshot, volume)
+    if not may_replicate and not _is_lost(snapshot, volume):
+        return ""
+    loss = "tasks lose the writes that the chosen contents lack"
+    if any(each.node is None for each in filter(_is_usable, found)) and _stack_with_sets(snapshot, volume):
+        loss += ", and a restore of the stack loses the later writes of all its volumes"
+    subject = f"{MAY_REPLICATE}Its" if may_replicate else "its"
+    return f"{subject} {loss}. To accept that: "
+
+
+def _for_member(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> str:
+    """The member of a quorum continues with the newest contents that it has written itself, or else with none."""
+    if (
+        found
+        and (best := found[0]).is_own
+        and best.is_reachable
+        and not best.is_empty
+        and not _is_lost(snapshot, volume)
+    ):
+        return f"{_command(snapshot, volume, best, found)} ({_effect(volume, best)})"
+    unpin = to_unpin(snapshot, users_of(snapshot, volume), volume.home.node_id, volume.home.removed.hostname)
+    return warn_of_dependents(snapshot, users_of(snapshot, volume)) + STARTS_EMPTY + unpin + _to_start_empty(volume)
+
+
+def to_unpin(snapshot: Snapshot, services: Iterable[Service], node_id: str, hostname: str) -> str:
+    """The commands that remove the constraints which name a lost node, each followed by `&&`. `hostname` is that of a removed
+    node."""
+    node = snapshot.nodes.get(node_id) or Node(id=node_id, description=NodeDescription(hostname=hostname))
+    commands = ""
+    for service in services if node_id and node.status.state != NODE_STATE_READY else ():
+        named = (
+            text for text in service.spec.task.placement.constraints if text.replace(" ", "").startswith(_NAMES_ONE)
+        )
+        if pins := [text for text in named if parse_constraint(text).allows(node)]:
+            commands += swarmctl("service update --detach --constraint-rm {} {}", pins, service.spec.name) + " && "
+    return commands
+
+
+def _is_lost(snapshot: Snapshot, volume: Volume) -> bool:
+    return bool(volume.home.node_id) and is_lost(snapshot, volume)
+
+
+def _effect(volume: Volume, chosen: Candidate) -> str:
+    differing = 0 if chosen.is_own else report_of(chosen.node, volume).comparison.differing
+    if differing:
+        return f"continues from {chosen}, which is known to differ in {file_count(differing)}"
+    return f"continues from {chosen}"
+
+
+def runs_despite_backup(snapshot: Snapshot, volume: Volume) -> bool:
+    """Whether tasks still use a volume that conflicts with its latest backup, and with nothing else."""
+    if is_lost(snapshot, volume):
+        return False
+    conflict = conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id])
+    if conflict is None or conflict.stops_tasks or conflict.may_be_late_report:
+        return False
+    users = {service.id for service in users_of(snapshot, volume)}
+    return any(task.service_id in users and is_serving(task) for task in snapshot.tasks.on_node(volume.home.node_id))
+
+
+def _command(snapshot: Snapshot, volume: Volume, chosen: Candidate, found: Sequence[Candidate]) -> str:
+    name, node = volume.spec.name, chosen.node
+    if node is None and (stack := _stack_with_sets(snapshot, volume)):
+        return swarmctl("stack restore {}", stack)
+    if node is None:
+        return swarmctl("volume restore --at latest --restart --node NODE {}", name)
+    default = default_copy(snapshot, volume)
+    is_default = not chosen.is_own and default is not None and default.node.id == node.id
+    has_both = chosen.is_own and on_node(found, node.id, own=False) is not None
+    promote = swarmctl(
+        "volume promote --node {} --own? {}", None if is_default else reference(snapshot, node), has_both, name
+    )
+    commands = " && ".join(filter(None, (to_allow_users(snapshot, volume, node), promote)))
+    return origin_of_constraints(snapshot, volume, node).lasting(commands)
+
+
+def _stack_with_sets(snapshot: Snapshot, volume: Volume) -> str:
+    """The stack of a lost volume whose backups match those of its other volumes. Empty if there is none."""
+    stack = volume.spec.labels.get(STACK_LABEL, "")
+    in_sets = [
+        each for each in snapshot.table(kinds.VOLUME) if each.backup.sets and each.spec.name.startswith(f"{stack}_")
+    ]
+    return stack if volume in in_sets and len(in_sets) > 1 and is_lost(snapshot, volume) else ""
