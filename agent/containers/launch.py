@@ -136,7 +136,8 @@ class Launch(ABC):
 
         Raises SwarmError if the path is missing, or has lost the data that containers had there."""
         expected, timeout = ExpectedPaths.of(self.backends.directories), self.backends.mount_timeout
-        is_data = holds_data(types.Mount(type=types.MOUNT_TYPE_BIND, source=str(path), target=target))
+        mount = types.Mount(type=types.MOUNT_TYPE_BIND, source=str(path), target=target)
+        is_data = holds_data(mount, is_database=self.runs_database())
         while is_data and (loss := await host_files.examined(subject, partial(expected.loss, path), timeout)):
             if not loss.disk and self.recreates_removed_paths():
                 self.notices += (f"{loss.problem('this node')}, so it starts empty",)
@@ -145,6 +146,9 @@ class Launch(ABC):
         await host_files.check_source(subject, path, self.missing_source, timeout, create=create)
         if is_data and self.starts_by_itself():
             await host_files.examined(subject, partial(expected.add, path), timeout)
+
+    def runs_database(self) -> bool:
+        return False
 
     def starts_by_itself(self) -> bool:
         """Whether the container or a successor may start later without a user. Only then does it mark its host paths."""

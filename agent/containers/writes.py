@@ -1,4 +1,4 @@
-"""Finds out in which of its mounts a container changes a file. It stops looking at a mount after the first change.
+"""Finds out in which of its mounts a container changes a file, and whether that file is data.
 
 The kernel reports the container's writes at once (`agent.host.fanotify`), but only while this process runs. For the time
 in which nothing watched, one search goes by the times of the files. It cannot tell who changed them. A stamp file keeps this
@@ -8,6 +8,7 @@ time short: it says until when nothing was missed.
 import asyncio
 import logging
 import os
+import threading
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -15,12 +16,12 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from swarm.basics.errors import SwarmError
-from swarm.host.process import run
 from swarm.host.threads import in_own_thread
+from swarm.specs.storage.writers import is_data_file
 
 from agent.host.fanotify import MountWatcher, WriteListener
 from agent.host.file_systems import Storage
+from agent.host.file_trees import regular_files
 from agent.host.mount_calls import open_in_root
 
 log = logging.getLogger(__name__)
@@ -47,11 +48,14 @@ def file_time() -> float:
 
 
 class WriteWatch:
-    """Watches the places of one container through all its runs. `on_change` is called once for each place."""
+    """Watches the places of one container through all its runs.
 
-    def __init__(self, kernel: MountWatcher, stamp: Path, on_change: Callable[[WatchedMount], None]) -> None:
+    `on_change` gets a place, and whether the changed file is data. Other files are data only if a database has written them.
+    It returns whether the watch of that place may end."""
+
+    def __init__(self, kernel: MountWatcher, stamp: Path, on_change: Callable[[WatchedMount, bool], bool]) -> None:
         self._kernel, self._stamp, self._on_change = kernel, stamp, on_change
-        self._listeners: dict[WatchedMount, WriteListener] = {}  # of the places without a change
+        self._listeners: dict[WatchedMount, WriteListener] = {}  # of the places that are still watched
         self._gaps: dict[WatchedMount, float] = {}  # since when a change may have been missed
         self._unmarked: set[WatchedMount] = set()  # the kernel does not watch these, so their gaps never close
         self._seen_until = 0.0
@@ -73,7 +77,7 @@ class WriteWatch:
             self._gaps.setdefault(place, missed_since)
         is_changed = partial(_is_changed, place, missed_since or now)
         listener = self._listeners.setdefault(
-            place, WriteListener(is_changed, partial(self._note, place), partial(self._miss, place))
+            place, WriteListener(is_changed, partial(self._note_file, place), partial(self._miss, place))
         )
         self._unmarked.discard(place)
         try:
@@ -86,7 +90,7 @@ class WriteWatch:
         self._write_stamp(min(self._gaps.values(), default=now), only_first=True)
 
     async def run(self) -> None:
-        """Searches the gaps, and keeps the stamp current. Returns when all places have changed."""
+        """Searches the gaps, and keeps the stamp current. Returns when no place is watched any more."""
         while self._listeners:
             await self._search()
             self._catch_up()
@@ -100,7 +104,7 @@ class WriteWatch:
                 self._unmarked.clear()
                 await self._search()
         for place in list(self._gaps):
-            self._note(place)
+            self._note(place, is_data=True)
         self.close()
 
     def close(self) -> None:
@@ -112,36 +116,40 @@ class WriteWatch:
     async def _mark(self, place: WatchedMount, pid: int, listener: WriteListener) -> None:
         descriptors = await in_own_thread(partial(_open_mounts, place, pid), OPEN_TIMEOUT)
         try:
-            for descriptor in descriptors:
-                self._kernel.add(descriptor, listener)
+            for descriptor, target in descriptors.items():
+                self._kernel.add(descriptor, target, listener)
         finally:
             _close(descriptors)
 
     async def _search(self) -> None:
         async def search(place: WatchedMount, since: float) -> None:
             began = file_time()
-            if await _has_newer_file(place, since):
-                self._note(place)
-            elif place in self._unmarked:
+            for path in await _newer_files(place, since):
+                self._note_file(place, path)
+            if place in self._unmarked:
                 self._gaps[place] = began
             else:
                 self._gaps.pop(place, None)
 
         found = await asyncio.gather(*(search(*gap) for gap in self._gaps.items()), return_exceptions=True)
         for error in filter(None, found):  # its gap stays
-            if not isinstance(error, SwarmError):
+            if not isinstance(error, OSError):
                 raise error
             log.warning("a search for changed files failed: %s", error)
 
-    def _note(self, place: WatchedMount) -> None:
-        self._gaps.pop(place, None)
-        self._unmarked.discard(place)
-        if (listener := self._listeners.pop(place, None)) is not None:
-            self._kernel.remove(listener)
-            self._on_change(place)
+    def _note_file(self, place: WatchedMount, path: str) -> None:
+        if is_data_file(path, is_database=True):
+            self._note(place, is_data=is_data_file(path))
+
+    def _note(self, place: WatchedMount, *, is_data: bool) -> None:
+        if place in self._listeners and self._on_change(place, is_data):
+            self._gaps.pop(place, None)
+            self._unmarked.discard(place)
+            self._kernel.remove(self._listeners.pop(place))
 
     def _miss(self, place: WatchedMount) -> None:
-        self._gaps.setdefault(place, self._seen_until)
+        if place in self._listeners:
+            self._gaps.setdefault(place, self._seen_until)
 
     def _catch_up(self) -> None:
         if self._listeners:
@@ -160,22 +168,35 @@ def _is_changed(place: WatchedMount, since: float, file: os.stat_result) -> bool
     return file.st_mtime >= since and (file.st_size > 0 or not place.is_filled)
 
 
-async def _has_newer_file(place: WatchedMount, since: float) -> bool:
-    """Whether a file of the mount has changed since this time. Raises SwarmError."""
-    moment = f"@{since - 1e-6:.6f}"
-    is_new = ("-size", "+0", "-newermt", moment) if place.is_filled else ("-newerct", moment)
-    command = ["nice", "find", *map(str, place.storage.local), "-xdev", "-type", "f", *is_new, "-print", "-quit"]
-    return bool((await run(command, timeout=SEARCH_TIMEOUT, check=False)).stdout)
+async def _newer_files(place: WatchedMount, since: float) -> list[str]:
+    """Some files of the mount that have changed since this time, with a data file if there is one. Raises OSError."""
+    is_cancelled = threading.Event()
+
+    def search() -> list[str]:
+        found: list[str] = []
+        for point in place.storage.local:
+            inside = Path(place.target, point.relative_to(place.storage.path))
+            for file in regular_files(point, is_cancelled.is_set):
+                if _is_changed(place, since, file.status) if place.is_filled else file.status.st_ctime >= since:
+                    if is_data_file(path := str(inside / file.path)):
+                        return [path]
+                    found = found or [path]
+        return found
+
+    try:
+        return await in_own_thread(search, SEARCH_TIMEOUT)
+    finally:
+        is_cancelled.set()
 
 
-def _open_mounts(place: WatchedMount, pid: int) -> list[int]:
-    """Opens the container's own mounts of the place's local file systems. Raises OSError."""
-    root, opened = os.open(f"/proc/{pid}/root", os.O_PATH), list[int]()
+def _open_mounts(place: WatchedMount, pid: int) -> dict[int, Path]:
+    """Opens the container's own mounts of the place's local file systems, and names their paths there. Raises OSError."""
+    root, opened = os.open(f"/proc/{pid}/root", os.O_PATH), dict[int, Path]()
     try:
         for point in place.storage.local:
             inside = Path(place.target, point.relative_to(place.storage.path))
             try:
-                opened.append(_open_same(root, inside, point))
+                opened[_open_same(root, inside, point)] = inside
             except FileNotFoundError:  # one below the place may be hidden by another mount of the container
                 if point == place.storage.path:
                     raise

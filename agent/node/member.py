@@ -187,7 +187,7 @@ class JoinedNode:
             host_name=lambda: self._options.hostname,
             is_leased=self._leases.holds,
         )
-        self._discarder = Discarder(self.volumes)
+        self._discarder = Discarder(self.volumes, parts.clock)
         self._volume_reporter = VolumeReporter(self.volumes, self.session.report_volumes)
         self.kept_images = ImageKeeper(
             parts.images,
@@ -532,7 +532,7 @@ class JoinedNode:
         await self._parts.images.verifier.use(settings.trust)
         self._parts.images.logins.use(settings.logins)
         self.plugins.use(settings.plugins)
-        self._discarder.use(settings.node.discarded)
+        self._discarder.use(settings.node)
         self.role.settings(settings)
         self._fitness.take_verdict(is_unfit=is_out_of_service(settings.node))
         self.firewall.use(settings.firewall)

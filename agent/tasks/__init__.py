@@ -14,7 +14,7 @@ Begin with `machine`, which has the lifecycle of one task. Then read `worker`, w
 * `pre_start` runs a task's steps before its start. `pre_stop` runs its hook and drains its connections before the stop signal.
 * `one_off` holds back the start of a one-off task until its client has attached.
 * `data` finds out what the new version of a database does to its data.
-* `anonymous` keeps what a task writes to anonymous volumes, for the next task of its slot.
+* `anonymous` keeps what a task writes to anonymous volumes, and `inheritance` gives them to the next task of its slot.
 * `team_limits` keeps the size limits of teams on their volumes, and reports which limits their services have met.
 * `views`: how a task appears to the node's clients and in the archive of logs.
 * `records`: what a restarted agent must know. `host`: the dependencies.

@@ -1,8 +1,9 @@
 """Keeps what a task writes to its anonymous volumes, such as a `VOLUME` of its image.
 
 Such a volume begins as `anonymous.TASK.N`, which is removed with the task. When it has data, it gets a lasting name. A rename
-does not disturb the container's mount. From then on it is like a named volume, and the task's status names it. The managers
-give the name to the slot's next task (`Task.inherited`), which mounts that volume in place of a new one.
+does not disturb the container's mount. From then on it is like a named volume, and the task's status names it. The status also
+says whether the data was written before or after the task was ready. With that, the managers decide whether the slot's next
+task gets the name (`Task.inherited`), and mounts that volume in place of a new one.
 
 If the image ships files at the path, each task gets those. Then a written volume is set aside when its task has stopped.
 
@@ -11,59 +12,53 @@ All names follow from the task and the path. So a look can be repeated at any ti
 
 import asyncio
 import logging
-import os
-import stat
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from copy import deepcopy
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from posixpath import normpath
 
 from swarm.basics.errors import SwarmError
 from swarm.host.paths import exists
-from swarm.specs.storage.anonymous import belongs_to, keeps_anonymous_volumes, lasting_name, set_aside_name
-from swarm.specs.storage.volumes import is_directory
-from swarm.specs.storage.writers import holds_data
+from swarm.specs.storage.anonymous import (
+    belongs_to,
+    keeps_anonymous_volumes,
+    lasting_name,
+    most_lasting,
+    set_aside_name,
+)
+from swarm.specs.storage.writers import is_data_file
 from swarm.v1 import types_pb2 as types
+from swarm.v1.types_pb2 import AnonymousVolume
 
-from agent.containers import host_files, settings
+from agent.containers import settings
 from agent.containers.backends import Backends
 from agent.containers.container import Container
-from agent.volumes.store import VolumeStore
+from agent.containers.writes import file_time
+from agent.host.file_trees import FoundFile, regular_files
+from agent.tasks.inheritance import IMAGE_FILES_LABEL, TAKEN_BACK_LABEL, TARGET_LABEL, inherited_by, may_last
 
 log = logging.getLogger(__name__)
 
-TARGET_LABEL = "swarm.target"  # the path in the container
-IMAGE_FILES_LABEL = "swarm.image-files"  # whether the volume began with files of the image
+WRITES_LABEL = "swarm.writes"  # `AnonymousVolume.writes`, for a successor that got its assignment before the last write
 FIRST_PAUSE, LONGEST_PAUSE = 1.0, 300.0  # seconds between two looks, for writes that the kernel has not reported
+AT_START, OF_REPLICAS, LASTING = (
+    AnonymousVolume.WRITES_AT_START,
+    AnonymousVolume.WRITES_OF_REPLICAS,
+    AnonymousVolume.WRITES_UNSPECIFIED,
+)
 
 
-@dataclass
-class AnonymousChoice:
-    """The anonymous volumes of a container that is being created. Both are keyed by the name `anonymous.TASK.N`."""
+@dataclass(frozen=True)
+class TaskFacts:
+    """What a look must know of the task at that moment."""
 
-    names: dict[str, str] = field(default_factory=dict)  # the lasting volumes that replace new ones
-    labels: dict[str, dict[str, str]] = field(default_factory=dict)  # of the new ones
-
-
-def choose(
-    task: types.Task, volumes: Iterable[settings.VolumeMount], rootfs: Path, store: VolumeStore
-) -> AnonymousChoice:
-    """Decides which volumes the container continues with. Steps and restarts of a task get the same ones. Reads files."""
-    choice, inherited = AnonymousChoice(), _inherited(task)
-    for volume in _may_last(task.id, volumes):
-        target = normpath(volume.target)
-        content = None if volume.options.no_copy else host_files.within(rootfs, volume.target)
-        has_image_files = content is not None and any(_files(content))
-        is_new = not (has_image_files or exists(store.path(volume.name)))
-        if exists(store.path(own := lasting_name(task, target))):
-            choice.names[volume.name] = own
-        elif target in inherited and (is_new or inherited[target] in store.used_by(task.id)):
-            choice.names[volume.name] = inherited[target]
-        else:
-            choice.labels[volume.name] = {TARGET_LABEL: target, IMAGE_FILES_LABEL: str(has_image_files).lower()}
-    return choice
+    task: types.Task
+    spec: types.ServiceSpec | None
+    is_database: bool
+    has_started: bool
+    has_check: bool
 
 
 @dataclass(frozen=True)
@@ -72,20 +67,33 @@ class _Own:
 
     name: str
     has_image_files: bool
+    is_taken_back: bool = False  # so it has the writes of an earlier task
 
 
 class AnonymousVolumes:
     """Looks at the anonymous volumes of one task."""
 
-    def __init__(self, container: Container, backends: Backends) -> None:
-        self._container, self._backends, self._store = container, backends, backends.volumes
+    def __init__(self, container: Container, backends: Backends, facts: Callable[[], TaskFacts]) -> None:
+        self._container, self._backends, self._store, self._facts = container, backends, backends.volumes, facts
         self._own: dict[str, _Own] = {}  # by target
-        self._known: dict[str, types.AnonymousVolume] = {}  # the same
+        self._known: dict[str, AnonymousVolume] = {}  # the same
+        self._settled: dict[str, AnonymousVolume.Writes.ValueType] = {}  # the same; without what may still change
+        self._ready_time: float | None = None
+        self._was_interchangeable = True  # at the last look
         self._looking = asyncio.Lock()
+        self._has_news = asyncio.Event()
 
     def recall(self, status: types.TaskStatus) -> None:
-        """Takes over what an earlier agent process has found."""
-        self._known = {each.target: each for each in status.anonymous_volumes} | self._known
+        """Takes over what an earlier agent process has found. If that missed when the task was ready, all writes count."""
+        for each in status.anonymous_volumes:
+            self._known.setdefault(each.target, deepcopy(each))
+            if each.name:
+                self._settled[each.target] = most_lasting(each.writes, self._settled.get(each.target, AT_START))
+            if each.HasField("ready_time"):
+                self._ready_time = each.ready_time
+        if status.state >= types.TASK_STATE_STARTING:
+            self._ready_time = self._ready_time or 0.0
+            self._was_interchangeable = OF_REPLICAS in self._settled.values()
 
     def added_to(self, status: types.TaskStatus) -> types.TaskStatus:
         status = deepcopy(status)
@@ -93,66 +101,132 @@ class AnonymousVolumes:
         status.anonymous_volumes.extend(sorted(self._known.values(), key=lambda each: (not each.name, each.target)))
         return status
 
-    async def watch(
-        self, task: types.Task, spec: types.ServiceSpec | None, written: asyncio.Event
-    ) -> AsyncIterator[None]:
-        """Yields after each look, until all volumes have data. The kernel's reports set `written`."""
-        pause = FIRST_PAUSE
-        while True:
-            written.clear()
-            try:
-                await self.look(task, spec)
-            except (OSError, SwarmError) as error:  # the look after its exit tries again
-                log.warning("task %s: its anonymous volumes cannot be examined: %s", task.id, error)
-                return
-            yield
-            if all(each.name for each in self._known.values()):
-                return
-            with suppress(TimeoutError):
-                await asyncio.wait_for(written.wait(), pause)
-            pause = FIRST_PAUSE if written.is_set() else min(1.5 * pause, LONGEST_PAUSE)
+    @property
+    def awaits_readiness(self) -> bool:
+        """Whether it must still learn when the task is ready."""
+        return self._ready_time is None and any(map(self._may_change, self._known))
 
-    async def look(self, task: types.Task, spec: types.ServiceSpec | None, *, has_stopped: bool = False) -> None:
+    def note_readiness(self, *, is_ready: bool) -> None:
+        """Notes that the task has just opened a port or passed its check. Otherwise it has neither, and all writes count."""
+        self._ready_time = file_time() if is_ready else 0.0
+        self.wake()
+
+    def wake(self) -> None:
+        """Makes `watch` look again, because the `TaskFacts` have changed."""
+        self._has_news.set()
+
+    def note_write(self, target: str) -> bool:
+        """Makes `watch` look again. Returns whether further writes to this volume are of no interest."""
+        self.wake()
+        target = normpath(target)
+        return target in self._known and (not self._may_change(target) or self._settled.get(target) == OF_REPLICAS)
+
+    async def watch(self) -> AsyncIterator[None]:
+        """Yields after each look, until all volumes have data that always passes on."""
+        pause, clock = FIRST_PAUSE, self._backends.clock
+        while True:
+            self._has_news.clear()
+            began = clock.monotonic()
+            try:
+                await self.look()
+            except (OSError, SwarmError) as error:  # the look after its exit tries again
+                log.warning("task %s: its anonymous volumes cannot be examined: %s", self._container.id, error)
+                return
+            took = clock.monotonic() - began
+            yield
+            if not any(map(self._may_change, self._known)):
+                return
+            await asyncio.sleep(min(took, FIRST_PAUSE))
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._has_news.wait(), pause)
+            pause = FIRST_PAUSE if self._has_news.is_set() else min(1.5 * pause, LONGEST_PAUSE)
+
+    async def look(self, *, has_stopped: bool = False) -> None:
         """Keeps the volumes that have data. Raises OSError, SwarmError."""
-        if spec is None or not keeps_anonymous_volumes(spec) or task.desired_state == types.TASK_STATE_REMOVE:
-            return
         async with self._looking:
-            self._own = self._own or await self._find_own(task.id)
+            facts = self._facts()
+            if facts.spec is None or not keeps_anonymous_volumes(facts.spec):
+                return
+            self._own = self._own or await self._find_own(facts.task.id)
             for target, own in self._own.items():
-                if (has_stopped or not own.has_image_files) and await asyncio.to_thread(self._is_written, own):
-                    await self._keep(task, target, own)
-            self._update_known(task, has_stopped=has_stopped)
+                self._known.setdefault(target, AnonymousVolume(target=target, has_image_files=own.has_image_files))
+                if (has_stopped or not own.has_image_files) and await asyncio.to_thread(
+                    self._is_written, facts, target
+                ):
+                    await self._keep(facts.task, target, own)
+            self._update_known(facts.task, has_stopped=has_stopped)
+            for each in self._known.values():
+                if self._ready_time is not None and self._may_change(each.target):
+                    each.ready_time = self._ready_time
+                if each.name and not each.is_unused and self._may_change(each.target):
+                    await self._judge(facts, each)
+            self._was_interchangeable = facts.task.is_interchangeable
+
+    def _may_change(self, target: str) -> bool:
+        """Whether a look at the running task's volume may still find something new."""
+        known = self._known[target]
+        return not (known.has_image_files or known.is_unused) and self._settled.get(target) != LASTING
 
     async def _find_own(self, task_id: str) -> dict[str, _Own]:
         """Reads labels, which outlast a power cut. Volumes of earlier releases have none; the image gives their targets."""
         store, prefix = self._store, settings.anonymous_volume(task_id, "")
         names = {name for name in (*store.used_by(task_id), *store.anonymous_of(task_id)) if name.startswith(prefix)}
         labelled = {name: labels for name in names if TARGET_LABEL in (labels := store.labels(name))}
-        found = {each[TARGET_LABEL]: _Own(name, each[IMAGE_FILES_LABEL] == "true") for name, each in labelled.items()}
+        found = {
+            each[TARGET_LABEL]: _Own(name, each[IMAGE_FILES_LABEL] == "true", TAKEN_BACK_LABEL in each)
+            for name, each in labelled.items()
+        }
         if others := names - labelled.keys():
             view = await self._container.inspect()
             volumes = settings.volumes_of(task_id, view.spec.task.container, settings.image_config(view))
-            for each in _may_last(task_id, volumes):
-                if each.name in others:
+            for each in may_last(task_id, volumes):
+                if each.name in others and not each.read_only:
                     had_files = await asyncio.to_thread(self._began_with_files, each.name)
                     found[normpath(each.target)] = _Own(each.name, had_files)
         return found
 
     def _began_with_files(self, name: str) -> bool:
         filled_at = self._store.created_at(name)
-        return any(
-            each.st_mtime < filled_at and each.st_ctime <= filled_at for _, each in _files(self._store.path(name))
-        )
+        files = (each.status for each in _files(self._store.path(name)))
+        return any(each.st_mtime < filled_at and each.st_ctime <= filled_at for each in files)
 
-    def _is_written(self, own: _Own) -> bool:
-        """Whether the task has written to the volume.
-
-        A new owner of the image's files is no write. A file that was copied with its date changes its directory."""
+    def _is_written(self, facts: TaskFacts, target: str) -> bool:
+        own = self._own[target]
+        if own.is_taken_back:
+            return exists(self._store.path(own.name))
         filled_at = self._store.created_at(own.name) if own.has_image_files else 0.0
-        return any(
-            file.st_ctime > filled_at and max(file.st_mtime, directory.st_mtime) > filled_at
-            for directory, file in _files(self._store.path(own.name))
-        )
+        return any(_is_newer(each, filled_at) for each in self._data_files(facts, own.name, target))
+
+    def _data_files(self, facts: TaskFacts, name: str, target: str) -> Iterator[FoundFile]:
+        files = _files(self._store.path(name))
+        return (each for each in files if is_data_file(f"{target}/{each.path}", is_database=facts.is_database))
+
+    async def _judge(self, facts: TaskFacts, volume: AnonymousVolume) -> None:
+        """Finds out when the data of a named volume was written.
+
+        Until it is known whether a task has a port, its writes count for the time being."""
+        store, task, name, target, since = self._store, facts.task, volume.name, volume.target, self._ready_time
+
+        def has_file(is_wanted: Callable[[FoundFile], bool]) -> bool:
+            return any(map(is_wanted, self._data_files(facts, name, target)))
+
+        noted = AnonymousVolume.Writes.ValueType(int(store.labels(name).get(WRITES_LABEL, AT_START)))
+        writes = most_lasting(noted, self._settled.get(target, AT_START))
+        own = OF_REPLICAS if task.is_interchangeable and self._was_interchangeable else LASTING
+        if since is None:
+            will_be_ready = facts.has_check or bool(task.expected.ports)
+            volume.writes = writes if will_be_ready or not facts.has_started else most_lasting(writes, own)
+            return
+        if since and target not in self._settled and not volume.was_filled:
+            volume.was_filled = await asyncio.to_thread(has_file, lambda file: not _is_newer(file, since))
+        if most_lasting(writes, own) != writes and await asyncio.to_thread(
+            has_file, lambda file: _is_newer(file, since)
+        ):
+            writes = own
+        volume.writes = self._settled[target] = writes
+        if writes != noted:
+            with suppress(OSError):  # a full disk must not keep the status from saying it
+                await store.change(store.add_labels, name, {WRITES_LABEL: str(writes)})
 
     async def _keep(self, task: types.Task, target: str, own: _Own) -> None:
         store = self._store
@@ -166,7 +240,9 @@ class AnonymousVolumes:
             store.record_use(task.id, name, writes=True)  # first, or a prune could take it
         async with store.locked([own.name, name]):
             await store.change(store.rename, own.name, name)
-        if not own.has_image_files:
+        if own.has_image_files:
+            self._known[target].set_aside_name = name
+        else:
             await store.provide(task.id, types.VolumeSpec(name=name), None, is_new=False)
 
     def _renamed(self, task: types.Task) -> list[str]:
@@ -175,50 +251,39 @@ class AnonymousVolumes:
         return [self._store.labels(name).get(TARGET_LABEL, "") for name in names if belongs_to(task, name)]
 
     def _update_known(self, task: types.Task, *, has_stopped: bool) -> None:
-        store, known = self._store, self._known
-        for target, own in self._own.items():
-            if not own.has_image_files:
-                known.setdefault(target, types.AnonymousVolume(target=target))
-        for target, name in _inherited(task).items():
-            if target not in known and exists(store.path(name)):
-                is_unused = not has_stopped and name not in store.used_by(task.id)  # a power cut may empty that list
-                known[target] = types.AnonymousVolume(target=target, name=name, is_unused=is_unused)
+        store, known, inherited = self._store, self._known, inherited_by(task)
+
+        def name(target: str, name: str, *, is_unused: bool = False) -> None:
+            volume = known.setdefault(target, AnonymousVolume(target=target))
+            if volume.name == name:
+                return
+            volume.name, volume.is_unused, volume.writes = name, is_unused, AT_START
+            if (earlier := inherited.get(target)) is not None and (name == earlier.name or target not in self._own):
+                volume.writes, volume.was_filled = earlier.writes, earlier.was_filled
+                self._settled[target] = earlier.writes
+
+        for target, each in inherited.items():
+            is_new = target not in known or (known[target].has_image_files and not known[target].name)
+            if is_new and belongs_to(task, each.name) and exists(store.path(each.name)):
+                # A power cut may empty the list of the used volumes.
+                is_unused = target in known or (not has_stopped and each.name not in store.used_by(task.id))
+                name(target, each.name, is_unused=is_unused)
         renamed = self._renamed(task) if has_stopped else ()  # the record may be lost
-        for target in (*known, *renamed):
-            if exists(store.path(name := lasting_name(task, target))):
-                known[target] = types.AnonymousVolume(target=target, name=name)
+        for target in (*known, *inherited, *renamed):
+            if exists(store.path(own := lasting_name(task, target))):
+                name(target, own)
 
 
-def _inherited(task: types.Task) -> dict[str, str]:
-    """The names by target. The main task of a pod also has those of its sidecars."""
-    return {each.target: each.name for each in task.inherited if belongs_to(task, each.name)}
+def _is_newer(file: FoundFile, moment: float) -> bool:
+    """Whether the file was written after that moment.
 
-
-def _may_last(task_id: str, volumes: Iterable[settings.VolumeMount]) -> Iterator[settings.VolumeMount]:
-    """The container's anonymous volumes that may hold data. Those that only steps mount have no number."""
-    for volume in volumes:
-        mount = types.Mount(type=types.MOUNT_TYPE_VOLUME, target=volume.target, volume=volume.options)
-        number = volume.name.rpartition(".")[2]
-        is_own = number.isdigit() and volume.name == settings.anonymous_volume(task_id, number)
-        if is_own and is_directory(volume.options.spec) and holds_data(mount):
-            yield volume
+    A new owner is no write. A file that was renamed, or copied with its date, changes its directory."""
+    return file.status.st_ctime > moment and max(file.status.st_mtime, file.directory.st_mtime) > moment
 
 
 def _last_change(root: Path) -> float:
-    return max((file.st_ctime for _, file in _files(root)), default=0.0)
+    return max((each.status.st_ctime for each in _files(root)), default=0.0)
 
 
-def _files(root: Path) -> Iterator[tuple[os.stat_result, os.stat_result]]:
-    """The regular files below `root` that are not empty, each after its directory. It follows no link."""
-    directories = [root]
-    while directories:
-        directory = directories.pop()
-        with suppress(FileNotFoundError, NotADirectoryError), os.scandir(directory) as entries:
-            own = directory.lstat()
-            for entry in entries:
-                with suppress(FileNotFoundError):
-                    found = entry.stat(follow_symlinks=False)
-                    if stat.S_ISDIR(found.st_mode):
-                        directories.append(Path(entry.path))
-                    elif stat.S_ISREG(found.st_mode) and found.st_size:
-                        yield own, found
+def _files(root: Path) -> Iterator[FoundFile]:
+    return (each for each in regular_files(root) if each.status.st_size)

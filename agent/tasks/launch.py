@@ -17,6 +17,7 @@ from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import port_key
 from swarm.specs.storage.anonymous import keeps_anonymous_volumes
+from swarm.specs.storage.roles import runs_database
 from swarm.specs.storage.volumes import binds, is_directory, plugin_of
 from swarm.specs.templates import Values, expand_container, expanded, has_placeholders, values_of
 from swarm.v1 import types_pb2 as types
@@ -32,7 +33,7 @@ from agent.network.dns.host_files import on_host
 from agent.network.interface import ContainerNetwork
 from agent.runtime.interface import ContainerSettings
 from agent.runtime.order import Rank
-from agent.tasks import anonymous, files, sidecars
+from agent.tasks import files, inheritance, sidecars
 from agent.tasks.events import PrepareProgress
 from agent.tasks.host import TaskHost
 from agent.tasks.pods import pod_id
@@ -71,7 +72,7 @@ class TaskLaunch(Launch):
         super().__init__(task.id, self._filled_in(), host.backends)
         self.slot = host.starts
         self.masked_secrets = secrets_of(*containers_of(service.task))  # a task's steps share its log and its volumes
-        self.anonymous = anonymous.AnonymousChoice()
+        self.anonymous = inheritance.AnonymousChoice()
         self._reported_loss: Loss | None = None
         if task.team_limits.copies_host_paths:
             self.paths = replace(self.paths, host_copies=self.paths.etc / "host-paths")  # it is removed with that
@@ -201,7 +202,8 @@ class TaskLaunch(Launch):
         volumes = settings.volumes_of(self.id, self.spec.container, self.image.config)
         if volumes and keeps_anonymous_volumes(self._service):
             store = self.backends.volumes
-            self.anonymous = await asyncio.to_thread(anonymous.choose, self._task, volumes, self.paths.rootfs, store)
+            await inheritance.take_back(self._task, volumes, store)
+            self.anonymous = await asyncio.to_thread(inheritance.choose, self._task, volumes, self.paths.rootfs, store)
             self.paths = replace(self.paths, lasting=self.anonymous.names)
 
     async def provide_volume(self, volume: settings.VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:
@@ -232,6 +234,9 @@ class TaskLaunch(Launch):
         if self._reported_loss is not None:
             self._reported_loss = None
             self._progress("preparing", "")
+
+    def runs_database(self) -> bool:
+        return runs_database(self._task, self._service, self._task.expected.ports)
 
     def starts_by_itself(self) -> bool:
         return True

@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, replace
 from math import inf
 
+from swarm.specs.containers.health import DEFAULT_START_TIMEOUT
 from swarm.v1 import types_pb2 as types
 
 from agent.containers.backends import Backends
@@ -23,6 +24,7 @@ from agent.tasks.ports import AwaitedPorts, open_ports
 
 MIN_POLL, MAX_POLL = 0.05, 1.0  # seconds between two looks at the ports of a task that is awaited
 ROUTE_POLL = 2.0  # seconds between two route checks
+MAX_SIGN_POLL = 0.25  # seconds; what a task writes in this time after it opens its port counts as part of its start
 FIRST_SURVEY = 0.25  # seconds
 MAX_TIMEOUTS = 10  # after so many start timeouts, a task is late although it still writes
 
@@ -169,6 +171,18 @@ class Readiness:
 
     async def has_open_port(self) -> bool:
         return bool(open_ports(await self.listeners() or ()))
+
+    async def wait_for_first_sign(self, has_passed_check: Callable[[], bool]) -> bool | None:
+        """Returns True when the task opens any port or passes a check, False after the start timeout, None after its exit."""
+        age = 0.0
+        while (listeners := await self.listeners()) is not None:
+            if open_ports(listeners) or has_passed_check():
+                return True
+            if age >= (self.timeout or DEFAULT_START_TIMEOUT):
+                return False
+            await asyncio.sleep(delay := min(MAX_SIGN_POLL, max(MIN_POLL, age / 20)))
+            age += delay
+        return None
 
     async def survey(self) -> AsyncIterator[list[int]]:
         """Yields the open ports of a running task when they change, for its successors.

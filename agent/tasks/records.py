@@ -152,6 +152,9 @@ def _encode(record: TaskRecord) -> dict[str, object]:
         "open_ports": list(status.open_ports),
         **{name: list(getattr(status, name)) for name in _WRITES},
         "anonymous_volumes": [[each.target, each.name, each.is_unused] for each in status.anonymous_volumes],
+        "anonymous_details": [
+            {key.name: field for key, field in each.ListFields()} for each in status.anonymous_volumes
+        ],
         "memory_kills": [status.memory_kills.count, seconds_of(status.memory_kills.last_at)],
         "running_since": seconds_of(status.running_since) if status.HasField("running_since") else None,
         "container": {
@@ -195,15 +198,23 @@ def _decode(value: dict[str, object]) -> TaskRecord:
     for name in _WRITES:
         if isinstance(paths := value.get(name), list):
             getattr(status, name).extend(paths)
-    if isinstance(volumes := value.get("anonymous_volumes"), list):
-        for target, name, is_unused in volumes:
-            status.anonymous_volumes.add(target=target, name=name, is_unused=is_unused)
+    status.anonymous_volumes.extend(_anonymous_volumes(value))
     if isinstance(kills := value.get("memory_kills"), list) and kills[0]:
         status.memory_kills.CopyFrom(types.MemoryKills(count=kills[0], last_at=timestamp(kills[1])))
     add_task_cause(status)
     check = value["check"]
     health = HealthCheck(**{**check, "arguments": tuple(check["arguments"])}) if isinstance(check, dict) else None
     return TaskRecord(str(value["task"]), status, int(_seconds(value["stop_signal"])), health)
+
+
+def _anonymous_volumes(value: dict[str, object]) -> list[types.AnonymousVolume]:
+    if isinstance(details := value.get("anonymous_details"), list):
+        return [types.AnonymousVolume(**each) for each in details]
+    if isinstance(volumes := value.get("anonymous_volumes"), list):  # the previous release knows only these
+        return [
+            types.AnonymousVolume(target=target, name=name, is_unused=is_unused) for target, name, is_unused in volumes
+        ]
+    return []
 
 
 def _seconds(value: object) -> float:

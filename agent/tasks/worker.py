@@ -25,7 +25,7 @@ from swarm.specs.containers import stopping
 from swarm.specs.containers.health import has_check, start_timeout
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import exposed_ports
-from swarm.specs.storage.roles import DATABASE_PORTS, has_no_start_timeout
+from swarm.specs.storage.roles import DATABASE_PORTS, has_no_start_timeout, runs_database
 from swarm.specs.templates import Values, values_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
@@ -40,7 +40,7 @@ from agent.runtime.masks import Masks
 from agent.runtime.observation import KILLED
 from agent.session.mirror import Mirror
 from agent.tasks import events, failures, sidecars, views
-from agent.tasks.anonymous import AnonymousVolumes
+from agent.tasks.anonymous import AnonymousVolumes, TaskFacts
 from agent.tasks.closed_ports import ExpectedPorts
 from agent.tasks.data import DataUpgrade, examining
 from agent.tasks.events import Command, Event, folded
@@ -109,8 +109,8 @@ class TaskWorker:
         self.pod = PodReadiness(self._sidecar_problem, self._post)
         self._networks: dict[str, types.Network] = {}
         self._upgrade: DataUpgrade | None = None
-        self._writes = TaskWrites(self.container, host.backends)
-        self._anonymous = AnonymousVolumes(self.container, host.backends)
+        self._anonymous = AnonymousVolumes(self.container, host.backends, self._facts)
+        self._writes = TaskWrites(self.container, host.backends, self._anonymous, self._facts)
         self._snapshots = ReleaseSnapshots(host.backends)
         self._restarts = InPlaceRestarts(host, self.container)
         self._may_start = asyncio.Event()
@@ -133,6 +133,8 @@ class TaskWorker:
         desired_before = self.task.desired_state
         if is_stop(task.desired_state) and not is_stop(desired_before):
             self._stop_index = min(task.meta.version or mirror.index, mirror.index)
+        if task.is_interchangeable != self.task.is_interchangeable:
+            self._anonymous.wake()
         self.task, self.spec = task, mirror.spec_of(task) or self.spec
         if task.desired_state == types.TASK_STATE_RUNNING:
             self._may_start.set()
@@ -209,6 +211,13 @@ class TaskWorker:
         views.locate_volumes(view, self._placeholders, self._backends.volumes.path)
         return view
 
+    def _facts(self) -> TaskFacts:
+        task, spec, status = self.task, self.spec, self.status
+        ports = (*status.open_ports, *status.exposed_ports, *task.status.open_ports, *task.expected.ports)
+        is_checked = self.record.health is not None or has_check(self._container_spec.readiness)
+        is_database = spec is not None and runs_database(task, spec, ports)
+        return TaskFacts(task, spec, is_database, status.state >= types.TASK_STATE_STARTING, is_checked)
+
     def _placeholders(self) -> Values:
         return values_of(self.task, self.spec or types.ServiceSpec(), self._host.node())
 
@@ -249,6 +258,7 @@ class TaskWorker:
                 self._spawn(self._record_writes, failures.unhealthy)
                 self._spawn(self._record_additions, failures.unhealthy)
                 self._spawn(self._watch_anonymous_volumes, failures.unhealthy)
+                self._spawn(self._note_readiness, failures.unhealthy)
             case events.WatchReadiness():
                 self._spawn(partial(self._watch_readiness, command.was_running), failures.unhealthy)
             case events.WatchHealth():
@@ -335,7 +345,7 @@ class TaskWorker:
         container, image = launch.spec.container, launch.image
         check = settings.health_check(container, image.config)
         if launch.anonymous.labels or task.inherited:
-            await self._anonymous.look(task, self.spec)  # the managers must know them before it has run
+            await self._anonymous.look()  # the managers must know them before it has run
         self.record = replace(self.record, stop_signal=settings.stop_signal(container, image.config), health=check)
         self._post(events.Prepared(image.digest, check is not None, launch.notices, self._has_readiness))
 
@@ -507,6 +517,7 @@ class TaskWorker:
                     status.start_seconds = self._seconds_since_start()
                 status.open_ports[:] = ports
                 await self._note(status)
+                self._writes.review()
 
     def _seconds_since_start(self) -> int:
         return round(self._backends.clock.monotonic() - self._started_at)
@@ -524,9 +535,21 @@ class TaskWorker:
         await self._writes.report(lambda: self._note(self._writes.added_to(self.status), urgent=True))
 
     async def _watch_anonymous_volumes(self) -> None:
-        async for _ in self._anonymous.watch(self.task, self.spec, self._writes.in_volume):
+        async for _ in self._anonymous.watch():
             if (status := self._anonymous.added_to(self.status)) != self.status:
                 await self._note(status, urgent=True)
+
+    async def _note_readiness(self) -> None:
+        """Tells the anonymous volumes when the task first opens a port or passes its check."""
+
+        def has_passed_check() -> bool:
+            is_running = self.status.state == types.TASK_STATE_RUNNING
+            return self.status.health == types.HEALTH_STATE_HEALTHY or (is_running and self._facts().has_check)
+
+        if self._anonymous.awaits_readiness:
+            is_ready = await self._readiness().wait_for_first_sign(has_passed_check)
+            if is_ready is not None:
+                self._anonymous.note_readiness(is_ready=is_ready)
 
     async def _resume_writes(self) -> None:
         if (spec := self.spec) is not None:
@@ -611,7 +634,7 @@ class TaskWorker:
         """Keeps the anonymous volumes to which the task has written.
 
         Call this before anything removes the volumes of the stopped task. Raises OSError, SwarmError."""
-        await self._anonymous.look(self.task, self.spec, has_stopped=True)
+        await self._anonymous.look(has_stopped=True)
 
     async def _release(self) -> None:
         try:

@@ -2,6 +2,9 @@
 
 The managers keep a slot with that data. An update or a drain may follow right after a write. So a change is reported at once,
 and the final status has all of them. For an anonymous volume it only wakes `anonymous`, which looks at the files.
+
+A database's first task may write before it opens its port. So directories with only logs and the like are noted too, and
+reported once the task turns out to be a database.
 """
 
 import asyncio
@@ -13,9 +16,9 @@ from functools import partial
 from pathlib import Path
 
 from swarm.basics.errors import SwarmError
-from swarm.host.paths import exists
 from swarm.host.threads import in_own_thread
-from swarm.specs.storage.writers import data_directories, holds_data
+from swarm.specs.storage.anonymous import keeps_anonymous_volumes
+from swarm.specs.storage.writers import data_directories
 from swarm.v1 import types_pb2 as types
 
 from agent.containers import settings
@@ -26,6 +29,8 @@ from agent.containers.launch import Launch
 from agent.containers.writes import WatchedMount, WriteWatch
 from agent.host.file_systems import storage_of
 from agent.images.interface import ImageConfig
+from agent.tasks.anonymous import AnonymousVolumes, TaskFacts
+from agent.tasks.inheritance import may_last, mounted_name
 
 
 @dataclass(frozen=True)
@@ -33,21 +38,24 @@ class _DataMount:
     source: str  # a path of the host, as the mount names it
     target: str
     is_volume: bool = False
+    holds_data: bool = False  # it is a directory, and its path is not that of logs or the like
 
 
 class TaskWrites:
     """The writes of one task, with those of its `pre_start` steps."""
 
-    def __init__(self, container: Container, backends: Backends) -> None:
-        self._container, self._backends = container, backends
+    def __init__(
+        self, container: Container, backends: Backends, anonymous: AnonymousVolumes, facts: Callable[[], TaskFacts]
+    ) -> None:
+        self._container, self._backends, self._anonymous, self._facts = container, backends, anonymous, facts
         stamp = backends.directories.etc(container.id, container.owner) / ".watched"
         self._watch = WriteWatch(backends.mount_watcher, stamp, self._note)
         self._directories, self._volumes = set[str](), set[str]()
+        self._without_data = set[str]()  # changed directories that count only for a database
         self._shared = set[str]()
         self._mounts: dict[WatchedMount, set[_DataMount]] = {}
         self._is_watching = False  # the current run
         self._has_news = asyncio.Event()
-        self.in_volume = asyncio.Event()  # set at the first write to each new anonymous volume
 
     def recall(self, status: types.TaskStatus) -> None:
         """Takes over what an earlier agent process has found."""
@@ -56,6 +64,8 @@ class TaskWrites:
 
     def added_to(self, status: types.TaskStatus) -> types.TaskStatus:
         status = deepcopy(status)
+        if self._without_data and self._facts().is_database:
+            self._directories |= self._without_data
         status.changed_directories[:] = sorted(self._directories)
         status.network_directories[:] = sorted(self._shared)
         return status
@@ -84,6 +94,12 @@ class TaskWrites:
                 await self._watch.add(place, pid, since)
         self._is_watching = True
 
+    def review(self) -> None:
+        """Call this when the `TaskFacts` have changed."""
+        self._anonymous.wake()
+        if self._without_data - self._directories and self._facts().is_database:
+            self._has_news.set()
+
     def restart(self) -> None:
         """Notes that the next container needs a new watch. Call this when the container has exited, and will start again."""
         self._is_watching = False
@@ -104,14 +120,15 @@ class TaskWrites:
         self._watch.close()
 
     def _data_mounts(self, launch: Launch, image: ImageConfig) -> Iterator[_DataMount]:
-        container, volumes = launch.spec.container, self._backends.volumes
+        container, volumes, facts = launch.spec.container, self._backends.volumes, self._facts()
         if launch.paths.host_copies is None:
-            yield from (_DataMount(mount.source, mount.target) for mount in data_directories(container))
-        for volume in settings.volumes_of(launch.id, container, image):
-            is_own = volume.name.startswith(settings.anonymous_volume(launch.id, "")) and not volume.options.shared_as
-            mount = types.Mount(type=types.MOUNT_TYPE_VOLUME, target=volume.target, volume=volume.options)
-            if is_own and not volume.read_only and holds_data(mount) and exists(volumes.path(volume.name)):
-                yield _DataMount(str(volumes.path(volume.name) / volume.options.subpath), volume.target, is_volume=True)
+            with_data = data_directories(container, is_database=facts.is_database)
+            for mount in data_directories(container, is_database=True):
+                yield _DataMount(mount.source, mount.target, holds_data=mount in with_data)
+        is_kept = facts.spec is not None and keeps_anonymous_volumes(facts.spec)
+        for volume in may_last(launch.id, settings.volumes_of(launch.id, container, image) if is_kept else ()):
+            if not volume.read_only and (name := mounted_name(facts.task, volume, volumes)):
+                yield _DataMount(str(volumes.path(name) / volume.options.subpath), volume.target, is_volume=True)
 
     async def _places(self, mounts: list[_DataMount]) -> AsyncIterator[tuple[WatchedMount, _DataMount]]:
         """The local mounts that have not changed yet. Notes the directories on file servers."""
@@ -122,7 +139,7 @@ class TaskWrites:
                 storage = await in_own_thread(partial(storage_of, Path(mount.source)), self._backends.mount_timeout)
             except OSError:  # its file server is gone
                 continue
-            if storage.is_shared and not mount.is_volume and mount.source not in self._shared:
+            if storage.is_shared and mount.holds_data and mount.source not in self._shared:
                 self._shared.add(mount.source)
                 self._has_news.set()
             if storage.local:
@@ -141,11 +158,16 @@ class TaskWrites:
         paths = ExpectedPaths.of(self._backends.directories)
         return None if mount.is_volume else await asyncio.to_thread(paths.first_use, Path(mount.source))
 
-    def _note(self, place: WatchedMount) -> None:
-        for mount in self._mounts[place]:
-            if mount.is_volume:
-                self._volumes.add(mount.target)
-                self.in_volume.set()
-            else:
+    def _note(self, place: WatchedMount, is_data: bool) -> bool:
+        """Notes a changed file, and returns whether the watch of that place may end."""
+        mounts = self._mounts[place]
+        if not (is_data or self._facts().is_database):
+            self._without_data.update(each.source for each in mounts if not each.is_volume)
+            return False
+        for mount in mounts:
+            if not mount.is_volume:
                 self._directories.add(mount.source)
                 self._has_news.set()
+            elif self._anonymous.note_write(mount.target):
+                self._volumes.add(mount.target)
+        return all(each.target in self._volumes for each in mounts if each.is_volume)

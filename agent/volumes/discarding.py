@@ -1,29 +1,42 @@
-"""Removes the anonymous volumes that the managers have discarded (`Node.discarded`)."""
+"""Removes the anonymous volumes that the managers have discarded, and those that are set aside and may go now.
+
+A volume that is set aside stays for `SET_ASIDE_FOR`, unless its disk runs short. Then the least valuable ones go first.
+"""
 
 import asyncio
 import logging
-from collections.abc import Iterable
+import os
+from collections.abc import Iterator
 
+from swarm.basics.clock import Clock, seconds_of
 from swarm.basics.errors import NotFound, SwarmError
 from swarm.concurrency.pulse import Pulse
-from swarm.specs.storage.anonymous import owner_of_anonymous
+from swarm.specs.storage.anonymous import SET_ASIDE_FOR, owner_of_anonymous
+from swarm.v1.types_pb2 import Node, SetAsideVolume
 
+from agent.host.disk import file_reserve, reserve
 from agent.volumes.store import VolumeStore
 
 log = logging.getLogger(__name__)
 
 PAUSE = 1.0  # seconds between two passes at least, because changes come in bursts
+CHECK_INTERVAL = 30.0  # seconds between two looks at the disk, while volumes are set aside
+SHORT = 2  # a disk runs short if it has less than so many times its reserve left
 
 
 class Discarder:
-    def __init__(self, store: VolumeStore) -> None:
-        self._store = store
+    def __init__(self, store: VolumeStore, clock: Clock) -> None:
+        self._store, self._clock = store, clock
         self._discarded: set[str] = set()
+        self._set_aside: list[SetAsideVolume] = []
         self._changed = Pulse()
 
-    def use(self, discarded: Iterable[str]) -> None:
-        if (wanted := set(discarded)) != self._discarded:
-            self._discarded = wanted
+    def use(self, node: Node) -> None:
+        wanted = set(node.discarded), list(node.set_aside)
+        if wanted != (self._discarded, self._set_aside):
+            self._discarded, self._set_aside = wanted
+            self._store.set_aside = {each.volume.name for each in node.set_aside}
+            self._store.swarm.changed()  # the managers need their sizes
             self.changed()
 
     def changed(self) -> None:
@@ -31,19 +44,36 @@ class Discarder:
         self._changed.beat()
 
     async def run(self) -> None:
-        """Removes the discarded volumes when nothing uses them, until cancelled."""
+        """Removes these volumes when nothing uses them, until cancelled."""
         while True:
-            changed = self._changed.upcoming
-            for name in await asyncio.to_thread(self._unused) if self._discarded else ():
+            changed, unwanted = self._changed.upcoming, self._unwanted()
+            while (self._discarded or self._set_aside) and (name := await asyncio.to_thread(next, unwanted, "")):
                 try:
                     await self._store.remove(name)
                 except NotFound:
                     pass  # a user was faster
                 except (SwarmError, OSError) as error:
                     log.warning("the volume %s stays for now: %s", name, error)
-            await changed.wait()
+            await (self._changed.wait_until(changed.is_set, CHECK_INTERVAL) if self._set_aside else changed.wait())
             await asyncio.sleep(PAUSE)
 
-    def _unused(self) -> list[str]:
-        names = filter(owner_of_anonymous, sorted(self._discarded))
-        return [name for name in names if self._store.knows(name) and not self._store.users(name)]
+    def _unwanted(self) -> Iterator[str]:
+        """Yields each volume only when the one before is gone, because that may have made room. Reads files."""
+        yield from filter(self._is_unused, sorted(self._discarded))
+        for each in sorted(self._set_aside, key=lambda each: (each.binds, seconds_of(each.since))):
+            name, has_expired = each.volume.name, self._clock.wall() >= seconds_of(each.since) + SET_ASIDE_FOR
+            if each in self._set_aside and (has_expired or self._is_disk_short(name)) and self._is_unused(name):
+                log.info(
+                    "removing the volume %s: %s", name, "its time is over" if has_expired else "its disk runs short"
+                )
+                yield name
+
+    def _is_unused(self, name: str) -> bool:
+        return bool(owner_of_anonymous(name)) and self._store.knows(name) and not self._store.users(name)
+
+    def _is_disk_short(self, name: str) -> bool:
+        try:
+            disk = os.statvfs(self._store.path(name).parent)
+        except OSError:
+            return False
+        return disk.f_bavail * disk.f_frsize < SHORT * reserve(disk) or disk.f_favail < SHORT * file_reserve(disk)

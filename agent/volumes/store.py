@@ -93,6 +93,7 @@ class VolumeStore(VolumeInventory):
         self.sole_users: dict[str, str] = {}  # volume → a container; the entry goes when another one gets the volume
         # Old contents that were set aside → the volume that has all their writes. They go if a comparison confirms that.
         self.duplicates: dict[str, str] = {}
+        self.set_aside: set[str] = set()  # the names in `Node.set_aside`
         self.copies = CopyStore(self._directory)
         self.history = VersionHistory(self._directory)
         self._accepted = AcceptedOptions(self._directory)
@@ -418,6 +419,12 @@ class VolumeStore(VolumeInventory):
         self._touch(name, used_at)
         self._expect(name)
 
+    def add_labels(self, name: str, labels: Mapping[str, str]) -> None:
+        """Changes labels of a volume, and so its `created_at`. Raises OSError."""
+        spec = self._spec(name)
+        spec.labels.update(labels)
+        self._write_spec(spec)
+
     def rename(self, name: str, new: str) -> None:
         """Gives a volume another name. The caller holds the volume with `unused`. Raises OSError."""
         spec = self._spec(name)
@@ -425,6 +432,7 @@ class VolumeStore(VolumeInventory):
         self._write_spec(spec)
         durable.rename(self.path(name), self.path(new))
         self._spec_file(name).unlink(missing_ok=True)
+        self._used_file(name).unlink(missing_ok=True)
         self.history.forget(name)
 
     def keep(self, name: str, content: Path, labels: dict[str, str] | None = None) -> None:

@@ -177,7 +177,7 @@ class Operator:
         self.run("service", "start", "--detach", *(name for each in self.busy for name in self.services(each)))
 
     def remove(self) -> None:
-        """Not one with anonymous volumes, because that removes them."""
+        """Not one with anonymous volumes, because a new service does not get them."""
         program, service = self.pick([each for each in self.busy if each.source])
         if self.run("service", "rm", service) and self.rng.random() < 0.5:
             self.deploy(program.stack)

@@ -1,5 +1,7 @@
 """Measures the contents that this node keeps although other ones have replaced them, so that `status` can show their size.
 
+The managers also need the sizes of anonymous volumes that are set aside, because they keep the largest.
+
 Counting files takes long, and nothing writes to these contents. So each is counted once, in the background.
 """
 
@@ -27,7 +29,7 @@ class ReplacedSizes:
         replaced = {
             (each.name, each.used_at.ToNanoseconds()): each
             for each in used
-            if each.name in left or is_superseded_volume(each.name)
+            if each.name in left or each.name in self._store.set_aside or is_superseded_volume(each.name)
         }
         self._sizes = {key: size for key, size in self._sizes.items() if key in replaced}
         for key, size in self._sizes.items():

@@ -9,6 +9,7 @@ from swarm.specs.storage.anonymous import owner_of_anonymous
 from swarm.specs.storage.patterns import KIND, is_pattern
 from swarm.specs.storage.volumes import plugin_of
 from swarm.v1 import control_pb2 as control
+from swarm.v1.types_pb2 import Service, VolumeSpec
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers
@@ -60,10 +61,15 @@ def unused(managers: Managers, wanted: Iterable[control.Filter], *, every: bool)
     Superseded contents may exist nowhere else. They are left out, with a note."""
     dangling = [*wanted, control.Filter(key="dangling", value="true")]
     specs = [volume.spec for volume in all_volumes(managers, dangling, sizes=False) if not plugin_of(volume.spec)]
-    names = [spec.name for spec in specs if every or spec.name.startswith(OF_TASKS) or ANONYMOUS in spec.labels]
-    for name in filter(is_superseded_volume, names):
+    names = [spec.name for spec in specs if every or _is_anonymous(spec)]
+    superseded = [name for name in names if is_superseded_volume(name) and not owner_of_anonymous(name)]
+    for name in superseded:
         output.note(f"{name} has superseded contents, and is kept; `swarmctl volume rm {name}` removes it.")
-    return [name for name in names if not is_superseded_volume(name)]
+    return [name for name in names if name not in superseded]
+
+
+def _is_anonymous(spec: VolumeSpec) -> bool:
+    return spec.name.startswith(OF_TASKS) or ANONYMOUS in spec.labels or owner_of_anonymous(spec.name) is not None
 
 
 class ListedCopy(NamedTuple):
@@ -134,7 +140,11 @@ def summary_of(managers: Managers, name: str) -> control.VolumeSummary:
     return next((volume for volume in found if volume.spec.name == name), control.VolumeSummary())
 
 
-def of_service(managers: Managers, service: str) -> list[str]:
-    """The names of the volumes that a service uses. Its anonymous ones are left out, because they are removed with it."""
-    names = (volume.spec.name for volume in all_volumes(managers, [], sizes=False) if service in volume.services)
-    return [name for name in names if not owner_of_anonymous(name)]
+def of_service(managers: Managers, service: Service) -> list[str]:
+    """The names of the volumes that a service uses, and of its anonymous ones that are set aside."""
+
+    def belongs(volume: control.VolumeSummary) -> bool:
+        owner = owner_of_anonymous(volume.spec.name)
+        return service.spec.name in volume.services or (owner is not None and owner.service_id == service.id)
+
+    return [volume.spec.name for volume in all_volumes(managers, [], sizes=False) if belongs(volume)]

@@ -62,7 +62,7 @@ from orchestrator.core.store import (
 )
 from orchestrator.core.store.faults import STRICT, Faults, Guard
 from orchestrator.core.store.snapshot import apply_changes
-from orchestrator.core.store.states import is_serving
+from orchestrator.core.store.states import is_ended, is_serving
 from orchestrator.core.store.task_table import SlotKey, slot_key
 from orchestrator.core.volumes.contents import may_conflict
 from orchestrator.core.volumes.discarding import discard_volumes
@@ -182,6 +182,10 @@ class ControlCore:
     def _touch_task(self, snapshot: Snapshot, change: ObjectChange, task: Task) -> None:
         if task.lease:
             self.task_leases.touch([task.node_id])
+        if is_ended(task):
+            self._discards |= any(each.name or each.set_aside_name for each in task.status.anonymous_volumes)
+        elif task.status.state == TASK_STATE_ASSIGNED:
+            self._discards |= any(each.taken_by for each in task.inherited)
         if _has_only_started(snapshot, change):
             self._services.add(task.service_id)
         else:
@@ -264,7 +268,7 @@ class ControlCore:
             snapshot, effects = apply_changes(snapshot, moved, None)
             self.touch(snapshot, effects)
             services |= self._with_related(snapshot, self._services)
-        snapshot, discarded = _applied(snapshot, self._discard_volumes(snapshot) | self._leave(snapshot, services))
+        snapshot, discarded = _applied(snapshot, self._discard_volumes(snapshot, now) | self._leave(snapshot, services))
         parts = {**self._keep_mesh(snapshot, now), **self._control(snapshot, services, nodes, now)}
         provisional, controlled = _applied(snapshot, parts | self._reap_versions(snapshot))
         provisional, moves = _applied(provisional, self._rebalance(provisional, now, nodes_changed=bool(nodes)))
@@ -325,11 +329,11 @@ class ControlCore:
             return self.task_leases.step(snapshot, now, steady)
         return ()
 
-    def _discard_volumes(self, snapshot: Snapshot) -> _Parts:
+    def _discard_volumes(self, snapshot: Snapshot, now: float) -> _Parts:
         parts: _Parts = {}
         if self._discards:
             with (guard := self.faults.guard(VOLUMES_STEP)):
-                parts[guard], self._discards = list(discard_volumes(snapshot)), False
+                parts[guard], self._discards = list(discard_volumes(snapshot, now)), False
         return parts
 
     def _leave(self, snapshot: Snapshot, services: Iterable[str]) -> _Parts:

@@ -401,6 +401,7 @@ class ServiceView(ServiceState):
         service, status = self.service, TaskStatus(state=TASK_STATE_NEW, at=timestamp(self.now))
         task = Task(service_id=service.id, service_name=service.spec.name, revision_id=self.revision.id, status=status)
         task.canary = self.is_canary
+        task.is_interchangeable = anonymous.are_interchangeable(self.snapshot, service)
         return with_role(self.snapshot, service, task)
 
 

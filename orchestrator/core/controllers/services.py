@@ -21,7 +21,7 @@ from orchestrator.core.controllers.slots import reconcile_slot
 from orchestrator.core.controllers.updates import UpdateDecision, reconcile_update
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.store import Create, Decision, Snapshot, Update, copy_of, earliest
-from orchestrator.core.volumes.anonymous import pass_over
+from orchestrator.core.volumes.anonymous import mark_interchangeable, pass_over
 
 
 def reconcile_service(
@@ -64,10 +64,18 @@ def _reconcile(view: ServiceView, agenda: Agenda) -> Decision:
         released = copy_of(service)
         released.waiting = False
         return Decision((Update(released),))  # the next round deploys the service
-    if renewed := shorten_grace(view, slots) or _pass_on_project_paths(service, slots):
+    if (
+        renewed := shorten_grace(view, slots)
+        or _pass_on_project_paths(service, slots)
+        or _mark_interchangeable(view, slots)
+    ):
         agenda.reopen(slots)
         return Decision(tuple(renewed))
     return _reconcile_pod(view, slots, agenda)
+
+
+def _mark_interchangeable(view: ServiceView, slots: list[Slot]) -> list[Update]:
+    return mark_interchangeable(view.snapshot, view.service, [task for slot in slots for task in slot.current])
 
 
 def _pass_on_project_paths(service: Service, slots: list[Slot]) -> list[Update]:

@@ -22,6 +22,7 @@ from orchestrator.core.services.declarations.quorums import check_failover, heal
 from orchestrator.core.services.declarations.singletons import check_no_canary, singleton_warnings
 from orchestrator.core.services.downtime import downtime_warnings
 from orchestrator.core.services.guard_warnings import guard_warnings
+from orchestrator.core.services.inherited_files import inherited_files_warnings
 from orchestrator.core.services.isolation import check_clones, remember_in_clones, yielded_domains
 from orchestrator.core.services.placement_warnings import placement_warnings
 from orchestrator.core.services.quotas import check_quotas
@@ -130,6 +131,7 @@ def _warnings(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change])
         canary = f'the canary of service "{old.spec.name}" (revision {old.canary.revision})'
         yield f"this update ends {canary} without promoting it"
     yield from downtime_warnings(snapshot, new.spec)
+    yield from inherited_files_warnings(snapshot, new)
     yield from snapshot_warnings(snapshot, old, new.spec)
 
 

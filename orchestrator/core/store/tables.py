@@ -200,7 +200,7 @@ class NodeTable(Table[Node]):
         return self._find("volume", name)
 
     def with_anonymous(self, service_id: str = "") -> tuple[Node, ...]:
-        """The nodes that report anonymous volumes of this service. By default of any, or that must remove some."""
+        """The nodes that have anonymous volumes of this service. By default of any, or that must remove some."""
         return self._find("anonymous", service_id)
 
     def with_contents(self, name: str) -> tuple[Node, ...]:
@@ -242,7 +242,8 @@ class NodeTable(Table[Node]):
         keys += [("differing files", name) for name in repaired]
         reported = reported_volumes(obj)
         keys += [("contents", name) for name in reported]
-        owners = {owner.service_id for owner in anonymous_volumes(obj).values()}
+        set_aside = filter(None, (owner_of_anonymous(each.volume.name) for each in obj.set_aside))
+        owners = {owner.service_id for owner in (*anonymous_volumes(obj).values(), *set_aside)}
         keys += [("anonymous", id_) for id_ in (*owners, "") if owners or obj.discarded]
         if obj.HasField("given"):
             keys += [("not given", name) for name in reported.difference(obj.given.names)]

@@ -12,7 +12,7 @@ are, and `Service.slot_data` stores only what no task can show.
         contents, given                 what the nodes report, and whose reports count
         homes, first_home               volumes with a primary node
         slots, slot_data                the node with the data of a slot
-        directories, anonymous          data without a named volume; `discarding` removes anonymous volumes
+        directories, anonymous          data without a named volume; `setting_aside` and `discarding` end anonymous volumes
         users, usage                    the slots and tasks that use a volume
 
     where a task may start

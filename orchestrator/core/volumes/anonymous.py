@@ -2,30 +2,47 @@
 
 Each task's status names all volumes of its slot. So the last task that held the slot tells which they are, and where, unless
 they were moved since. A slot that starts elsewhere gets volumes with other names, and the old ones stay.
+
+Two kinds of volumes do not pass on, unless they are a database's: one that tasks wrote only while they started does not pass to
+a new image, and interchangeable replicas start empty. `discarding` sets those aside, and a rollback takes them back.
 """
 
 from collections.abc import Iterator, Sequence
+from copy import deepcopy
 from math import inf
 from posixpath import normpath
 from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
 from swarm.rules.reports import is_cut
-from swarm.specs.storage.anonymous import belongs_to, keeps_anonymous_volumes
+from swarm.specs.scheduling.modes import most_replicas
+from swarm.specs.storage.anonymous import (
+    belongs_to,
+    has_interchangeable_replicas,
+    keeps_anonymous_volumes,
+    owner_of_anonymous,
+)
+from swarm.specs.storage.roles import runs_database
+from swarm.specs.storage.writers import holds_data, image_volume, is_same_image
 from swarm.v1.types_pb2 import (
     MOUNT_TYPE_VOLUME,
     NODE_CAUSE_SHUT_DOWN,
     NODE_STATE_DOWN,
+    TASK_STATE_SHUTDOWN,
+    UPDATE_STATE_ROLLBACK_STARTED,
     AnonymousVolume,
     Node,
     Service,
+    ServiceSpec,
+    SetAsideVolume,
     Task,
+    TaskStatus,
     Volume,
 )
 
-from orchestrator.core.queries.pods import sidecars_of
+from orchestrator.core.queries.pods import main_of, sidecars_of
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
-from orchestrator.core.store.states import has_run, is_ended, is_wanted
+from orchestrator.core.store.states import has_run, is_ended, is_live, is_wanted
 from orchestrator.core.store.task_table import SlotKey, slot_key
 
 SILENCE = 60.0  # seconds that a slot waits for a node that is down
@@ -38,8 +55,8 @@ class Inherited(NamedTuple):
 
     volume: AnonymousVolume
     node_id: str
-    holder: Task
-    binds: bool  # false if the service has other files at the path by now
+    holder: Task  # without an id if a rollback takes the volume back
+    binds: bool  # false if the service has other files at the path by now, or can do without them
 
     @property
     def name(self) -> str:
@@ -60,6 +77,64 @@ def holder_of(tasks: Sequence[Task]) -> Task | None:
 def _has_used_volumes(task: Task) -> bool:
     """Whether the task may have written to its volumes. A task may write, and be stopped before it is healthy."""
     return has_run(task) or bool({each.name for each in written_by(task)} - {each.name for each in task.inherited})
+
+
+def are_interchangeable(snapshot: Snapshot, service: Service) -> bool:
+    """Whether its replicas start empty, if it is no database. A sidecar has the replicas of its main service."""
+    return has_interchangeable_replicas((main_of(snapshot, service.id) or service).spec)
+
+
+def is_of_database(service: Service, task: Task) -> bool:
+    """Whether a task counts as a database's. Unlike `role_of`, this does not look at all tasks of the service."""
+    status = task.status
+    return runs_database(task, service.spec, (*status.open_ports, *status.exposed_ports, *task.expected.ports))
+
+
+def _always_passes_on(service: Service, task: Task, volume: AnonymousVolume) -> bool:
+    return volume.writes == AnonymousVolume.WRITES_UNSPECIFIED or is_of_database(service, task)
+
+
+def passes_on(snapshot: Snapshot, service: Service, holder: Task, volume: AnonymousVolume, spec: ServiceSpec) -> bool:
+    """Whether a task with this spec continues with a volume of `holder`."""
+    if _always_passes_on(service, holder, volume):
+        return True
+    if holder.is_interchangeable or are_interchangeable(snapshot, service):
+        return False
+    return volume.writes != AnonymousVolume.WRITES_AT_START or not has_other_image(snapshot, holder, spec)
+
+
+def has_other_image(snapshot: Snapshot, task: Task, spec: ServiceSpec) -> bool:
+    revision = snapshot.revisions.get(task.revision_id)
+    return revision is not None and not is_same_image(revision.spec, spec)
+
+
+def may_leave_data(snapshot: Snapshot, task: Task) -> bool:
+    """Whether a task has, or may still write, an anonymous volume that its slot's next task gets."""
+    if not task.status.anonymous_volumes or (service := snapshot.services.get(task.service_id)) is None:
+        return False
+    is_database = is_of_database(service, task)
+    if task.is_interchangeable and not is_database:
+        return any(_always_passes_on(service, task, each) for each in written_by(task))
+    return any(
+        each.name or (not each.has_image_files and holds_data(image_volume(each.target), is_database=is_database))
+        for each in task.status.anonymous_volumes
+    )
+
+
+def mark_interchangeable(snapshot: Snapshot, service: Service, wanted: Sequence[Task]) -> list[Update]:
+    """Tells the `wanted` tasks whether they are interchangeable, after the service was scaled.
+
+    Those that scaling down is about to stop remain so, and then their slots keep nothing."""
+    is_so = are_interchangeable(snapshot, service)
+    main = main_of(snapshot, service.id) or service
+    if main.spec.mode.HasField("replicated") and most_replicas(main.spec) <= 1:
+        wanted = [task for task in snapshot.tasks.of_service(service.id) if is_wanted(task)]
+        if len({task.slot for task in wanted if not task.canary}) > most_replicas(main.spec):
+            return []
+    changed = [copy_of(task) for task in wanted if task.status.anonymous_volumes and task.is_interchangeable != is_so]
+    for task in changed:
+        task.is_interchangeable = is_so
+    return list(map(Update, changed))
 
 
 def pass_over(tasks: Sequence[Task]) -> Iterator[Change]:
@@ -85,7 +160,7 @@ def of_task(snapshot: Snapshot, task: Task) -> list[Inherited]:
 
 def of_service(snapshot: Snapshot, service: Service) -> Iterator[Inherited]:
     """The volumes that bind the service's own slots, as far as nodes report them."""
-    for key, _ in snapshot.tasks.slots(service.id) if snapshot.nodes.with_anonymous(service.id) else ():
+    for key, _ in snapshot.tasks.slots(service.id) if has_anonymous_data(snapshot, service) else ():
         yield from (
             each for each in _of_one(snapshot, service, key) if each.binds and snapshot.nodes.with_contents(each.name)
         )
@@ -97,36 +172,113 @@ def binding(snapshot: Snapshot, service: Service, key: SlotKey) -> list[Inherite
 
 def _of_one(snapshot: Snapshot, service: Service, key: SlotKey) -> Iterator[Inherited]:
     tasks = snapshot.tasks.in_slot(service.id, key)
-    if not any(task.status.anonymous_volumes for task in tasks) or not keeps_anonymous_volumes(service.spec):
+    has_any = service.predecessor_id or any(task.status.anonymous_volumes for task in tasks)
+    if not has_any or not keeps_anonymous_volumes(service.spec):
         return
-    if (holder := holder_of(tasks)) is None:
-        return
+    holder, taken = holder_of(tasks), set[str]()
+    upcoming = tasks[-1] if tasks and tasks[-1] is not holder and is_live(tasks[-1]) else None
+    revision = snapshot.revisions.get(upcoming.revision_id) if upcoming is not None else None
     mounts = service.spec.task.container.mounts
     replaced = {normpath(each.target) for each in mounts if each.source or each.type != MOUNT_TYPE_VOLUME}
-    for volume in written_by(holder):
+    for volume in written_by(holder or Task()):
+        if holder is not None and passes_on(snapshot, service, holder, volume, (revision or service).spec):
+            moved = snapshot.volumes.by_name(volume.name) or Volume()
+            binds = not volume.is_unused and volume.target not in replaced
+            taken.add(volume.target)
+            yield Inherited(volume, moved.home.node_id or holder.node_id, holder, binds)
+    if upcoming is not None and not _has_used_volumes(upcoming):
+        found = _taken_back(snapshot, service, tasks, is_first=holder is None)
+        yield from (each for each in found if each.volume.target not in taken | replaced)
+
+
+def _taken_back(snapshot: Snapshot, service: Service, tasks: Sequence[Task], *, is_first: bool) -> list[Inherited]:
+    """The volumes that are set aside, and that a rollback gives to the last of a slot's `tasks`.
+
+    These are the last ones of the revision to which it returns, or of the removed service that it has created again."""
+    task = tasks[-1]
+    is_recreated = is_first and bool(service.predecessor_id)
+    has_returned = len(tasks) > 1 and tasks[-2].revision_id != task.revision_id
+    if not (is_recreated or (has_returned and service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED)):
+        return []
+    owner_id = service.predecessor_id if is_recreated else service.id
+    found: list[tuple[Node, SetAsideVolume]] = []
+    for node in snapshot.nodes.with_anonymous(owner_id):
+        for each in node.set_aside if task.slot or node.id == task.node_id else ():
+            owner = owner_of_anonymous(each.volume.name)
+            is_last = bool(each.service_name) if is_recreated else each.revision_id == task.revision_id
+            is_of_slot = owner is not None and (owner.service_id, owner.slot) == (owner_id, task.slot)
+            if is_last and is_of_slot and each.volume.name not in node.discarded:
+                found.append((node, each))
+    newest: dict[str, Inherited] = {}
+    for node, each in sorted(found, key=lambda pair: pair[1].task_index):
+        volume = deepcopy(each.volume)
+        volume.taken_by = service.id
+        ended = Task(
+            node_id=node.id, slot=task.slot, status=TaskStatus(state=TASK_STATE_SHUTDOWN, recorded_at=each.since)
+        )
         moved = snapshot.volumes.by_name(volume.name) or Volume()
-        binds = not volume.is_unused and volume.target not in replaced
-        yield Inherited(volume, moved.home.node_id or holder.node_id, holder, binds)
+        newest[volume.target] = Inherited(volume, moved.home.node_id or node.id, ended, is_recreated and each.binds)
+    return list(newest.values())
+
+
+def not_passed_on(snapshot: Snapshot, service: Service) -> Iterator[str]:
+    """The names of the volumes that no next task gets, and that nobody will miss. Their tasks may still run.
+
+    This leaves out data that would have passed on if its node had been there."""
+    for key, tasks in snapshot.tasks.slots(service.id):
+        named: dict[str, bool] = {}
+        for task in tasks:
+            for each in written_by(task):
+                named[each.name] = named.get(each.name, False) or _always_passes_on(service, task, each)
+        if not all(named.values()):
+            passing = {each.name for each in _of_one(snapshot, service, key) if each.holder.id}
+            yield from (name for name, is_lasting in named.items() if not is_lasting and name not in passing)
+
+
+def dispensable_on(snapshot: Snapshot, node: Node) -> set[str]:
+    """The names of the node's anonymous volumes that are discarded or set aside, or will be when their tasks stop."""
+    names = {*node.discarded, *(each.volume.name for each in node.set_aside)}
+    if any(each.binds for each in node.set_aside):  # a rollback may wait for some
+        recreated = (service for service in snapshot.services if service.predecessor_id)
+        names.difference_update(each.name for service in recreated for each in of_service(snapshot, service))
+    owners = {task.service_id for task in snapshot.tasks.on_node(node.id) if task.status.anonymous_volumes}
+    return names.union(*(not_passed_on(snapshot, each) for each in map(snapshot.services.get, owners) if each))
 
 
 def has_anonymous_data(snapshot: Snapshot, service: Service) -> bool:
     """Whether nodes report anonymous volumes of the service or its sidecars. A quick test before a look at all slots."""
-    return any(snapshot.nodes.with_anonymous(each.id) for each in (service, *sidecars_of(snapshot, service.id)))
+    owners = (
+        id_ for each in (service, *sidecars_of(snapshot, service.id)) for id_ in (each.id, each.predecessor_id) if id_
+    )
+    return any(map(snapshot.nodes.with_anonymous, owners))
 
 
 def written_path(snapshot: Snapshot, service: Service) -> str:
     """A path at which tasks of the service or its sidecars have written data. Empty if there is none.
 
-    Earlier tasks count too, because a program may write only when it stops."""
+    Earlier tasks count too, because a program may write only when it stops. Volumes that do not pass on do not count."""
     for one in (service, *sidecars_of(snapshot, service.id)):
         if snapshot.nodes.with_anonymous(one.id) and keeps_anonymous_volumes(one.spec):
-            for _, tasks in snapshot.tasks.slots(one.id):
-                holder = holder_of(tasks) or Task()
-                paths = {each.target for each in holder.status.anonymous_volumes if not each.is_unused}
-                if written := paths & {
-                    each.target for task in tasks if not task.passed_over for each in written_by(task)
-                }:
-                    return min(written)
+            slots = [(holder_of(tasks) or Task(), tasks) for _, tasks in snapshot.tasks.slots(one.id)]
+            gets_image = any(is_wanted(holder) and has_other_image(snapshot, holder, one.spec) for holder, _ in slots)
+            for holder, tasks in slots:
+                paths = {
+                    each.target
+                    for each in holder.status.anonymous_volumes
+                    if not (each.is_unused or each.has_image_files)
+                }
+                written = {
+                    each.target
+                    for task in tasks
+                    for each in written_by(task)
+                    if not task.passed_over and _always_passes_on(one, task, each)
+                }
+                for each in written_by(holder):
+                    is_replaced = gets_image and each.writes == AnonymousVolume.WRITES_AT_START
+                    if not is_replaced and passes_on(snapshot, one, holder, each, one.spec):
+                        written.add(each.target)
+                if found := paths & written:
+                    return min(found)
     return ""
 
 

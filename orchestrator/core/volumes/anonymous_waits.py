@@ -11,6 +11,7 @@ from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.states import is_ended, is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.task_table import slot_key
+from orchestrator.core.volumes.anonymous import may_leave_data
 
 
 def waits_for_last_write(snapshot: Snapshot, task: Task) -> Waiting | None:
@@ -18,7 +19,7 @@ def waits_for_last_write(snapshot: Snapshot, task: Task) -> Waiting | None:
     for old in (
         () if task.desired_state != TASK_STATE_RUNNING else snapshot.tasks.in_slot(task.service_id, slot_key(task))
     ):
-        if old.status.anonymous_volumes and not (is_wanted(old) or is_ended(old)):
+        if not (is_wanted(old) or is_ended(old)) and may_leave_data(snapshot, old):
             node = snapshot.nodes.get(old.node_id)
             if node is not None and node.status.state == NODE_STATE_READY:
                 return Waiting(f"waits for its old task on {node_name(node)} to stop")

@@ -1,7 +1,7 @@
-"""Decides which anonymous volumes the nodes remove (`Node.discarded`).
+"""Decides which anonymous volumes the nodes set aside (`Node.set_aside`), and which they remove at once (`Node.discarded`).
 
-These are the volumes of removed services and of those with `swarm.fresh=true`, and all but a slot's last volume that began with
-the image's files. A service counts as removed only if the managers have seen its removal. One that is merely unknown may be
+They remove the volumes of services with `swarm.fresh=true`, and the surplus of those that are set aside.
+A service counts as removed only if the managers have seen its removal. One that is merely unknown may be
 newer than a restored snapshot, or of another swarm. Each node has its own list of these services, because it may return late.
 If another service mounts a volume by its name, that volume stays for good, like any named one.
 """
@@ -15,14 +15,15 @@ from swarm.v1.types_pb2 import Node, Volume
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import anonymous_volumes
 from orchestrator.core.volumes.homes import is_gone, users_of
+from orchestrator.core.volumes.setting_aside import SetAside, surplus
 
 MAX_UNREPORTED = 32  # removed services of which a node reports no volume yet; the oldest go first
 
 
-def discard_volumes(snapshot: Snapshot) -> Iterator[Change]:
-    """Removes the anonymous volumes that no task will use again, and tells their nodes to delete them.
+def discard_volumes(snapshot: Snapshot, now: float) -> Iterator[Change]:
+    """Updates the nodes' lists, and removes the objects of the volumes in them.
 
-    Call this before the reaper sees a removed service."""
+    Call this before the reaper sees a removed service or an old task."""
     removing = sorted(service.id for service in snapshot.services.being_removed())
     removed = _removing_by_node(snapshot, removing)
     if not (removed or removing):
@@ -32,7 +33,7 @@ def discard_volumes(snapshot: Snapshot) -> Iterator[Change]:
     for volume in snapshot.volumes:
         if volume.spec.name not in mounted and _is_abandoned(snapshot, volume, gone):
             yield Remove(kinds.VOLUME, volume.id)
-    yield from _tell_nodes(snapshot, removed, mounted)
+    yield from _tell_nodes(snapshot, removed, mounted, now)
 
 
 def _removing_by_node(snapshot: Snapshot, removing: Sequence[str]) -> dict[str, list[str]]:
@@ -50,20 +51,37 @@ def _is_abandoned(snapshot: Snapshot, volume: Volume, gone: Collection[str]) -> 
     owner = owner_of_anonymous(volume.spec.name)
     if not owner:
         return False
-    return owner.service_id in gone or _is_fresh(snapshot, owner.service_id) or _is_given_up(snapshot, volume)
+    home = snapshot.nodes.get(volume.home.node_id) or Node()
+    if owner.service_id in gone or any(each.volume.name == volume.spec.name for each in home.set_aside):
+        return not any(users_of(snapshot, volume))  # a rollback may be taking it back
+    return _is_fresh(snapshot, owner.service_id) or _is_given_up(snapshot, volume)
 
 
-def _tell_nodes(snapshot: Snapshot, removed: Mapping[str, list[str]], mounted: Collection[str]) -> Iterator[Change]:
-    """Updates each node's lists of removed services and discarded volumes. The `mounted` volumes stay."""
-    last = _last_set_aside(snapshot)
+def _tell_nodes(
+    snapshot: Snapshot, removed: Mapping[str, list[str]], mounted: set[str], now: float
+) -> Iterator[Change]:
+    """Updates each node's lists of removed services and of volumes. The `mounted` volumes stay."""
     taken_over = {owner.service_id for owner in map(owner_of_anonymous, mounted) if owner}
-    for node in filter(None, map(snapshot.nodes.get, sorted(removed))):
-        volumes = {name: owner for name, owner in anonymous_volumes(node).items() if name not in mounted}
-        services = _remembered(node, volumes, removed[node.id], taken_over)
-        discarded = sorted(_unwanted(snapshot, node, volumes, services, last))
-        if services != node.removed_services or discarded != node.discarded:
+    set_aside, nodes = SetAside(snapshot, now, mounted), list(filter(None, map(snapshot.nodes.get, sorted(removed))))
+    volumes = {
+        node.id: {name: owner for name, owner in anonymous_volumes(node).items() if name not in mounted}
+        for node in nodes
+    }
+    services = {node.id: _remembered(node, volumes[node.id], removed[node.id], taken_over) for node in nodes}
+    entries = {node.id: set_aside.entries(node, volumes[node.id], services[node.id]) for node in nodes}
+    too_many = surplus(snapshot, entries)
+    for node in nodes:
+        discarded = sorted(
+            name
+            for name, owner in volumes[node.id].items()
+            if (node.id, name) in too_many or _is_fresh(snapshot, owner.service_id)
+        )
+        old = list(node.removed_services), list(node.discarded), list(node.set_aside)
+        if (services[node.id], discarded, entries[node.id]) != old:
             changed = copy_of(node)
-            changed.removed_services[:], changed.discarded[:] = services, discarded
+            changed.removed_services[:], changed.discarded[:] = services[node.id], discarded
+            del changed.set_aside[:]
+            changed.set_aside.extend(entries[node.id])
             yield Update(changed)
 
 
@@ -79,19 +97,6 @@ def _remembered(
     return [id_ for id_ in ids if id_ not in forgotten]
 
 
-def _unwanted(
-    snapshot: Snapshot,
-    node: Node,
-    volumes: Mapping[str, AnonymousOwner],
-    removed: Collection[str],
-    last: Mapping[str, str],
-) -> Iterator[str]:
-    for name, owner in volumes.items():
-        is_older = owner.has_image_files and name < last.get(_series(node, name, owner.slot), "")
-        if is_older or owner.service_id in removed or _is_fresh(snapshot, owner.service_id):
-            yield name
-
-
 def _is_given_up(snapshot: Snapshot, volume: Volume) -> bool:
     """Whether no slot needs a volume that was moved once, and a user has removed it from its node."""
     return bool(volume.home.node_id) and is_gone(snapshot, volume) and not any(users_of(snapshot, volume))
@@ -100,19 +105,3 @@ def _is_given_up(snapshot: Snapshot, volume: Volume) -> bool:
 def _is_fresh(snapshot: Snapshot, service_id: str) -> bool:
     service = snapshot.services.get(service_id)
     return service is not None and is_fresh_service(service.spec)
-
-
-def _last_set_aside(snapshot: Snapshot) -> dict[str, str]:
-    """The newest name of each series. Only a node that has run the slot can make another's volume an older one."""
-    last: dict[str, str] = {}
-    for node in snapshot.nodes.with_anonymous():
-        for name, owner in anonymous_volumes(node).items():
-            if owner.has_image_files and node.id not in snapshot.nodes.ids_not_given(name):
-                series = _series(node, name, owner.slot)
-                last[series] = max(name, last.get(series, ""))
-    return last
-
-
-def _series(node: Node, name: str, slot: int) -> str:
-    """What the volumes of one slot and path have in common. Each node is a slot of a global service."""
-    return f"{name.rpartition('.')[0]} {slot or node.id}"

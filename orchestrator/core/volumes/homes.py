@@ -155,6 +155,8 @@ def possible_users(snapshot: Snapshot, name: str) -> list[Service]:
         services.by_name(each) for volume in snapshot.volumes.namesakes(name) for each in volume.namesake.services
     )
     found = list(filter(None, (*services.may_mount(name), *moving, services.get(owner.service_id) if owner else None)))
+    if owner and owner.service_id not in services:
+        found += (each for each in services if each.predecessor_id == owner.service_id)
     mains = filter(None, (main_of(snapshot, each.id) for each in found))
     return list({each.id: each for each in (*found, *mains) if not each.removing}.values())
 

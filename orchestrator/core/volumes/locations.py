@@ -80,9 +80,10 @@ def awaited_anonymous(snapshot: Snapshot, task: Task, now: float) -> Iterator[Lo
 
 def _last_location(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Location | None:
     """Where the slot has left files, or may have."""
-    if not spec.container.mounts:
-        inherited = anonymous.of_task(snapshot, task)
-        return Location(inherited[0].node_id, inherited[0], 0.0) if inherited else None
-    if not leaves_files(spec) or (last := primary_of(snapshot, task, spec)) is None:
-        return None
-    return Location(last.node_id, last.data, inf if has_data_on(snapshot, task, spec, last) else 0.0)
+    last = primary_of(snapshot, task, spec) if spec.container.mounts and leaves_files(spec) else None
+    if last is not None and has_data_on(snapshot, task, spec, last):
+        return Location(last.node_id, last.data)
+    for each in anonymous.of_task(snapshot, task):
+        if each.volume.taken_by or not spec.container.mounts:
+            return Location(each.node_id, each, 0.0)
+    return None if last is None else Location(last.node_id, last.data, 0.0)

@@ -52,7 +52,7 @@ def services_using(snapshot: Snapshot) -> Mapping[str, set[str]]:
     """Maps the name of each volume to the names of the services that use it.
 
     A stopped service uses the volumes of its last tasks. Only these tasks show which names had placeholders.
-    A service keeps all its anonymous volumes with data, also those that it has left behind."""
+    A service keeps its anonymous volumes with data, also those that it has left behind, unless they are set aside."""
     found: defaultdict[str, set[str]] = defaultdict(set)
     for service in snapshot.services:
         sources = {mount.source for mount in volume_mounts(service.spec.task)}
@@ -62,13 +62,21 @@ def services_using(snapshot: Snapshot) -> Mapping[str, set[str]]:
             )
         for name in sources:
             found[name].add(service.spec.name)
-        for node in snapshot.nodes.with_anonymous(service.id):
-            for name, owner in anonymous_volumes(node).items():
-                if owner.service_id == service.id:
-                    found[name].add(service.spec.name)
+        for name in _anonymous_volumes_of(snapshot, service):
+            found[name].add(service.spec.name)
     for (_, name), tasks in tasks_using(snapshot).items():
         found[name].update(task.service_name for task in tasks)
     return found
+
+
+def _anonymous_volumes_of(snapshot: Snapshot, service: types.Service) -> set[str]:
+    """Its tasks name the volumes that do not fit into a node's report."""
+    names = {each.name for task in snapshot.tasks.of_service(service.id) for each in written_by(task)}
+    nodes = snapshot.nodes.with_anonymous(service.id)
+    names.update(
+        name for node in nodes for name, owner in anonymous_volumes(node).items() if owner.service_id == service.id
+    )
+    return names.difference(each.volume.name for node in nodes for each in node.set_aside)
 
 
 def holders_of(snapshot: Snapshot, volume: str) -> list[types.Node]:

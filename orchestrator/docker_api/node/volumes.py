@@ -6,6 +6,7 @@ from contextlib import suppress
 from swarm.basics.errors import FailedPrecondition, InUse, NotFound
 from swarm.basics.names import is_superseded_volume
 from swarm.rules.filters import is_true
+from swarm.specs.storage.anonymous import owner_of_anonymous
 from swarm.specs.storage.volumes import is_directory
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
@@ -95,9 +96,10 @@ async def prune(call: Call) -> Json:
     for each in found.volumes:
         if not is_dangling(each, found.unconfirmed) or not is_wanted(each, filters):
             continue
+        is_of_task = owner_of_anonymous(each.spec.name) is not None
         if (
-            not (every or ANONYMOUS in each.spec.labels)
-            or is_superseded_volume(each.spec.name)
+            not (every or is_of_task or ANONYMOUS in each.spec.labels)
+            or (is_superseded_volume(each.spec.name) and not is_of_task)
             or not is_directory(each.spec)
             or each.newest
         ):

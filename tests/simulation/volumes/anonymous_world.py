@@ -3,7 +3,8 @@
 from collections import defaultdict
 from collections.abc import Callable
 
-from swarm.specs.storage.anonymous import belongs_to, keeps_anonymous_volumes, lasting_name
+from swarm.basics.clock import seconds_of
+from swarm.specs.storage.anonymous import SET_ASIDE_FOR, belongs_to, keeps_anonymous_volumes, lasting_name, most_lasting
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Update, copy_of
@@ -12,16 +13,30 @@ from orchestrator.features.findings.storage.anonymous import anonymous_volume_fi
 from tests.simulation.control_plane.world import World, service_spec
 
 PATH = "/data"
+AT_START, OF_REPLICAS, LASTING = (
+    types.AnonymousVolume.WRITES_AT_START,
+    types.AnonymousVolume.WRITES_OF_REPLICAS,
+    types.AnonymousVolume.WRITES_UNSPECIFIED,
+)
 
 
 class AnonymousWorld(World):
-    """One service, `cache`. Its image `shipping` has files of its own at /data."""
+    """One service, `cache`. Its image `shipping` has files of its own at /data.
+
+    With `fills`, each task that finds /data empty writes the name of its image there, before it is ready."""
 
     def __init__(
-        self, seed: int = 1, *, nodes: int = 3, change: Callable = lambda spec: None, replicas: int = 1
+        self,
+        seed: int = 1,
+        *,
+        nodes: int = 3,
+        change: Callable = lambda spec: None,
+        replicas: int = 1,
+        fills: bool = False,
     ) -> None:
         self.disks: defaultdict[str, dict[str, set[str]]] = defaultdict(dict)  # by node and volume
         self.mounts: dict[str, types.AnonymousVolume] = {}  # by task
+        self.fills = fills
         self.at_stop = ""  # what each task writes when it is stopped
         super().__init__(seed, nodes=nodes)
         spec = service_spec(replicas)
@@ -35,12 +50,26 @@ class AnonymousWorld(World):
 
     def write(self, text: str, task: types.Task | None = None, *, is_noticed: bool = True) -> None:
         task = task or self.task()
-        mount, agent = self.mounts[task.id], self.agents[task.node_id]
-        mount.name = mount.name or lasting_name(task, PATH)
-        self.disks[task.node_id].setdefault(mount.name, set()).add(text)
+        agent = self.agents[task.node_id]
+        self._store(
+            self.snapshot.tasks[task.id],
+            text,
+            OF_REPLICAS if self.snapshot.tasks[task.id].is_interchangeable else LASTING,
+        )
         if is_noticed:
             self.report(agent, task.id, agent.tasks[task.id])
             self.describe(task.node_id)
+
+    def _store(self, task: types.Task, text: str, writes: int) -> None:
+        mount = self.mounts[task.id]
+        mount.writes = most_lasting(mount.writes, writes) if mount.name else writes
+        mount.name = mount.name or lasting_name(task, PATH)
+        self.disks[task.node_id].setdefault(mount.name, set()).add(text)
+
+    def set_aside(self) -> list[set[str]]:
+        """The contents of the volumes that are set aside."""
+        found = (self.disks[node.id].get(each.volume.name) for node in self.snapshot.nodes for each in node.set_aside)
+        return sorted(filter(None, found), key=sorted)
 
     def read(self, task: types.Task | None = None) -> set[str]:
         task = task or self.task()
@@ -58,15 +87,18 @@ class AnonymousWorld(World):
         return sorted(name for disk in self.disks.values() for name in disk)
 
     def describe(self, node_id: str) -> None:
-        """The agent removes what is discarded, and reports its volumes."""
+        """The agent removes what is discarded or has expired, and reports its volumes."""
         agent, old = self.agents.get(node_id), self.snapshot.nodes.get(node_id)
         if agent is None or old is None or not agent.reachable:
             return
-        for name in set(old.discarded) - {self.mounts[id_].name for id_ in agent.running if id_ in self.mounts}:
+        expired = (each.volume.name for each in old.set_aside if self.now >= seconds_of(each.since) + SET_ASIDE_FOR)
+        for name in {*old.discarded, *expired} - {self.mounts[id_].name for id_ in agent.running if id_ in self.mounts}:
             self.disks[node_id].pop(name, None)
         node = copy_of(old)
         del node.description.used_volumes[:]
-        node.description.used_volumes.extend(types.UsedVolume(name=name) for name in sorted(self.disks[node_id]))
+        measured = {each.volume.name for each in old.set_aside}
+        for name, files in sorted(self.disks[node_id].items()):
+            node.description.used_volumes.add(name=name, size_bytes=sum(map(len, files)) if name in measured else 0)
         if node != old:
             node.given.CopyFrom(after_report(self.snapshot, old, node))
             self.commit("dispatcher", [Update(node)])
@@ -84,9 +116,18 @@ class AnonymousWorld(World):
     def _advance(self, agent, task, following) -> None:
         spec = self.snapshot.revisions[task.revision_id].spec
         if following >= types.TASK_STATE_READY and task.id not in self.mounts and keeps_anonymous_volumes(spec):
-            name = next((each.name for each in task.inherited if belongs_to(task, each.name)), "")
-            is_unused = bool(name) and spec.task.container.image == "shipping"
-            self.mounts[task.id] = types.AnonymousVolume(target=PATH, name=name, is_unused=is_unused)
+            mount = self.mounts[task.id] = types.AnonymousVolume(target=PATH)
+            for each in task.inherited:
+                if belongs_to(task, each.name):
+                    mount.CopyFrom(each)
+                elif each.taken_by == task.service_id:
+                    mount.CopyFrom(each)
+                    mount.name = lasting_name(task, PATH)
+                    self.disks[task.node_id][mount.name] = self.disks[task.node_id].pop(each.name)
+            mount.is_unused, mount.taken_by = bool(mount.name) and spec.task.container.image == "shipping", ""
+        if following == types.TASK_STATE_STARTING and self.fills and task.id in self.mounts and not self.read(task):
+            self._store(task, spec.task.container.image, AT_START)
+            self.mounts[task.id].was_filled = True
         if following == types.TASK_STATE_STARTING and (name := self.mounts.get(task.id, types.AnonymousVolume()).name):
             assert all(self.mounts[each].name != name for each in agent.running), "two tasks use one volume"
         super()._advance(agent, task, following)

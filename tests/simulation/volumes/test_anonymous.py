@@ -7,6 +7,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from orchestrator.core.volumes.anonymous import written_by
 from orchestrator.core.volumes.emptying import emptied, replacements_between
+from orchestrator.core.volumes.node_data import only_on
 from orchestrator.core.volumes.usage import services_using
 from orchestrator.features.findings.storage.volumes import volume_findings
 from tests.simulation.control_plane.world import service_spec
@@ -190,8 +191,17 @@ def test_a_slot_waits_through_a_slow_reboot() -> None:
     assert world.read() == {"a"}
 
 
-def test_slots_find_their_data_after_scaling_down_and_up() -> None:
-    world = AnonymousWorld(replicas=4)
+def names_slot(spec: types.ServiceSpec) -> None:
+    spec.task.container.hostname = "member-{{.Task.Slot}}"
+
+
+def is_database(spec: types.ServiceSpec) -> None:
+    spec.labels["swarm.database"] = "true"
+
+
+@pytest.mark.parametrize("change", [names_slot, is_database])
+def test_slots_find_their_data_after_scaling_down_and_up(change) -> None:
+    world = AnonymousWorld(replicas=4, change=change)
     for slot in range(1, 5):
         world.write(str(slot), world.task(slot))
     world.scale(world.cache, 1)
@@ -236,19 +246,22 @@ def test_a_volume_that_a_user_has_removed_binds_nothing() -> None:
     assert world.task().node_id != home
 
 
-def test_the_removal_of_the_service_removes_its_volumes_also_from_a_node_that_returns_later() -> None:
+def test_the_volumes_of_a_removed_service_are_set_aside_also_on_a_node_that_returns_later() -> None:
     world = AnonymousWorld()
-    world.write("old")
+    world.write("the old one")
     world.crash(home := world.task().node_id)
     world.run(90)
     world.write("new")
     world.remove_service(world.cache)
     world.run(60)
-    assert len(world.stored()) == 1 and world.cache not in world.snapshot.services
+    assert len(world.stored()) == 2 and world.cache not in world.snapshot.services
     world.new_leader()
     world.heal(home)
     world.run(30)
-    assert not world.stored() and not any(node.discarded for node in world.snapshot.nodes)
+    assert world.set_aside() == [{"new"}, {"the old one"}]
+    assert not list(volume_findings(world.snapshot, world.now)) and not any(
+        only_on(world.snapshot, each) for each in world.snapshot.nodes
+    )
 
 
 def test_the_volumes_of_a_service_that_is_merely_unknown_stay() -> None:
@@ -259,13 +272,14 @@ def test_the_volumes_of_a_service_that_is_merely_unknown_stay() -> None:
     assert len(world.stored()) == 1
 
 
-def test_only_the_last_volume_with_the_files_of_the_image_stays() -> None:
+def test_only_the_largest_and_the_newest_volume_with_the_files_of_the_image_stay() -> None:
     world = AnonymousWorld(replicas=3)
     first, second = world.task(1), world.task(2)
-    names = [set_aside_name(first, PATH, at) for at in (100, 200, 300)] + [set_aside_name(second, PATH, 50)]
-    world.disks[first.node_id] |= {names[0]: set(), names[1]: set()}
-    world.disks[second.node_id] |= {names[2]: set(), names[3]: set()}  # it has never run the first slot
-    world.run(10)
+    names = [set_aside_name(first, PATH, at) for at in (150, 100, 200, 300)] + [set_aside_name(second, PATH, 50)]
+    world.disks[first.node_id] |= {names[0]: {"ab"}, names[1]: {"many rows"}, names[2]: {"a"}}
+    world.disks[second.node_id] |= {names[3]: {"a"}, names[4]: {"a"}}  # it has never run the first slot
+    for _ in range(2):
+        world.run(10)
     assert world.stored() == sorted(names[1:])
 
 
@@ -295,7 +309,7 @@ def test_a_task_keeps_serving_while_its_volume_gets_a_copy_on_the_next_node(caus
     assert world.containers() == {old.id: old.node_id}
     world.remove_service(world.cache)
     world.run(30)
-    assert not world.stored() and not world.snapshot.volumes
+    assert world.set_aside() == [{"a"}] and not world.snapshot.volumes
 
 
 def test_the_volumes_of_a_global_service_stay_in_a_drain() -> None:

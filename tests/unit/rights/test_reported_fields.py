@@ -63,6 +63,7 @@ SHOWN = """
 # The managers overwrite it, or do not read it from a node.
 IGNORED = """
     TaskStatus: recorded_at stopped anonymous_data
+    AnonymousVolume: taken_by
     Remedy: problem advice cause kind other_node_id
     SlotData: slot kind name node_id hostname task_id past_tasks
     Resources: pids swap_bytes memory_swappiness
@@ -82,7 +83,7 @@ BY_ROLE = {
         TaskStatus: state at message error health running_since open_ports partner_id cause data
         TaskStatus: changed_directories network_directories project_files snapshots snapshot_problem route_problem
         TaskStatus: written_volumes exposed_ports has_only_added start_seconds
-        AnonymousVolume: target name is_unused
+        AnonymousVolume: target name is_unused writes was_filled ready_time has_image_files set_aside_name
         ContainerStatus: container_id pid exit_code last_output image_digest out_of_memory
         MemoryKills: count last_at
         ClosedTask: task_id since

@@ -116,7 +116,7 @@ def rm(
 
     def remove(reference: str) -> None:
         if volumes:
-            left.extend(of_service(managers, get_service(managers, reference).spec.name))
+            left.extend(of_service(managers, get_service(managers, reference)))
         response = managers.call(lambda stub: stub.RemoveService, control.RemoveRequest(reference=reference))
         output.line(reference)
         show_warnings(response.warnings)

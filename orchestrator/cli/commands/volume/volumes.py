@@ -256,7 +256,7 @@ def prune(
 
     def remove_one(name: str) -> None:
         nonlocal reclaimed
-        with suppress(NotFound):  # the anonymous volumes of a removed service go by themselves
+        with suppress(NotFound):  # anonymous volumes that are set aside go by themselves
             reclaimed += remove_copy(managers, copies[name]) if name in copies else remove_everywhere(managers, name)
         output.line(name)
 

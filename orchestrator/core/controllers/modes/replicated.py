@@ -14,7 +14,7 @@ from itertools import count, filterfalse, islice
 from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import current_replicas, is_autoscaled
 from swarm.specs.storage.writers import keeps_data
-from swarm.v1.types_pb2 import Service, Task
+from swarm.v1.types_pb2 import Service
 
 from orchestrator.core.controllers.modes.mode import Arrangement, Mode
 from orchestrator.core.controllers.service_view import ServiceView, Slot, stop
@@ -22,6 +22,7 @@ from orchestrator.core.queries.pods import main_of
 from orchestrator.core.scheduler.spread import Spread
 from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.states import is_ended, is_healthy
+from orchestrator.core.volumes.anonymous import may_leave_data
 from orchestrator.core.volumes.directories import directories_of_service
 from orchestrator.core.volumes.slots import local_volumes
 
@@ -75,7 +76,7 @@ def _scale_up(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], lac
     """Opens the `lacking` slots with the lowest free numbers, except those whose old task has yet to stop."""
     stopping, busy = {slot.key for slot in slots if slot.leaving}, {slot.key for slot in slots if slot.current}
     if not _keeps_its_numbers(view):
-        busy |= {slot.key for slot in slots if slot.leaving and not any(map(_may_leave_data, slot.leaving))}
+        busy |= {slot.key for slot in slots if slot.leaving and not _may_leave_data(view, slot)}
     awake = filterfalse(view.idle.__contains__, count(view.first_awake))
     missing = islice(filterfalse(busy.__contains__, awake), lacking)
     due = _next_in_order(missing, claimed) if view.service.spec.ordered else missing
@@ -90,8 +91,8 @@ def _keeps_its_numbers(view: ServiceView) -> bool:
     return view.service.spec.ordered or runs_once or keeps_data(view.whole_spec)
 
 
-def _may_leave_data(task: Task) -> bool:
-    return bool(task.status.anonymous_volumes)
+def _may_leave_data(view: ServiceView, slot: Slot) -> bool:
+    return any(may_leave_data(view.snapshot, task) for task in slot.leaving)
 
 
 def _next_in_order(missing: Iterator[int], claimed: Sequence[Slot]) -> Iterator[int]:

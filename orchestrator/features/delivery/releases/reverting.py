@@ -12,6 +12,7 @@ from orchestrator.core.queries.update_status import is_paused, set_status, was_r
 from orchestrator.core.services.edits import commands_since, settings_of
 from orchestrator.core.services.undoing import Why, undo
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, merge_changes
+from orchestrator.core.volumes.setting_aside import predecessor_of
 from orchestrator.features.delivery.releases.contents import service_named
 from orchestrator.features.delivery.releases.later_edits import kept_since
 
@@ -21,7 +22,8 @@ def as_rollback(
 ) -> list[Change]:
     """Turns the `changes` that write a service into its part of a rollback.
 
-    The service returns to its earlier revision with its rollback settings, and waits for no other. A job does not run."""
+    The service returns to its earlier revision with its rollback settings, and waits for no other. A job does not run.
+    A service that was removed takes its anonymous volumes back."""
     old = service_named(snapshot, name)
     (new,) = map(copy_of, snapshot.with_changes(changes).services.named(name))
     if old is not None:
@@ -41,6 +43,11 @@ def as_rollback(
         new.waiting = False
         if release.source != RELEASE_SOURCE_AUTOMATIC_ROLLBACK:
             new.ClearField("canary")
+    else:
+        target = next(
+            (each for each in snapshot.releases.of_stack(release.stack) if each.number == release.restores), release
+        )
+        new.predecessor_id = predecessor_of(snapshot, name, target.meta.created_index)
     if is_job(new.spec):
         skip_run(snapshot, new, now)
     return [] if new == old else merge_changes([*changes, Update(new)])

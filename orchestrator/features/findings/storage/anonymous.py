@@ -13,7 +13,7 @@ from orchestrator.core.services.update_defaults import would_start_first
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.store.tables import anonymous_volumes, node_name
-from orchestrator.core.volumes.anonymous import holder_of, written_by, written_path
+from orchestrator.core.volumes.anonymous import holder_of, not_passed_on, written_by, written_path
 from orchestrator.core.volumes.contents import best_first, candidates
 from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.usage import mounts_volume
@@ -27,8 +27,10 @@ def anonymous_volume_findings(snapshot: Snapshot) -> Iterator[Finding]:
         if not service.removing and keeps_anonymous_volumes(service.spec):
             yield from _stops_first(snapshot, service)
             yield from _set_aside(snapshot, service)
-            for node in snapshot.nodes.with_anonymous(service.id):
-                yield from _left_on(snapshot, service, node)
+            nodes = snapshot.nodes.with_anonymous(service.id)
+            dispensable = set(not_passed_on(snapshot, service) if nodes else ())
+            for node in nodes:
+                yield from _left_on(snapshot, service, node, dispensable)
 
 
 def _stops_first(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
@@ -65,9 +67,10 @@ def _set_aside(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
         )
 
 
-def _left_on(snapshot: Snapshot, service: Service, node: Node) -> Iterator[Finding]:
+def _left_on(snapshot: Snapshot, service: Service, node: Node, dispensable: set[str]) -> Iterator[Finding]:
     """The volumes that no task of their slot will use. What a move has left on its old node has other findings."""
     with_files = {each.name for each in node.description.used_volumes if not each.empty}
+    with_files -= dispensable.union(each.volume.name for each in node.set_aside)
     for name, owner in sorted(anonymous_volumes(node).items()):
         if owner.service_id != service.id or name not in with_files or is_superseded_volume(name):
             continue

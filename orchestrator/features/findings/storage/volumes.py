@@ -11,7 +11,6 @@ from swarm.rules.copy_comparisons import last_compared
 from swarm.rules.volume_versions import Relation, compare
 from swarm.specs.scheduling.leases import TAKEOVER_DELAY
 from swarm.specs.scheduling.schedules import show_time
-from swarm.specs.storage.anonymous import owner_of_anonymous
 from swarm.specs.storage.volumes import DEFAULT_COPY_INTERVAL, has_primary
 from swarm.specs.syntax.wording import duration, memory
 from swarm.text.advice import swarmctl
@@ -326,12 +325,8 @@ def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:  # noqa: C901
             for used in node.description.used_volumes:
                 if not is_superseded_volume(used.name) or has_only_differing_files(snapshot, used):
                     continue
-                if (
-                    (owner := owner_of_anonymous(used.name))
-                    and owner.has_image_files
-                    and owner.service_id in snapshot.services
-                ):
-                    continue  # a finding of its service names it
+                if any(each.volume.name == used.name for each in node.set_aside):
+                    continue  # it goes by itself
                 if not any(users_of(snapshot, types.Volume(spec=types.VolumeSpec(name=used.name)))):
                     kept.setdefault(used.name.rpartition(".")[0], []).append((used, node))
     one_way = sorted((each for each in snapshot.releases if each.one_way), key=lambda each: each.number)

@@ -10,9 +10,13 @@ from posixpath import normpath
 from typing import NamedTuple
 
 from swarm.basics.names import is_volume_name, superseded_volume
-from swarm.specs.scheduling.modes import is_job
+from swarm.specs.scheduling.declarations import quorum_of
+from swarm.specs.scheduling.modes import is_job, most_replicas
+from swarm.specs.storage.replicas import names_slot
 from swarm.specs.storage.volumes import is_fresh_service
-from swarm.v1.types_pb2 import ServiceSpec, Task
+from swarm.v1.types_pb2 import AnonymousVolume, ServiceSpec, Task
+
+SET_ASIDE_FOR = 7 * 86400.0  # seconds for which a node keeps a volume that is not passed on
 
 _OF_IMAGE = "image"  # in place of a task, if the image ships files at the path
 _NAME = re.compile(r".+\.(\d{1,20})\.anonymous-([0-9a-z]+)-[0-9a-f]{6}-([0-9a-z]+)(\.before-[0-9T-]+)?")
@@ -27,6 +31,16 @@ class AnonymousOwner(NamedTuple):
 def keeps_anonymous_volumes(spec: ServiceSpec) -> bool:
     """Whether what the service's tasks write to anonymous volumes outlasts them."""
     return not (is_job(spec) or spec.task.HasField("one_off") or is_fresh_service(spec))
+
+
+def has_interchangeable_replicas(spec: ServiceSpec) -> bool:
+    """Whether the service may have several replicas, is no quorum, and does not name its slot."""
+    return most_replicas(spec) > 1 and quorum_of(spec) is None and not names_slot(spec)
+
+
+def most_lasting(*writes: AnonymousVolume.Writes.ValueType) -> AnonymousVolume.Writes.ValueType:
+    """What counts for a volume that has all these kinds of writes."""
+    return min(writes)
 
 
 def lasting_name(task: Task, target: str) -> str:

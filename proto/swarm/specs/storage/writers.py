@@ -138,6 +138,12 @@ def is_same_program(one: ServiceSpec, other: ServiceSpec) -> bool:
     return repository_of(one) == repository_of(other)
 
 
+def is_same_image(one: ServiceSpec, other: ServiceSpec) -> bool:
+    first, second = one.task.container, other.task.container
+    is_pinned = first.image_digest and second.image_digest
+    return first.image_digest == second.image_digest if is_pinned else first.image == second.image
+
+
 def source_of(spec: ServiceSpec, mount: Mount) -> str:
     return in_service(mount.source, spec.name)
 

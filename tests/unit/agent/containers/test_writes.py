@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 from swarm.host.mount_table import parse_mounts
+from swarm.specs.storage.writers import is_data_file
 
 from agent.containers import writes
 from agent.containers.writes import WatchedMount, WriteWatch, file_time
@@ -30,8 +31,13 @@ class Box:
         self.shell = subprocess.Popen(["unshare", "--mount", "sh"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         self.run(f"mount --rbind {self.source} {self.target} && cd {self.target}")
         self.changed: list[WatchedMount] = []
+        self.without_data: list[WatchedMount] = []
         self.kernel = MountWatcher()
-        self.watch = WriteWatch(self.kernel, self.stamp, self.changed.append)
+        self.watch = WriteWatch(self.kernel, self.stamp, self.note)
+
+    def note(self, place: WatchedMount, is_data: bool) -> bool:
+        (self.changed if is_data else self.without_data).append(place)
+        return is_data
 
     def run(self, script: str) -> None:
         self.shell.stdin.write(f"{script}; echo $?\n".encode())
@@ -43,7 +49,11 @@ class Box:
 
 
 @pytest.fixture
-async def box(tmp_path: Path) -> AsyncIterator[Box]:
+async def box(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Box]:
+    def judge(path: str, **role: bool) -> bool:  # all files in /tmp are temporary
+        return is_data_file(path.removeprefix(str(tmp_path)), **role)
+
+    monkeypatch.setattr(writes, "is_data_file", judge)
     box = Box(tmp_path)
     await next_tick()
     yield box
@@ -62,7 +72,7 @@ async def next_tick() -> None:
 async def test_a_write_is_reported_at_once_without_a_search(
     box: Box, script: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(writes, "run", None)
+    monkeypatch.setattr(writes, "_newer_files", None)
     await box.add()
     box.run(script)
     await until(lambda: box.changed)
@@ -80,6 +90,41 @@ async def test_the_end_has_a_write_whose_event_was_not_read_yet(box: Box) -> Non
 
 
 @pytest.mark.root
+@pytest.mark.parametrize("is_searched", [False, True])
+async def test_logs_and_pid_files_are_no_data(box: Box, is_searched: bool) -> None:
+    since = file_time()
+    if not is_searched:
+        await box.add()
+    box.run("mkdir logs; echo a >logs/today; echo 1 >deep/server.pid")
+    if is_searched:
+        await box.add(since)
+    await box.watch.settle()
+    assert box.without_data and not box.changed
+
+
+@pytest.mark.root
+async def test_the_path_of_a_file_counts_also_after_the_exit(box: Box) -> None:
+    await box.add()
+    box.run("mkdir logs; echo a >logs/today")
+    box.shell.stdin.write(b"exit\n")
+    box.shell.stdin.flush()
+    box.shell.wait()
+    await box.watch.settle()
+    assert box.without_data and not box.changed
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("script", ["echo a >new", "mv tmp/a upload", "mv tmp done", "ln tmp/a mail; rm tmp/a"])
+async def test_data_counts_after_a_temporary_file(box: Box, script: str) -> None:
+    await box.add()
+    box.run("mkdir tmp; echo a >tmp/a")
+    await until(lambda: box.without_data)
+    box.run(script)
+    await box.watch.settle()
+    assert box.changed
+
+
+@pytest.mark.root
 async def test_reads_and_the_writes_of_the_host_do_not_count(box: Box) -> None:
     await box.add()
     (box.source / "of the host").write_text("text")
@@ -91,7 +136,7 @@ async def test_reads_and_the_writes_of_the_host_do_not_count(box: Box) -> None:
 @pytest.mark.root
 async def test_an_empty_file_is_no_data_in_a_volume(box: Box) -> None:
     await box.add(is_filled=True)
-    box.run("touch lock")
+    box.run("touch empty")
     await box.watch.settle()
     assert not box.changed
 
@@ -118,7 +163,7 @@ async def test_the_next_process_searches_only_the_time_that_nothing_watched(box:
     await next_tick()
     box.watch.close()
     box.run("echo a >deep/old" if is_written else "true")
-    box.watch = WriteWatch(MountWatcher(), box.stamp, box.changed.append)
+    box.watch = WriteWatch(MountWatcher(), box.stamp, box.note)
     await box.add(box.watch.seen_until())
     await box.watch.settle()
     assert bool(box.changed) == is_written
@@ -129,7 +174,7 @@ async def test_a_search_that_does_not_finish_counts_as_a_change(box: Box, monkey
     async def endless(*_: object) -> None:
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(writes, "_has_newer_file", endless)
+    monkeypatch.setattr(writes, "_newer_files", endless)
     monkeypatch.setattr(writes, "LAST_SEARCH_TIMEOUT", 0.01)
     await box.add(file_time())
     await box.watch.settle()

@@ -1,0 +1,100 @@
+"""Decides which earlier volumes a task mounts in place of new anonymous ones.
+
+The managers name them in `Task.inherited`. After a rollback, these may be volumes that were set aside. If their names are not
+those of the task's slot, they get new ones. `anonymous` takes over from there.
+"""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from posixpath import normpath
+
+from swarm.basics.errors import ResourceExhausted
+from swarm.host.paths import exists
+from swarm.specs.storage.anonymous import belongs_to, lasting_name, owner_of_anonymous
+from swarm.specs.storage.volumes import is_directory
+from swarm.specs.storage.writers import may_hold_data
+from swarm.v1 import types_pb2 as types
+
+from agent.containers import host_files, settings
+from agent.host.file_trees import regular_files
+from agent.volumes.store import VolumeStore
+
+TARGET_LABEL = "swarm.target"  # the path in the container
+IMAGE_FILES_LABEL = "swarm.image-files"  # whether the volume began with files of the image
+TAKEN_BACK_LABEL = "swarm.taken-back"  # it began with files of the image, and an earlier task has written to it
+
+
+@dataclass
+class AnonymousChoice:
+    """The anonymous volumes of a container that is being created. Both are keyed by the name `anonymous.TASK.N`."""
+
+    names: dict[str, str] = field(default_factory=dict)  # the lasting volumes that replace new ones
+    labels: dict[str, dict[str, str]] = field(default_factory=dict)  # of the new ones
+
+
+async def take_back(task: types.Task, volumes: Iterable[settings.VolumeMount], store: VolumeStore) -> None:
+    """Gives the inherited volumes that were set aside the names that `choose` looks for. Raises SwarmError."""
+    inherited = inherited_by(task)
+    for volume in may_last(task.id, volumes):
+        target = normpath(volume.target)
+        name = inherited[target].name if target in inherited else ""
+        if (owner := owner_of_anonymous(name)) is None or belongs_to(task, name):
+            continue
+        new = volume.name if owner.has_image_files else lasting_name(task, target)
+        labels = {TARGET_LABEL: target} | (
+            {IMAGE_FILES_LABEL: "true", TAKEN_BACK_LABEL: ""} if new == volume.name else {}
+        )
+        try:
+            async with store.unused(name) as path:
+                if exists(path) and not exists(store.path(new)):
+                    await store.expected.discard(name)
+                    await store.change(store.add_labels, name, labels)
+                    await store.change(store.rename, name, new)
+        except OSError as error:
+            raise ResourceExhausted(f"the volume {name} cannot be taken back: {error}") from error
+
+
+def choose(
+    task: types.Task, volumes: Iterable[settings.VolumeMount], rootfs: Path, store: VolumeStore
+) -> AnonymousChoice:
+    """Decides which volumes the container continues with. Steps and restarts of a task get the same ones. Reads files."""
+    choice = AnonymousChoice()
+    inherited = {target: each.name for target, each in inherited_by(task).items() if belongs_to(task, each.name)}
+    for volume in may_last(task.id, volumes):
+        target = normpath(volume.target)
+        content = None if volume.options.no_copy else host_files.within(rootfs, volume.target)
+        has_image_files = content is not None and any(each.status.st_size for each in regular_files(content))
+        is_new = not (has_image_files or exists(store.path(volume.name)))
+        if exists(store.path(own := lasting_name(task, target))):
+            choice.names[volume.name] = own
+        elif target in inherited and (is_new or inherited[target] in store.used_by(task.id)):
+            choice.names[volume.name] = inherited[target]
+        elif not volume.read_only:
+            choice.labels[volume.name] = {TARGET_LABEL: target, IMAGE_FILES_LABEL: str(has_image_files).lower()}
+    return choice
+
+
+def mounted_name(task: types.Task, volume: settings.VolumeMount, store: VolumeStore) -> str:
+    """The name that an anonymous volume of a created container has by now. Empty if it is gone."""
+    target = normpath(volume.target)
+    inherited = inherited_by(task).get(target, types.AnonymousVolume()).name
+    names = (volume.name, lasting_name(task, target), inherited)
+    return next((name for name in names if name and exists(store.path(name))), "")
+
+
+def inherited_by(task: types.Task) -> dict[str, types.AnonymousVolume]:
+    """The task's own inherited volumes, by target. The main task of a pod also has those of its sidecars."""
+    return {
+        each.target: each for each in task.inherited if belongs_to(task, each.name) or each.taken_by == task.service_id
+    }
+
+
+def may_last(task_id: str, volumes: Iterable[settings.VolumeMount]) -> Iterator[settings.VolumeMount]:
+    """The container's anonymous volumes outside the system's paths. Those that only steps mount have no number."""
+    for volume in volumes:
+        mount = types.Mount(type=types.MOUNT_TYPE_VOLUME, target=volume.target, volume=volume.options)
+        number = volume.name.rpartition(".")[2]
+        is_own = number.isdigit() and volume.name == settings.anonymous_volume(task_id, number)
+        if is_own and is_directory(volume.options.spec) and may_hold_data(mount):
+            yield volume

@@ -1,0 +1,28 @@
+"""Warns if a new image will find the files that the old one has put into an anonymous volume. Pure."""
+
+from collections.abc import Iterator
+
+from swarm.basics.names import FRESH_LABEL
+from swarm.v1.types_pb2 import Service
+
+from orchestrator.core.store import Snapshot
+from orchestrator.core.volumes import anonymous
+
+
+def inherited_files_warnings(snapshot: Snapshot, new: Service) -> Iterator[str]:
+    """`snapshot` is from before the update. Nothing is said for a database, which is meant to continue with its files."""
+    paths = set[str]()
+    for key, _ in snapshot.tasks.slots(new.id) if anonymous.has_anonymous_data(snapshot, new) else ():
+        for each in anonymous.binding(snapshot, new, key):
+            is_new_image = each.holder.service_id == new.id and anonymous.has_other_image(
+                snapshot, each.holder, new.spec
+            )
+            if each.volume.was_filled and is_new_image and not anonymous.is_of_database(new, each.holder):
+                paths.add(each.volume.target)
+    for path in sorted(paths):
+        yield (
+            f'service "{new.spec.name}" keeps its anonymous volume at {path}, because a task has written data there. '
+            "An earlier image filled it at its start, so the new image may serve those old files.\n"
+            f"  To get the new ones, copy your data to a named volume, and mount that below {path}. "
+            f"Then add the label {FRESH_LABEL}=true, which deletes the anonymous volume."
+        )

@@ -1,0 +1,175 @@
+"""Lists the anonymous volumes of a node that are set aside (`Node.set_aside`), and says which of them are not worth keeping.
+
+A volume is set aside if its service is removed, if it began with the image's files, or if it does not pass on and its task has
+stopped. Its entry remembers what a rollback must know, because the tasks are forgotten sooner. The node removes the volume
+when its time is over.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from copy import deepcopy
+from functools import cached_property
+from typing import NamedTuple
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.names import is_superseded_volume
+from swarm.specs.storage.anonymous import AnonymousOwner, keeps_anonymous_volumes, owner_of_anonymous
+from swarm.v1.types_pb2 import AnonymousVolume, Node, Service, SetAsideVolume, Task
+
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_ended
+from orchestrator.core.volumes import anonymous
+
+type _Entries = dict[str, SetAsideVolume]  # by name
+
+
+class SetAside:
+    """Works out the entries for all nodes of one snapshot. Services mount the volumes in `mounted` by their names."""
+
+    def __init__(self, snapshot: Snapshot, now: float, mounted: set[str]) -> None:
+        self._snapshot, self._now, self._mounted = snapshot, now, mounted
+        self._services: dict[str, _ServiceVolumes] = {}
+
+    def entries(
+        self, node: Node, volumes: Mapping[str, AnonymousOwner], removed: Collection[str]
+    ) -> list[SetAsideVolume]:
+        """The node's entries. It reports `volumes`, and `removed` are the ids of the removed services."""
+        old = {each.volume.name: each for each in node.set_aside}
+        # A task's last status may name a volume before its node reports it.
+        names = {name for name, each in old.items() if self._now < seconds_of(each.since) + anonymous.REPORT_DELAY}
+        for removing in self._snapshot.services.being_removed():
+            names.update(self._of(removing).entries_on(node.id))
+        found = []
+        for name in sorted(names.union(volumes) - self._mounted):
+            owner = owner_of_anonymous(name)
+            assert owner is not None
+            service = self._snapshot.services.get(owner.service_id)
+            known = self._of(service) if service is not None else None
+            if owner.service_id in removed or (known is not None and known.is_set_aside(name, owner, old)):
+                found.append(self._entry(name, old.get(name), known.entries_on(node.id).get(name) if known else None))
+        return found
+
+    def _entry(self, name: str, old: SetAsideVolume | None, new: SetAsideVolume | None) -> SetAsideVolume:
+        if old is not None and new is not None and (old.service_name or old.task_index > new.task_index):
+            new = None  # the reaper has taken tasks since
+        entry = deepcopy(new or old or SetAsideVolume(volume=AnonymousVolume(name=name)))
+        is_same = old is not None and entry.service_name == old.service_name
+        entry.since.CopyFrom(old.since if old is not None and is_same else timestamp(self._now))
+        return entry
+
+    def _of(self, service: Service) -> _ServiceVolumes:
+        if service.id not in self._services:
+            self._services[service.id] = _ServiceVolumes(self._snapshot, service)
+        return self._services[service.id]
+
+
+class _ServiceVolumes:
+    """What the tasks of one service say about its anonymous volumes."""
+
+    def __init__(self, snapshot: Snapshot, service: Service) -> None:
+        self._snapshot, self._service = snapshot, service
+
+    def is_set_aside(self, name: str, owner: AnonymousOwner, old: Collection[str]) -> bool:
+        """Whether a volume is set aside, although its service exists. `old` are the names in the node's list so far."""
+        if not keeps_anonymous_volumes(self._service.spec):
+            return False
+        original = name.rpartition(".")[0] if is_superseded_volume(name) and not owner.has_image_files else name
+        if original in self._in_use:
+            return False
+        if original in self._named:
+            return original in self._not_passed_on
+        return owner.has_image_files or name in old or original in old
+
+    def entries_on(self, node_id: str) -> _Entries:
+        return self._entries.get(node_id, {})
+
+    @cached_property
+    def _named(self) -> set[str]:
+        tasks = self._snapshot.tasks.of_service(self._service.id)
+        return {each.name for task in tasks for each in anonymous.written_by(task)}
+
+    @cached_property
+    def _in_use(self) -> set[str]:
+        tasks = (task for task in self._snapshot.tasks.of_service(self._service.id) if not is_ended(task))
+        return {each.name for task in tasks for each in (*anonymous.written_by(task), *task.inherited)}
+
+    @cached_property
+    def _not_passed_on(self) -> set[str]:
+        return set(anonymous.not_passed_on(self._snapshot, self._service))
+
+    @cached_property
+    def _entries(self) -> Mapping[str, _Entries]:
+        """An entry for each volume that a task names, on the node of the last such task."""
+        snapshot, service = self._snapshot, self._service
+        last: dict[str, tuple[str, SetAsideVolume]] = {}
+        for _, tasks in snapshot.tasks.slots(service.id):
+            holder = anonymous.holder_of(tasks) if service.removing else None
+            for task in sorted(tasks, key=lambda each: each is holder):
+                for volume in _left_by(task):
+                    entry = SetAsideVolume(
+                        volume=volume, task_index=task.meta.created_index, revision_id=task.revision_id
+                    )
+                    if task is holder:
+                        entry.service_name, entry.removed_index = service.spec.name, snapshot.index
+                        passes_on = anonymous.passes_on(snapshot, service, task, volume, service.spec)
+                        entry.binds = passes_on and not (volume.has_image_files or volume.is_unused)
+                    moved = snapshot.volumes.by_name(volume.name)
+                    last[volume.name] = (moved.home.node_id if moved else "") or task.node_id, entry
+        found: defaultdict[str, _Entries] = defaultdict(dict)
+        for name, (node_id, entry) in last.items():
+            found[node_id][name] = entry
+        return found
+
+
+def _left_by(task: Task) -> Iterator[AnonymousVolume]:
+    """The volumes with data that the task's status names. A node can claim only those of the task's slot."""
+    yield from anonymous.written_by(task)
+    for each in task.status.anonymous_volumes:
+        if owner_of_anonymous(each.set_aside_name) == AnonymousOwner(task.service_id, task.slot, has_image_files=True):
+            yield AnonymousVolume(target=each.target, name=each.set_aside_name, has_image_files=True)
+
+
+class _Candidate(NamedTuple):
+    """Sorts from the oldest to the newest."""
+
+    task_index: int
+    name: str
+    node_id: str
+    size: int  # 0: not known
+
+
+def surplus(snapshot: Snapshot, lists: Mapping[str, Sequence[SetAsideVolume]]) -> set[tuple[str, str]]:
+    """The nodes' ids and the names of the volumes that are neither the largest nor the newest of their slot and path.
+
+    `lists` has the entries of each node. Only a node that has run the slot can displace another's volume. A volume stays
+    while its size is not known, while the tasks of a removed service stop, and while it moves."""
+    series: defaultdict[str, list[_Candidate]] = defaultdict(list)
+    for node_id, entries in lists.items():
+        sizes = {each.name: each.size_bytes for each in snapshot.nodes[node_id].description.used_volumes}
+        for each in entries:
+            name, owner = each.volume.name, owner_of_anonymous(each.volume.name)
+            assert owner is not None
+            service = snapshot.services.get(owner.service_id)
+            is_busy = (service is not None and service.removing) or snapshot.volumes.by_name(name) is not None
+            if not is_busy and node_id not in snapshot.nodes.ids_not_given(name):
+                index = 0 if owner.has_image_files else each.task_index  # such a name has the time of its last write
+                series[_series(node_id, name, owner)].append(_Candidate(index, name, node_id, sizes.get(name, 0)))
+    found: set[tuple[str, str]] = set()
+    for volumes in series.values():
+        kept = max(volumes), max(volumes, key=lambda each: (each.size, each))
+        found.update((each.node_id, each.name) for each in volumes if each.size and each not in kept)
+    return found
+
+
+def _series(node_id: str, name: str, owner: AnonymousOwner) -> str:
+    """What the volumes of one slot and path have in common. Each node is a slot of a global service."""
+    stem = (name.rpartition(".")[0] if is_superseded_volume(name) else name).rpartition("-")[0]
+    return f"{stem} {owner.has_image_files} {owner.slot or node_id}"
+
+
+def predecessor_of(snapshot: Snapshot, name: str, since: int) -> str:
+    """The id of the last service of this name that was removed after this index, and has left volumes. Or empty."""
+    entries = (each for node in snapshot.nodes.with_anonymous() for each in node.set_aside if each.service_name == name)
+    last = max(entries, key=lambda each: each.removed_index, default=SetAsideVolume())
+    owner = owner_of_anonymous(last.volume.name)
+    return owner.service_id if owner is not None and last.removed_index >= since else ""
