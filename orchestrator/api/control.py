@@ -300,7 +300,8 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
     async def ListDepartures(
         self, request: control_pb2.GetRequest, context: Context
     ) -> control_pb2.ListDeparturesResponse:
-        return await self._shown(request, lambda snapshot: moves.list_departures(snapshot, request.reference))
+        now = self.clock.wall()
+        return await self._shown(request, lambda snapshot: moves.list_departures(snapshot, request.reference, now))
 
     async def ListBackups(
         self, request: control_pb2.ListBackupsRequest, context: Context

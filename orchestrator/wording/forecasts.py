@@ -46,7 +46,13 @@ def _findings(effects: Sequence[Effect]) -> Iterator[Finding]:
     """The findings for effects that have one type and one outcome. If there are many, it explains only the first ones."""
     is_note, count = effects[0].outcome not in _BAD, MAX_EXPLAINED if len(effects) > MAX_EXPLAINED + 1 else len(effects)
     for each in effects[:count]:
-        yield Finding(type=each.type, name=each.name, problem=_sentence(each), advice=each.advice, note=is_note)
+        yield Finding(
+            type=each.type,
+            name=each.name,
+            problem=_sentence(each),
+            advice=each.advice,
+            note=is_note and not each.is_left_running,
+        )
     if others := [each.name for each in effects[count:]]:
         yield Finding(
             problem=f"The same outcome for {some_of(others)}",

@@ -34,7 +34,6 @@ def main(runs: int) -> None:
         for _ in range(runs):
             for role in ROLES:
                 note(f"power cut, {NAMES[role]}", shop.cut_power(shop.members()[role].node))
-            note("drain, primary", shop.drain(shop.members()["leader"].node))
             shop.members()
             note("update of all services", shop.update())
         report(["swarmctl"], pauses, "pause, seconds")

@@ -240,10 +240,7 @@ class Shop:
         with self.writing() as writes:
             drained = self.lab.run("node", "drain", host, timeout=300)
             assert drained.returncode == 10 and f"Stays on {host}: {MEMBERS}-" in drained.stderr, drained.stderr
-            eventually(
-                lambda: all(task.state != "running" for task in self.lab.tasks(MEMBERS) if task.node == host),
-                timeout=300,
-            )
+            assert f"Keeps running on {host}: {MEMBERS}." in drained.stderr, drained.stderr
         self.lab.swarmctl("node", "update", "--availability", "active", host)
         return writes
 

@@ -17,6 +17,7 @@ from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.volumes.checks import check_ready
 from orchestrator.api.volumes.move_checks import check_move, holder_of, ready_source, take_room
+from orchestrator.core.controllers.drains import drained_tasks
 from orchestrator.core.controllers.moves import begin_moves
 from orchestrator.core.controllers.rebalancing import Move
 from orchestrator.core.objects.volumes import check_one_primary
@@ -144,10 +145,14 @@ def _move_groups(
     return [*changes, *before_roles_end(snapshot, changes)], moving
 
 
-def list_departures(snapshot: Snapshot, name: str) -> control_pb2.ListDeparturesResponse:
-    """Says for each volume of a node whether it would leave in a drain. Raises NotFound."""
-    response = control_pb2.ListDeparturesResponse()
-    for each in departures(snapshot, find_node(snapshot, name)):
+def list_departures(snapshot: Snapshot, name: str, now: float) -> control_pb2.ListDeparturesResponse:
+    """Says for each volume of a node whether it would leave in a drain, and which tasks a drain has not replaced yet.
+
+    Raises NotFound."""
+    response, node = control_pb2.ListDeparturesResponse(), find_node(snapshot, name)
+    for task, why, *_ in drained_tasks(snapshot, node, now):
+        response.tasks.add(name=name_of_task(task), service=task.service_name, why_stays=why)
+    for each in departures(snapshot, node):
         response.departures.add(
             name=each.name,
             cause=each.cause,

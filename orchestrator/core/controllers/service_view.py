@@ -41,6 +41,7 @@ from orchestrator.core.controllers.expectations import Expectations
 from orchestrator.core.controllers.losses import ReplacementBudget
 from orchestrator.core.queries.node_filters import whole_demand
 from orchestrator.core.queries.pods import is_held, listed_sidecars, next_sidecars, sidecars_of, whole_pod
+from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.singletons import may_hold_lease
 from orchestrator.core.queries.task_networks import is_ingress, needs_ingress
 from orchestrator.core.services import sole_writers
@@ -219,6 +220,13 @@ class ServiceState:
     def is_shutting_down(self, task: Task) -> bool:
         """Whether the host of the task's node is shutting down. The node must exist."""
         return self.snapshot.nodes[task.node_id].description.shutting_down
+
+    def must_leave(self, task: Task) -> bool:
+        """Whether a task on a draining node stops even if no successor can start.
+
+        A host that shuts down cannot wait. A clone must not hold up the work on a node, and `service run` never runs twice."""
+        is_one_off = self.service.spec.task.HasField("one_off")
+        return self.is_shutting_down(task) or is_one_off or has_low_priority(self.snapshot, task.service_name)
 
     def must_stop(self, task: Task) -> bool:
         """Whether a serving task is about to stop, whatever the rules of `disruption` say."""

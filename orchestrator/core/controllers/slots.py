@@ -5,8 +5,8 @@ can continue it.
 
 * *Prepared* (stop-first updates, drained nodes): the successor's desired state is READY. Its node prepares it while the old
   task still serves. When it is ready and the `HandoverLimiter` allows it, the old task stops. Then the successor's desired
-  state becomes RUNNING. If the successor cannot be prepared, the old task keeps running, unless its node is drained
-  or its volume moves.
+  state becomes RUNNING. If the successor cannot be prepared, the old task keeps running, also on a drained node.
+  It stops only if its volume moves, or its node cannot wait (`ServiceState.must_leave`).
 * *Start-first*: the successor's desired state is RUNNING from the beginning. The old task stops when the successor has
   outlived its monitor period. If no node has room for both, the scheduler makes the successor a prepared one.
 * *Immediate* (failed tasks, lost nodes): the old task is marked for shutdown. The successor's desired state is RUNNING,
@@ -26,14 +26,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from swarm.basics.clock import seconds_of
-from swarm.specs.containers.health import start_timeout
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.writers import shared_mounts
 from swarm.v1.types_pb2 import (
     TASK_STATE_ASSIGNED,
     TASK_STATE_READY,
     TASK_STATE_RUNNING,
-    TASK_STATE_STARTING,
     UPDATE_ORDER_START_FIRST,
     UPDATE_ORDER_STOP_FIRST,
     UPDATE_STATE_PAUSED,
@@ -69,7 +67,9 @@ from orchestrator.core.store.states import (
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.directories import directories_of
 
-DRAIN_GRACE_PERIOD = 30.0  # seconds that a task on a drained node may keep serving while its successor is prepared
+DRAIN_GRACE_PERIOD = (
+    30.0  # seconds that a task which must leave its node may keep serving while its successor is prepared
+)
 
 
 _NOTHING = Decision()
@@ -275,11 +275,11 @@ def _hand_over(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, 
 
 
 def _enforce_drain(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> bool:
-    """Stops tasks on drained nodes if their grace period is over or no node can take the successor.
+    """Stops the tasks that must leave their nodes, if their grace period is over or no node can take the successor.
 
     Returns whether any of the `older` tasks is on a drained node."""
     drained = [task for task in older if view.node_condition(task) is NodeCondition.DRAINING]
-    for task in drained:
+    for task in filter(view.must_leave, drained):
         ends = _drain_deadline(view, task, newest)
         if not is_unplaceable(newest) and view.now < ends:
             plan.wakes.append(ends)
@@ -291,15 +291,12 @@ def _enforce_drain(view: ServiceView, newest: Task, older: list[Task], plan: _Pl
 
 
 def _drain_deadline(view: ServiceView, drained: Task, newest: Task) -> float:
-    """When a task on a drained node has to stop: DRAIN_GRACE_PERIOD after its first successor was created. A successor
-    that has started also gets its start timeout.
+    """When a task that must leave its node has to stop: DRAIN_GRACE_PERIOD after its first successor was created.
 
-    After a retry the store may have dropped the first successor. Then the time of the drain is used instead."""
+    After a retry the store may have dropped the first successor. Then the time of the node's last change is used instead."""
     retried = newest.consecutive_failures > 0
     since = view.snapshot.nodes[drained.node_id].meta.updated_at if retried else newest.meta.created_at
-    is_awaited = newest.expected.has_deadline and newest.status.state >= TASK_STATE_STARTING and not is_ended(newest)
-    extra = start_timeout(view.service.spec) if is_awaited and not view.is_shutting_down(drained) else 0.0
-    return seconds_of(since) + DRAIN_GRACE_PERIOD + extra
+    return seconds_of(since) + DRAIN_GRACE_PERIOD
 
 
 def _can_take_over(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> bool:

@@ -58,7 +58,8 @@ def _refusal(snapshot: Snapshot, node: Node, found: Sequence[NodeData]) -> str:
     if directory := next((each for each in found if each.is_directory), None):
         release = swarmctl("volume promote --empty {}", directory.name)
         label = swarmctl("service update --label-add {} {}", f"{FRESH_LABEL}=true", directory.services[0])
-        first = "" if is_down else f"run `{drain}`, copy its files yourself, and "
+        stop = swarmctl("service stop {}", directory.services[0])
+        first = "" if is_down else f"run `{drain}` and `{stop}`, copy its files yourself, and before the next start "
         ways.append(
             f"a directory never moves: {first}release it with `{release}`, "
             f"or let the service start anywhere with `{label}`"

@@ -13,6 +13,7 @@ from swarm.v1.overview_pb2 import Maintenance, Shortage
 
 from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.controllers.disruption import BlockingSlot, holding_on
+from orchestrator.core.controllers.drains import drained_tasks
 from orchestrator.core.controllers.progress import TaskCounts
 from orchestrator.core.images import catalog
 from orchestrator.core.images.holders import missing_holders
@@ -37,7 +38,7 @@ def maintenance_of(snapshot: Snapshot, node: types.Node, consensus: ConsensusSta
     return Maintenance(
         shortages=[*_missing_tasks(snapshot, node), *copies, *images],
         holds=[*_holds(snapshot, node, consensus, now), *last_ones],
-        remains=[*_remains(snapshot, node), *last_ones],
+        remains=[*_remains(snapshot, node, now), *last_ones],
         is_up=node.status.state == types.NODE_STATE_READY and not node.description.shutting_down,
         voters=sorted(set(voters(consensus)) - lost_managers(consensus)),
         refusal=why_not_replace(snapshot, node),
@@ -102,8 +103,9 @@ def _holds(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now
         if other.description.shutting_down and other.status.state == types.NODE_STATE_READY:
             yield f"{node_name(other)} is shutting down"
     in_reboot = node.spec.availability != types.AVAILABILITY_DRAIN
+    staying = {each.task.id for each in drained_tasks(snapshot, node, now) if each.lacks_successor}
     for task in snapshot.tasks.on_node(node.id):
-        is_together = in_reboot and not has_low_priority(snapshot, task.service_name)
+        is_together = (in_reboot or task.id in staying) and not has_low_priority(snapshot, task.service_name)
         if holding := holding_on(snapshot, task, now, in_reboot=is_together):
             yield _why_held(task, holding)
 
@@ -118,10 +120,12 @@ def _why_held(task: types.Task, holding: Sequence[BlockingSlot]) -> str:
     return f"their quorum cannot do without {some_of([each.name for each in holding])}; to separate them: {command}"
 
 
-def _remains(snapshot: Snapshot, node: types.Node) -> Iterator[str]:
+def _remains(snapshot: Snapshot, node: types.Node, now: float) -> Iterator[str]:
+    staying = {each.task.id: each.why_stays for each in drained_tasks(snapshot, node, now)}
     for each in data_of_node(snapshot, node):
         if each.must_leave:
             yield f"{each.type} {each.name} is still on {node_name(node)}"
     for task in snapshot.tasks.on_node(node.id):
         if task.status.state >= types.TASK_STATE_ASSIGNED and not is_ended(task):
-            yield f"{name_of_task(task)} still runs on {node_name(node)}"
+            why = f", because {staying[task.id]}" if staying.get(task.id) else ""
+            yield f"{name_of_task(task)} still runs on {node_name(node)}{why}"

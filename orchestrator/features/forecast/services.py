@@ -12,6 +12,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
 
 from orchestrator.core.controllers.disruption import lasting_hold
+from orchestrator.core.controllers.drains import drain_hold
 from orchestrator.core.controllers.progress import TaskCounts
 from orchestrator.core.queries.node_filters import whole_demand
 from orchestrator.core.services.update_defaults import clients_of, open_ports
@@ -86,6 +87,9 @@ def _judge_survivor(play: Play, service: types.Service, effect: Effect, volumes:
     elif effect.reason and not play.has_quorum:
         effect.outcome, effect.advice = UNKNOWN, MORE_MANAGERS
         effect.reason += ", but no manager takes the lost ones out of the load balancers"
+    elif hold := drain_hold(play.after, service, play.now, play.node_ids):
+        effect.reason, effect.advice = hold
+        effect.is_left_running = True
     elif hold := lasting_hold(play.after, service, play.now):
         effect.reason, effect.advice = hold
 

@@ -51,7 +51,7 @@ SERVICES = {
         --placement-pref spread=node.labels.zone {ON_MANAGER} {HEALTHY} {IDLE}""",
     "direct": f"--endpoint-mode dnsrr --network back --publish mode=host,published=8081,target=80 {ON_MANAGER} {IDLE}",
     "everywhere": f"--mode global {IDLE}",
-    "moved": f"--constraint node.role==worker {IDLE}",
+    "moved": f"--constraint node.labels.closed!=yes {IDLE}",
     "stopped": f"--replicas 0 {IDLE}",
     "pending": f"--constraint node.labels.zone==nowhere {IDLE}",
     "crashing": f"--restart-max-attempts 1 --restart-delay 1s {ON_MANAGER} {IMAGE} sh -c 'echo bye; exit 3'",
@@ -75,7 +75,7 @@ TASKS = {
     "web": {"running": 2},
     "direct": {"running": 1},
     "everywhere": {"running": 1},
-    "moved": {"pending": 1, "shutdown": 1},
+    "moved": {"running": 1, "shutdown": 1},
     "pending": {"pending": 1},
     "crashing": {"failed": 2},
     "unstartable": {"failed": 1},
@@ -130,7 +130,7 @@ def node_id(host: Client) -> str:
 
 def _create_resources(docker: Client) -> None:
     for line in (
-        f"node update --label-add zone=a {node_id(docker)}",
+        f"node update --label-add zone=a --label-add closed=yes {node_id(docker)}",
         "network create --driver overlay --attachable --label tier=back --subnet 10.99.1.0/24 back",
         "network create --driver overlay --internal unused",
         "network create local",
@@ -170,6 +170,7 @@ def _update_services(docker: Client) -> None:
 def _drain(docker: Client, node: str) -> None:
     _wait_for_tasks(docker, "everywhere", {"running": 2})
     _wait_for_tasks(docker, "moved", {"running": 1})
+    docker("node", "update", "--label-rm", "closed", node_id(docker))  # without a successor, only Docker stops a task
     docker("node", "update", "--availability", "drain", node)
 
 

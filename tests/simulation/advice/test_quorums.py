@@ -8,10 +8,12 @@ from tests.simulation.control_plane.test_scenarios import image
 from tests.simulation.control_plane.world import World, service_spec
 
 
-def three_members(world: World, *, per_node: int = 1) -> str:
+def three_members(world: World, *, per_node: int = 1, volume: str = "") -> str:
     spec = service_spec(3)
     spec.task.container.labels["swarm.quorum"] = "db"
     spec.task.placement.max_replicas_per_node = per_node
+    if volume:
+        spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=volume, target="/data")
     return start(world, spec, "db")
 
 
@@ -44,7 +46,8 @@ def a_rollback_waits_for_a_majority() -> World:
 @case("service:held", "swarm.quorum=false")
 def a_drain_waits_for_a_majority() -> World:
     world = swarm()
-    three_members(world)
+    three_members(world, volume="db-{{.Task.Slot}}")
+    world.add_node(4)
     lose(world, "n3").set_availability("n2", types.AVAILABILITY_DRAIN)
     return world
 

@@ -70,9 +70,19 @@ def an_update_waits() -> World:
 
 @case("service:held", "--update-parallelism")
 def a_drain_waits() -> World:
+    world, spec = swarm(), service_spec(1)
+    getattr(spec.mode, "global").SetInParent()
+    spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="data", target="/data")
+    start(world, spec)
+    lose(world, "n3").set_availability("n2", types.AVAILABILITY_DRAIN)
+    return world
+
+
+@case("service:held", "service stop")
+def a_drain_leaves_a_task_running() -> World:
     world = swarm()
     one_on_each_node(world)
-    lose(world, "n3").set_availability("n2", types.AVAILABILITY_DRAIN)
+    world.set_availability("n2", types.AVAILABILITY_DRAIN)
     return world
 
 

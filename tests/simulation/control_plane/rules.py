@@ -291,6 +291,8 @@ class Rules:
             assert len(current) == wanted_slots, f"{service.spec.name}: {list(current)}"
             for slot, tasks in current.items():
                 serving = [task for task in tasks if task.status.state == TASK_STATE_RUNNING]
+                if is_unplaceable(tasks[-1]):  # a drain leaves its task running
+                    serving = [task for task in serving if snapshot.nodes[task.node_id] not in snapshot.nodes.drained()]
                 assert {task.node_id for task in serving} <= usable, f"slot {slot} runs on a drained or lost node"
                 if paused:
                     continue

@@ -69,7 +69,10 @@ def test_a_drain_moves_a_volume_as_soon_as_it_has_a_target() -> None:
     world = Members()
     drain(world, "n1")
     world.run(60)
-    assert state(world, "n1").remains == ["volume db-1 is still on n1"]
+    assert state(world, "n1").remains == [
+        "volume db-1 is still on n1",
+        "db.1 still runs on n1, because its data cannot move to another node",
+    ]
     world.add_node(4)
     world.run(1)
     assert [each.home.next_node_id for each in world.snapshot.table(kinds.VOLUME)] == ["n4"]

@@ -230,10 +230,10 @@ def test_the_old_task_serves_until_a_slow_successor_has_opened_its_port(site: Sh
 def test_a_successor_that_never_listens_replaces_no_task(site: Shop, cause: str) -> None:
     site.warm_up = 1000
     site.replace_task(cause)
-    site.run(DEFAULT_START_TIMEOUT if cause == "drain" else 200)
+    site.run(200)
     assert site.keeps_old_task() and was_rolled_back(site.service) == (cause not in MOVES)
     site.run(60)
-    assert (site.old.id in site.containers()) == (cause != "drain"), "only a drain must end in any case"
+    assert site.old.id in site.containers()
 
 
 @pytest.mark.parametrize(

@@ -523,15 +523,15 @@ def test_a_drain_moves_everything_without_a_gap_in_preparation() -> None:
     assert len(world.serving(web)) == 8
 
 
-def test_a_drain_ends_also_where_there_is_no_other_place() -> None:
+def test_a_drain_leaves_a_task_running_if_there_is_no_other_place() -> None:
     world = World(21, nodes=2)
     spec = service_spec(2)
     spec.task.reservations.memory_bytes = 3 << 30
     web = world.create_service("web", spec)
     world.run(10)
     world.set_availability("n1", AVAILABILITY_DRAIN)
-    world.run(10)
-    assert len(world.serving(web)) == 1
+    world.run(100)
+    assert len(world.serving(web)) == 2
     (waiting,) = [task for task in world.tasks(web) if task.status.state == TASK_STATE_PENDING]
     assert waiting.status.message == (
         "no suitable node: 1 node is drained, 1 node has too little memory (3 GiB wanted, 1 GiB free)"
@@ -788,8 +788,7 @@ def test_a_slot_that_a_paused_update_tried_keeps_its_old_spec(loss: str, start_f
 
 
 @pytest.mark.parametrize("delay", [None, 1.0])
-def test_a_drain_ends_also_where_no_successor_can_be_prepared(delay: float | None) -> None:
-    """A user who drained a node while the registry was away waited for ever for it to get empty."""
+def test_a_drain_leaves_a_task_running_until_a_successor_can_be_prepared(delay: float | None) -> None:
     world = World(31, nodes=2)
     spec = service_spec(1)
     if delay is not None:
@@ -799,13 +798,11 @@ def test_a_drain_ends_also_where_no_successor_can_be_prepared(delay: float | Non
     (task,) = world.serving(web)
     world.bad_images.add("good")
     world.set_availability(task.node_id, AVAILABILITY_DRAIN)
-    world.run(29)
-    assert task.id in world.containers(), "successors are tried for as long as one may take"
-    world.run(3)
-    assert task.id not in world.containers()
-    world.bad_images.clear()
     world.run(60)
-    assert len(world.serving(web)) == 1
+    assert task.id in world.containers()
+    world.bad_images.clear()
+    world.run(120)
+    assert len(world.serving(web)) == 1 and task.id not in world.containers()
 
 
 @pytest.mark.parametrize("start_first", [False, True])

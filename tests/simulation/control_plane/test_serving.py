@@ -111,23 +111,26 @@ def test_more_parallelism_overrides_the_wait() -> None:
 def test_a_drain_waits_for_a_lost_member_and_its_forecast_says_so() -> None:
     world = Members()
     left = world.lose("n1")
-    assert "the drain of n2 does not stop" in predicted(world, drain="n2")["db"].reason
+    effect = predicted(world, drain="n2")["db"]
+    assert "the drain of n2 leaves db.2 running" in effect.reason and "Repair db.1 before" in effect.advice
     world.set_availability("n2", types.AVAILABILITY_DRAIN)
     world.run(300)
     assert world.ready() == left and "the drain of n2" in world.problems()["held"].problem
     world.heal("n1")
     world.run(60)
-    assert {task.node_id for task in world.serving(world.db)} == {"n1", "n3"}
+    assert len(world.ready()) == 3 and "Repair" not in world.problems()["held"].advice
 
 
 def test_the_replicas_of_a_drained_node_do_not_hold_each_other() -> None:
     world, spec = Members(), service_spec(3)
     spec.task.placement.constraints.append("node.hostname==n1")
-    world.create_service("web", spec)
+    web = world.create_service("web", spec)
+    world.run(30)
+    world.update_service(web, lambda changed: changed.task.placement.ClearField("constraints"))
     world.run(30)
     world.set_availability("n1", types.AVAILABILITY_DRAIN)
     world.run(60)
-    assert not world.agents["n1"].running
+    assert len(world.serving(web)) == 3 and all(task.node_id != "n1" for task in world.serving(web))
 
 
 @pytest.mark.parametrize("broken", [(0, 1, 2), (1, 2), (2,)])

@@ -15,7 +15,6 @@ from swarm.v1.types_pb2 import (
     AVAILABILITY_PAUSE,
     FAILURE_ACTION_ROLLBACK,
     MOUNT_TYPE_VOLUME,
-    NODE_STATE_DOWN,
     UPDATE_ORDER_START_FIRST,
     ServiceSpec,
 )
@@ -146,10 +145,8 @@ def a_database(**labels: str) -> tuple[World, str, str]:
 
 
 def waits(world: World, service_id: str) -> str:
-    """Why the service's only task waits."""
-    down = world.snapshot.nodes.ids_in(NODE_STATE_DOWN)
-    (task,) = [task for task in world.tasks(service_id) if is_live(task) and task.node_id not in down]
-    assert not task.node_id
+    """Why the service's only unplaced task waits."""
+    (task,) = [task for task in world.tasks(service_id) if is_live(task) and not task.node_id]
     return explain_wait(world.snapshot, task)
 
 
@@ -160,6 +157,7 @@ def test_a_task_waits_for_its_volume_while_no_node_can_take_it_from_a_drained_on
     world.set_availability(primary, AVAILABILITY_DRAIN)
     world.run(3600)
     assert f"its volume data is on {primary}, which is drained; continue elsewhere with its data" in waits(world, db)
+    assert [task.node_id for task in world.serving(db)] == [primary]
     world.rules.at_rest(world)
     world.set_availability(primary, AVAILABILITY_ACTIVE)
     world.run(60)

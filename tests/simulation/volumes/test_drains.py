@@ -66,7 +66,7 @@ def test_a_volume_follows_as_soon_as_a_node_can_take_it() -> None:
     world = ManyVolumes(nodes=2)
     db = world.start("db", "data", on="n1")
     world.set_availability("n2", AVAILABILITY_PAUSE)
-    assert world.drain("n1") == {"data": "NO_TARGET"} and world.places(db) == {}
+    assert world.drain("n1") == {"data": "NO_TARGET"} and world.places(db) == {1: "n1"}
     world.set_availability("n2", AVAILABILITY_ACTIVE)
     world.run(60)
     assert world.places(db) == {1: "n2"}
@@ -131,10 +131,10 @@ def test_a_stopped_replica_finds_its_volume_where_a_drain_has_put_it() -> None:
     assert world.places(db).keys() == {1, 2} and world.places(db)[2] == before[2]
 
 
-def test_a_replica_waits_while_every_other_node_has_its_volume_name() -> None:
+def test_a_replica_stays_while_every_other_node_has_its_volume_name() -> None:
     world = ManyVolumes(nodes=2)
     db = world.start("db", "data", replicas=2, per_node=1)
-    assert world.drain("n1").keys() == {"data"} and list(world.places(db).values()) == ["n2"]
+    assert world.drain("n1").keys() == {"data"} and sorted(world.places(db).values()) == ["n1", "n2"]
 
 
 def test_a_volume_follows_a_constraint_there_and_back() -> None:

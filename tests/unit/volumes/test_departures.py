@@ -211,3 +211,20 @@ def test_only_the_services_that_may_mount_a_volume_are_examined_for_it() -> None
     removed.removing = True
     snapshot = world(service(), service("web", "other"), service("each", "data-{{.Task.Slot}}"), removed)
     assert [each.id for each in possible_users(snapshot, "data")] == ["db", "each"]
+
+
+def test_a_drain_fails_if_it_leaves_a_task_running(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    spec = types.ServiceSpec(name="web", mode={"replicated": {"replicas": 1}}, task={"container": {"image": "web"}})
+    own = {"service_id": "web", "service_name": "web", "revision_id": "r1", "slot": 1}
+    running = types.TaskStatus(state=types.TASK_STATE_RUNNING)
+    waiting = types.TaskStatus(state=types.TASK_STATE_PENDING, message="no suitable node")
+    with ServedApi(tmp_path / "control.sock") as served:
+        service = types.Service(id="web", spec=spec, revision_id="r1")
+        revision = types.ServiceRevision(id="r1", service_id="web", number=1, spec=spec)
+        old = types.Task(id="t1", node_id="n1", desired_state=types.TASK_STATE_RUNNING, status=running, **own)
+        served.commit([Create(holder()), Create(service), Create(revision), Create(old)])
+        served.commit([Create(types.Task(id="t2", desired_state=types.TASK_STATE_READY, status=waiting, **own))])
+        assert main.run(["--host", served.host, "node", "drain", "--detach", "w1"]) == 10
+    said = " ".join(capsys.readouterr().err.split())
+    assert "Keeps running on w1: web.1, because its successor cannot start (no suitable node)" in said
+    assert "still runs web.1" in said and "swarmctl service stop web" in said

@@ -32,6 +32,7 @@ from orchestrator.client.objects import change_node, get_node, resolve_self
 from orchestrator.wording.departures import Departures
 
 BEGIN_TIMEOUT = 2.0  # seconds that --detach waits to learn the first targets
+SETTLE_TIMEOUT = 2.0  # seconds for a successor that only waits for the next round of the managers
 
 
 @dataclass
@@ -43,9 +44,10 @@ class DrainFlags(WaitFlags):
 
 @takes(DrainFlags)
 def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
-    """Move all tasks and volumes away from a node, and wait for the volumes.
+    """Move all tasks and volumes away from a node, and wait for that.
 
-    It names the volumes that stay, and exits with 10 if data is left behind.
+    A task keeps running there until its successor can start. The command names what stays, and exits with 10 if that is data
+    or a task. To stop such a task anyway, stop its service, or shut the host down.
     `swarmctl node update --availability active NODE` ends the drain.
     """
     managers, seconds = session(context).control(), wait_seconds(options)
@@ -58,19 +60,32 @@ def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
     drained = change_node(managers, node, lambda spec: setattr(spec, "availability", types.AVAILABILITY_DRAIN))
     watch = _Watch(managers, drained, node, options.quiet or options.detach)
     watch.await_beginning()
-    note_holds(context)
+    note_holds(context, without={each.service for each in watch.tasks if each.why_stays})
     if not options.detach:
         watch.await_end(time.monotonic() + seconds if seconds is not None else float("inf"))
     left = watch.note_staying()
+    running = [each for each in watch.tasks if each.why_stays]
+    for each in running:
+        output.note(f"Keeps running on {node}: {each.name}, because {each.why_stays}")
     if not options.detach:
         stuck = {name for each in watch.departures if each.name not in watch.begun for name in each.services}
+        stuck.update(each.service for each in running)
         wait_for_services(managers, watch.services - stuck, seconds, quiet=options.quiet)
-    if left:
-        raise FailedPrecondition(
-            f"{node} is drained, but still has data: {some_of(left)}. Do not remove or wipe it. "
-            "Its tasks wait, and `swarmctl status` names the ways to continue. A volume follows as soon as it can"
-        )
+    if left or running:
+        raise FailedPrecondition(_unfinished(node, left, running))
     output.line(node)
+
+
+def _unfinished(node: str, data: Sequence[str], tasks: Sequence[control.TaskDeparture]) -> str:
+    """Says what the drain has left on the node, and how to continue."""
+    facts = [f"runs {some_of([each.name for each in tasks])}"] if tasks else []
+    facts += [f"has data: {some_of(data)}. Do not remove or wipe it"] if data else []
+    text = f"{node} is drained, but still {' and '.join(facts)}. What can move follows by itself, as soon as it can"
+    text += "; `swarmctl status` names the ways to continue"
+    if services := sorted({each.service for each in tasks}):
+        stop = swarmctl("service stop {}", services)
+        text += f". To stop the tasks anyway, shut the host down, or stop their services: {stop}"
+    return text
 
 
 def _preview(managers: Managers, request: control.GetRequest, name: str) -> None:
@@ -83,13 +98,14 @@ def _preview(managers: Managers, request: control.GetRequest, name: str) -> None
 
 @dataclass
 class _Watch:
-    """Follows the volumes of a drained node. `name` is the user's word for it."""
+    """Follows the volumes and tasks of a drained node. `name` is the user's word for it."""
 
     managers: Managers
     node: types.Node
     name: str
     quiet: bool
     departures: Sequence[control.VolumeDeparture] = ()
+    tasks: Sequence[control.TaskDeparture] = ()
     begun: dict[str, types.Volume] = field(default_factory=dict)  # as each was last seen moving
     services: set[str] = field(default_factory=set)  # of those
     _shown: dict[str, str] = field(default_factory=dict)  # the progress of the moves that are under way
@@ -104,7 +120,7 @@ class _Watch:
     def await_end(self, deadline: float) -> None:
         """Raises DeadlineExceeded, and FailedPrecondition if a user ends the drain."""
         try:
-            while leaving := self.leaving():
+            while leaving := self.leaving() or self._replaced_tasks():
                 if self.node.spec.availability != types.AVAILABILITY_DRAIN:
                     raise FailedPrecondition(f"the drain of {self.name} was ended, so {some_of(leaving)} did not move")
                 if time.monotonic() > deadline:
@@ -126,10 +142,19 @@ class _Watch:
     def leaving(self) -> list[str]:
         return Departures(self.node, self.name, self.departures).leaving()
 
+    def _replaced_tasks(self) -> list[str]:
+        """The tasks whose successors are about to take over. If the others would stay, it first watches them briefly."""
+        deadline = time.monotonic() + SETTLE_TIMEOUT
+        while self.tasks and all(each.why_stays for each in self.tasks) and time.monotonic() < deadline:
+            time.sleep(POLL_INTERVAL)
+            self._look()
+        return self.leaving() or [each.name for each in self.tasks if not each.why_stays]
+
     def _look(self) -> None:
         node_of = cache(partial(get_node, self.managers))
         request = control.GetRequest(reference=self.node.id)
-        self.departures = self.managers.call(lambda stub: stub.ListDepartures, request).departures
+        listed = self.managers.call(lambda stub: stub.ListDepartures, request)
+        self.departures, self.tasks = listed.departures, listed.tasks
         self.node = node_of(self.node.id)
         moving = {each.name: each for each in self.departures if each.HasField("moving")}
         for name in sorted(self._shown.keys() - moving.keys()):

@@ -155,7 +155,7 @@ def _take_step(context: typer.Context, old_id: str, new_id: str, *, is_given_up:
             return ""
         if change.availability == types.AVAILABILITY_DRAIN and old.spec.availability != change.availability:
             effects = read_forecast(context, ForecastRequest(drain=old_id)).effects
-            if names := [each.name for each in effects if each.ready_before and not each.ready_after and each.advice]:
+            if names := [each.name for each in effects if each.is_left_running]:
                 drain = swarmctl("node drain --dry-run {}", node_word(old, list_nodes(managers)))
                 return f"Waiting: no other node can run {some_of(names)}; `{drain}` says why"
         change_node(managers, step.node.id, lambda spec: spec.MergeFrom(change))

@@ -1,7 +1,7 @@
 """`swarmctl service move`, and how all commands that move volumes wait for them."""
 
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -128,11 +128,13 @@ def wait_for_services(managers: Managers, names: Iterable[str], seconds: float |
                     output.line(said)
 
 
-def note_holds(context: typer.Context, service: str = "") -> None:
-    """Says which tasks stay for now. The change has begun, so this does not fail if the managers are busy."""
+def note_holds(context: typer.Context, service: str = "", *, without: Collection[str] = ()) -> None:
+    """Says which tasks stay for now. The change has begun, so this does not fail if the managers are busy.
+
+    `without`: the services about which the caller speaks itself."""
     with suppress(SwarmError):
         for each in session(context).overview().call(lambda stub: stub.GetStatus, GetStatusRequest()).findings:
-            if each.kind == "held" and service in ("", each.name):
+            if each.kind == "held" and service in ("", each.name) and each.name not in without:
                 for line in finding_lines(each, text_width()):
                     output.note(line)
 

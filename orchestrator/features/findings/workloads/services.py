@@ -17,6 +17,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.controllers.disruption import lasting_hold
+from orchestrator.core.controllers.drains import drain_hold
 from orchestrator.core.controllers.modes.global_mode import kept_nodes
 from orchestrator.core.controllers.progress import Counts, TaskCounts
 from orchestrator.core.controllers.runs import is_skipped
@@ -121,7 +122,8 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
         yield from _progress(snapshot, service, tasks, found, now)
     yield from abandoned_findings(service, tasks, found)
     may_be_held = found.healthy < found.left or service.spec.mode.HasField("global")  # `left` omits drained nodes
-    if (may_be_held or forms_quorum(snapshot, service)) and (hold := lasting_hold(snapshot, service, now)):
+    may_be_held = may_be_held or forms_quorum(snapshot, service)
+    if hold := drain_hold(snapshot, service, now) or (may_be_held and lasting_hold(snapshot, service, now)):
         yield finding("service", name, "held", f"waits: {hold.reason}", hold.advice)
     yield from _history(snapshot, service, tasks, now)
 

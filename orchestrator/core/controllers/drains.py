@@ -1,0 +1,96 @@
+"""Says which tasks a drain is still replacing, and which it leaves running. Pure. `slots` replaces them.
+
+A task keeps running on a drained node until its successor can take over. It stays if that successor cannot start, or if
+another slot keeps it from stopping (`disruption`). Tasks of global services have no successors, and just stop.
+"""
+
+from collections.abc import Collection, Iterator
+from typing import NamedTuple
+
+from swarm.rules.task_causes import cause_of
+from swarm.text.advice import swarmctl
+from swarm.v1.types_pb2 import (
+    AVAILABILITY_DRAIN,
+    NODE_STATE_READY,
+    TASK_CAUSE_AWAITS_DATA,
+    TASK_STATE_READY,
+    Node,
+    Service,
+    Task,
+)
+
+from orchestrator.core.controllers.disruption import Disruptions, Hold
+from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
+from orchestrator.core.queries.lookup import name_of_task
+from orchestrator.core.queries.pods import main_of
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_healthy, is_live, is_stuck, is_unplaceable
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.store.task_table import slot_key
+
+
+class DrainedTask(NamedTuple):
+    """A task that still runs on a drained node."""
+
+    task: Task
+    why_stays: str  # empty while its replacement is under way
+    lacks_successor: bool
+    missed: str  # the slot that keeps it from stopping, if any
+
+
+def drained_tasks(snapshot: Snapshot, node: Node, now: float) -> list[DrainedTask]:
+    """The tasks that wait for their successors, by name. Those whose volumes move are left out.
+
+    `now` is the wall-clock time."""
+    services = filter(None, map(snapshot.services.get, {task.service_id for task in snapshot.tasks.on_node(node.id)}))
+    found = (each for service in services for each in _of_service(snapshot, service, node, now))
+    return sorted(found, key=lambda each: (each.task.service_name, each.task.slot))
+
+
+def drain_hold(snapshot: Snapshot, service: Service, now: float, node_ids: Collection[str] = ()) -> Hold | None:
+    """Why a drain leaves a task of the service without a successor, and how to stop it anyway.
+
+    With `node_ids`, only the drains of these nodes count."""
+    nodes = sorted((each for each in snapshot.nodes.drained() if not node_ids or each.id in node_ids), key=node_name)
+    found = [each for node in nodes for each in _of_service(snapshot, service, node, now) if each.lacks_successor]
+    if not found:
+        return None
+    task, why, _, missed = found[0]
+    stop = f"stop the service: {swarmctl('service stop {}', service.spec.name)}"
+    anyway = f"To stop it anyway, shut its host down, or {stop}"
+    if missed:
+        anyway = f"Repair {missed} before you shut its host down. To stop it anyway, {stop}"
+    return Hold(
+        f"the drain of {snapshot.nodes.name_of(task.node_id)} leaves {name_of_task(task)} running, because {why}",
+        f"it moves by itself when its successor can start. {anyway}",
+    )
+
+
+def _of_service(snapshot: Snapshot, service: Service, node: Node, now: float) -> Iterator[DrainedTask]:
+    is_drained = node.spec.availability == AVAILABILITY_DRAIN and node.status.state == NODE_STATE_READY
+    revision = snapshot.revisions.get(service.revision_id)
+    if not is_drained or revision is None or service.removing or main_of(snapshot, service.id) is not None:
+        return
+    state = ServiceState(snapshot, service, revision, now)
+    disruptions = Disruptions(state)
+    here = (task for task in snapshot.tasks.on_node(node.id) if task.service_id == service.id and task.slot)
+    for slot in state.slots({slot_key(task) for task in here if is_live(task)}):
+        task = next(each for each in slot.current if each.node_id == node.id and is_live(each))
+        if state.node_condition(task) is not NodeCondition.DRAINING or state.must_leave(task):
+            continue
+        why = _why_no_successor(slot)
+        missed = next((each.name for each in disruptions.holding(task) if each.is_lasting), "")
+        yield DrainedTask(task, why or (missed and f"{missed} does not serve"), bool(why), missed)
+
+
+def _why_no_successor(slot: Slot) -> str:
+    successor, status = slot.newest, slot.newest.status
+    is_prepared = is_healthy(successor) or status.state == successor.desired_state == TASK_STATE_READY
+    if not slot.older or is_prepared or not is_stuck(successor):
+        return ""
+    if cause_of(status) == TASK_CAUSE_AWAITS_DATA:
+        return "its data cannot move to another node"
+    if is_unplaceable(successor):
+        return f"its successor cannot start ({status.message})"
+    error = next((task.status.error for task in reversed(slot.tasks) if task.status.error), "")
+    return f"its successor fails to start ({error})" if error else "its successor does not become ready"
