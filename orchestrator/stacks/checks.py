@@ -11,9 +11,9 @@ from swarm.specs.https.conflicts import route_conflicts
 from swarm.specs.https.secrets import check_contents
 from swarm.specs.networking.networks import RESERVED
 from swarm.specs.scheduling.modes import is_job, mode_name
+from swarm.specs.storage.replacements import left_mounts, unmounted_warnings
 from swarm.specs.storage.replication import by_host_name, lookalikes
 from swarm.specs.storage.volumes import asks_to_spread, binds, plugin_of
-from swarm.specs.storage.writers import is_same_program
 from swarm.specs.templates import in_service
 from swarm.v1 import types_pb2 as types
 
@@ -208,7 +208,8 @@ def _without_reserved(spec: types.NetworkSpec) -> types.NetworkSpec:
 
 
 def warnings(stack: Stack, current: CurrentObjects, *, prune: bool = False) -> Iterator[str]:
-    yield from _unmounted_volumes(stack, current, prune=prune)
+    running = [each.spec for each in current.services if stack.owns(each.spec)]
+    yield from unmounted_warnings(left_mounts(running, stack.services, prune=prune))
     yield from _lost_domains(stack, current)
     yield from _split_volumes(stack)
     yield from _ambiguous_names(stack, current)
@@ -223,35 +224,6 @@ def replaced_secrets(stack: Stack, current: CurrentObjects, changed: Collection[
             f"the content of {some_of(names)} changes; if a chart made up a new password, run "
             f"`swarmctl stack rollback {stack.name}`, and put the old one into the chart's values"
         )
-
-
-def _lost_mounts(
-    stack: Stack, current: CurrentObjects, *, prune: bool
-) -> Iterator[tuple[types.ServiceSpec, types.Mount]]:
-    """Yields the volume mounts that services lose in the deployment.
-
-    A new service follows a pruned one with the same image, because it may have been renamed together with its volume."""
-    services = current.by_name("service")
-    used = {mount.source for spec in stack.services for mount in _volume_mounts(spec)}
-    pruned = [services[name].spec for name in left_over(stack, current)] if prune else []
-    for spec in stack.services:
-        own = _volume_mounts(spec)
-        if spec.name in services:
-            sources = {new.source for new in own}
-            lost = [old for old in _volume_mounts(services[spec.name].spec) if old.source not in sources]
-        else:
-            earlier = (mount for old in pruned if is_same_program(old, spec) for mount in _volume_mounts(old))
-            lost = [old for old in earlier if old.source not in used and any(old.target == new.target for new in own)]
-        yield from ((spec, mount) for mount in lost if binds(mount.volume.spec))
-
-
-def _unmounted_volumes(stack: Stack, current: CurrentObjects, *, prune: bool) -> Iterator[str]:
-    users: dict[tuple[str, str], list[str]] = {}
-    for spec, mount in _lost_mounts(stack, current, prune=prune):
-        users.setdefault((mount.source, mount.target), []).append(spec.name)
-    for (volume, target), names in users.items():
-        verb = "gets" if len(names) == 1 else "get"
-        yield f"{' and '.join(names)} no longer {verb} the volume {volume} at {target}; the data stays in that volume"
 
 
 def _lost_domains(stack: Stack, current: CurrentObjects) -> Iterator[str]:

@@ -15,7 +15,7 @@ from swarm.specs.https.conflicts import RouteConflict, route_conflicts
 from swarm.specs.https.proxies import PROXY_PORTS
 from swarm.specs.networking.ports import PortKey, port_key
 from swarm.specs.scheduling.modes import is_job, mode_name
-from swarm.specs.storage.writers import common_data, source_of, written_data
+from swarm.specs.storage.writers import source_of, written_data
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import Route
 
@@ -73,7 +73,7 @@ def taken_data(
     for spec in wanted:
         if spec.name != holder.name and not (is_job(holder) or is_job(spec)):
             had = written_data(stored.get(spec.name, types.ServiceSpec()))
-            yield from ((source, spec) for source in sorted(common_data(holder, spec) - had - kept))
+            yield from ((source, spec) for source in sorted((held & written_data(spec)) - had - kept))
 
 
 def overlap(first: str, second: str) -> bool:

@@ -86,7 +86,7 @@ def _unique(specs: Iterable[Any]) -> list[Any]:
 
 def check_request(stack: Stack, plan: StackPlan, key: bytes) -> CheckStackRequest:
     """Asks whether the managers would accept the plan. `key` is for the digests of files."""
-    request = CheckStackRequest(key=key)
+    request = CheckStackRequest(key=key, prune=plan.removes_services)
     for kind, files in (("secret", stack.secrets), ("config", stack.configs)):
         for file in files:
             digest = keyed_digest(request.key, file.data)

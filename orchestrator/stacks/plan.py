@@ -128,6 +128,10 @@ class StackPlan:
     notes: Sequence[str]
 
     @property
+    def removes_services(self) -> bool:
+        return any(isinstance(step, Remove) and step.kind == "service" for step in (*self.steps, *self.pruned))
+
+    @property
     def changes(self) -> list[Step]:
         """All steps that change something. Empty if the stack is up to date."""
         return [step for step in (*self.steps, *self.pruned) if not isinstance(step, Update) or step.is_change]

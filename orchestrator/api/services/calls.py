@@ -58,7 +58,7 @@ from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.threads import in_thread
 from orchestrator.core.teams.builds import rights_of
 from orchestrator.core.teams.sight import seen_by, seen_service_ids
-from orchestrator.core.volumes.emptying import emptied, replacements_between
+from orchestrator.core.volumes.emptying import emptied, left_between, replacements
 from orchestrator.features.findings.routes.proxies import missing_proxies
 
 COMPARE_INTERVAL = 1.0  # seconds between two readings of the proxies for one watcher
@@ -203,7 +203,9 @@ class ServiceCalls(TrustCalls):
         if request.rollback and service.spec.task.container.mounts:
             with suppress(SwarmError):  # the rollback itself reports it
                 spec = snapshot.with_changes(change(snapshot).changes).services[service.id].spec
-        found = replacements_between(snapshot, [service.spec], [spec] if spec.name == service.spec.name else [])
+        found = replacements(
+            snapshot, left_between(snapshot, [service.spec], [spec] if spec.name == service.spec.name else [])
+        )
         found = emptied(snapshot, found, await self._volumes.empty(snapshot, found))
         if found and request.keeps_data and not request.dry_run:
             raise emptying_refusal(list(map(str, found)))

@@ -50,7 +50,7 @@ from orchestrator.core.store.threads import in_thread
 from orchestrator.core.teams.admission import owning_team
 from orchestrator.core.teams.sources import admit_release, check_stack_name, deploying
 from orchestrator.core.volumes.backups.sets import volumes_with_backups
-from orchestrator.core.volumes.emptying import emptied, replacements
+from orchestrator.core.volumes.emptying import emptied, left_in_stack, replacements
 from orchestrator.features.delivery.clones.settings import as_deployed
 from orchestrator.features.delivery.releases import beginning, recipes
 from orchestrator.features.delivery.releases.beginning import Submitted
@@ -90,7 +90,7 @@ class StackCalls(ServiceCalls):
     async def CheckStack(self, request: control.CheckStackRequest, context: Context) -> control.CheckStackResponse:
         snapshot = await self._read()
         response = await self._check_stack(snapshot, request)
-        found = replacements(snapshot, request.services)
+        found = replacements(snapshot, left_in_stack(snapshot, request.services, prune=request.prune))
         response.emptied.extend(map(str, emptied(snapshot, found, await self._volumes.empty(snapshot, found))))
         return response
 
@@ -130,7 +130,8 @@ class StackCalls(ServiceCalls):
         trigger = (
             stacks.StackRequest.TRIGGER_PUSH if current_peer().followed_stack else stacks.StackRequest.TRIGGER_DEPLOY
         )
-        empty = await self._volumes.empty(snapshot, replacements(snapshot, stack.services))
+        left = left_in_stack(snapshot, stack.services, prune=True)  # the larger set, with or without pruning
+        empty = await self._volumes.empty(snapshot, replacements(snapshot, left))
         decide = partial(deploy, stack=stack, options=options, request=request, trigger=trigger, empty=empty)
         return await self._submit(request.request_id, decide, about=request)
 

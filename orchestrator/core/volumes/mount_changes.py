@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 
 from swarm.basics.errors import InvalidArgument
-from swarm.specs.storage.volumes import binds, differences, volume_mounts
+from swarm.specs.storage.replacements import left_mounts, unmounted_warnings
+from swarm.specs.storage.volumes import differences, volume_mounts
 from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.core.store import Snapshot, kinds
@@ -33,15 +34,11 @@ def check_kept_options(old: ServiceSpec, new: ServiceSpec) -> None:
 
 
 def mount_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
-    """Warns if an update or rollback of one service drops a volume or changes its options.
-
-    `stacks.checks` does the same for a deployment."""
+    """Warns if an update or rollback of one service drops a volume or changes its options."""
+    yield from unmounted_warnings(left_mounts([old], [new]))
     kept = {mount.source: mount.volume.spec for mount in volume_mounts(new.task)}
     for mount in volume_mounts(old.task):
-        name, before = mount.source, mount.volume.spec
-        if name not in kept and binds(before):
-            yield f"{new.name} no longer gets the volume {name} at {mount.target}; the data stays in that volume"
-        elif name in kept and differences(kept[name], before):
+        if (name := mount.source) in kept and differences(kept[name], mount.volume.spec):
             yield f"the volume {name} gets other options, which nodes that have it cannot apply; choose another name"
     for name in _without_options(old, new):  # only a rollback gets here
         yield f"the volume {name} keeps its options on nodes that have it, and is empty on others"

@@ -6,7 +6,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from orchestrator.core.volumes.anonymous import written_by
-from orchestrator.core.volumes.emptying import emptied, replacements_between
+from orchestrator.core.volumes.emptying import emptied, left_between, replacements
 from orchestrator.core.volumes.node_data import only_on
 from orchestrator.core.volumes.usage import services_using
 from orchestrator.features.findings.storage.volumes import volume_findings
@@ -336,7 +336,7 @@ def test_a_deployment_that_leaves_the_data_needs_consent(name: str, source: str 
         wanted.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=source, target=PATH)
 
     def lost() -> list[str]:
-        found = replacements_between(world.snapshot, [service.spec], [wanted])
+        found = replacements(world.snapshot, left_between(world.snapshot, [service.spec], [wanted]))
         return [each.old for each in emptied(world.snapshot, found)]
 
     assert not lost()
@@ -352,7 +352,7 @@ def test_dropping_the_mount_that_brought_the_files_back_needs_consent(target: st
     of_files = world.snapshot.services[world.cache].spec
     by_hand = copy_of(world.snapshot.services[world.cache]).spec
     by_hand.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=name, target=target)
-    found = replacements_between(world.snapshot, [by_hand], [of_files])
+    found = replacements(world.snapshot, left_between(world.snapshot, [by_hand], [of_files]))
     assert [each.old for each in emptied(world.snapshot, found)] == [name] * is_emptied
 
 

@@ -4,7 +4,7 @@ import sys
 from collections.abc import Sequence
 
 import typer
-from swarm.specs.storage.replacements import emptying_refusal, replaced_mounts
+from swarm.specs.storage.replacements import emptying_refusal, left_mounts
 from swarm.text.escaping import visible
 
 from orchestrator.cli.invocation import Managers
@@ -20,7 +20,7 @@ def confirm_empty_volumes(
 
     Raises typer.Abort, or FailedPrecondition without a terminal."""
     running = [each.spec for each in current.services if stack.owns(each.spec)]
-    may_empty = any(replaced_mounts(running, stack.services))
+    may_empty = any(each.new for each in left_mounts(running, stack.services, prune=planned.removes_services))
     emptied = check_with_managers(managers, stack, planned).emptied if may_empty else []
     if new := [each for each in emptied if each not in agreed]:
         if not (sys.stdin.isatty() and sys.stderr.isatty()):

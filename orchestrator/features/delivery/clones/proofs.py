@@ -7,7 +7,7 @@ service, and only they may connect outside. So a restored database cannot reach 
 from collections.abc import Iterator, Sequence
 
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition
-from swarm.specs.storage.writers import written_volumes
+from swarm.specs.storage.writers import written_data, written_volumes
 from swarm.specs.templates import in_slot
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import StackCopy
@@ -17,7 +17,6 @@ from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.usage import tasks_using
 from orchestrator.features.delivery.releases.contents import service_named
-from orchestrator.features.delivery.releases.left_data import data_mounts
 
 NOT_PROVED = "the backups are not proved"
 
@@ -65,5 +64,5 @@ def check_volumes_used(snapshot: Snapshot, clone: StackCopy) -> None:
 
 def _data_of(spec: types.ServiceSpec) -> set[str]:
     """The volumes of the first replica, or else its host paths."""
-    data = {source for source, _, _ in data_mounts(spec)}
+    data = written_data(spec)
     return {in_slot(each, spec.name, 1) for each in data & written_volumes(spec) or data}

@@ -14,7 +14,7 @@ from swarm.v1.stacks_pb2 import Author, Rehearsal, Release, ReleaseCheck, StackR
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Change, Snapshot
-from orchestrator.core.volumes.emptying import emptied, replacements
+from orchestrator.core.volumes.emptying import emptied, left_in_stack, replacements
 from orchestrator.features.delivery.clones import rehearsals
 from orchestrator.features.delivery.clones.settings import is_in_use, lasting_settings, with_policy
 from orchestrator.features.delivery.releases import candidates
@@ -48,7 +48,7 @@ def deploy(
     An image update names the request that it retries in `options.request`. `empty`: as in `volumes.emptying`."""
     is_attended = trigger not in UNATTENDED and not request.rehearse.only
     if is_attended and not (request.leaves_data or request.rehearse.leaves_data):
-        _check_nothing_emptied(snapshot, stack, empty)
+        _check_nothing_emptied(snapshot, stack, empty, prune=bool(options.pruning))
     ledger = Ledger(snapshot, stack.name)
     if request.uncounted:
         stack = replace(stack, services=deepcopy(stack.services), uncounted=request.uncounted)
@@ -68,8 +68,8 @@ def deploy(
     return submitted(ledger, entry, made, ids)
 
 
-def _check_nothing_emptied(snapshot: Snapshot, stack: Stack, empty: Collection[str]) -> None:
-    if found := emptied(snapshot, replacements(snapshot, stack.services), empty):
+def _check_nothing_emptied(snapshot: Snapshot, stack: Stack, empty: Collection[str], *, prune: bool) -> None:
+    if found := emptied(snapshot, replacements(snapshot, left_in_stack(snapshot, stack.services, prune=prune)), empty):
         raise emptying_refusal(list(map(str, found)))
 
 

@@ -1,46 +1,95 @@
-"""Finds the paths at which services get another volume, another part of it, or nothing in the place of their data. Pure.
+"""Compares the services before and after a change, and finds the data that it would leave behind. Pure.
 
-Only the managers and the nodes know whether those volumes have files: see `orchestrator.core.volumes.emptying`.
+Data is left behind if its service no longer finds it at its path. `left_mounts` is the only such comparison. It reads specs,
+so only the managers and the nodes know whether the storage has files: see `orchestrator.core.volumes.emptying`.
+
+Nothing says whether a service was renamed. So a removed service is compared with every new one. A service that only drops
+out of the files keeps running with its data, and is compared only with the new services of its image.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from pathlib import PurePosixPath
 from posixpath import join, normpath, relpath
 from typing import NamedTuple
 
-from swarm.basics.errors import FailedPrecondition
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.basics.names import and_more
+from swarm.specs.images.trust import repository_of
+from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.anonymous import was_anonymous_at
-from swarm.specs.storage.volumes import volume_mounts
-from swarm.specs.storage.writers import holds_data, image_volume, is_same_program, repository_of, source_of
+from swarm.specs.storage.volumes import binds, volume_mounts
+from swarm.specs.storage.writers import holds_data, image_volume, may_hold_data, source_of
 from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, Mount, ServiceSpec
 
 MAX_NAMED = 3  # paths in a refusal
 HELD_VOLUMES = "/.volumes/"  # mounts in here only keep a pod on the node of the volumes that its other containers use
 
 
-class ReplacedMount(NamedTuple):
+class LeftMount(NamedTuple):
+    """A mount whose data its service would no longer find."""
+
     before: ServiceSpec
-    old: Mount  # of a named volume, or of a directory of the host
-    after: ServiceSpec
-    new: Mount  # of a volume, which may be anonymous; a stand-in if the path has no mount any more
+    old: Mount  # of a volume, or of a directory of the host
+    after: ServiceSpec | None  # the service itself, or a new one in its place; None: it is removed
+    new: Mount | None = (
+        None  # the volume that the path gets instead, which may be anonymous or a directory of the image
+    )
+    changed_path: str = ""  # the mount stays, but the service's settings no longer name this path, or begin to
+    is_last: bool = False  # no service mounts the source any more
+    is_passed_on: bool = False  # a new service has the data at the same path
 
 
-def replaced_mounts(current: Sequence[ServiceSpec], wanted: Sequence[ServiceSpec]) -> Iterator[ReplacedMount]:
-    """Compares each service with the one of its name.
+def left_mounts(
+    current: Sequence[ServiceSpec],
+    wanted: Sequence[ServiceSpec],
+    *,
+    prune: bool = False,
+    anonymous: Mapping[str, Sequence[Mount]] = frozendict(),
+) -> Iterator[LeftMount]:
+    """The mounts of the `current` services whose data the `wanted` ones would leave behind.
 
-    A new service may be a renamed one. So it is compared with those that run the same program and are no longer wanted."""
-    known, names = {spec.name: spec for spec in current}, {spec.name for spec in wanted}
-    dropped = [spec for spec in current if spec.name not in names]
-    mounted = {source_of(spec, mount) for spec in wanted for mount in volume_mounts(spec.task)} if dropped else set()
-    for after in wanted:
-        if after.name in known:
-            yield from _between(known[after.name], after)
-            continue
-        for before in dropped:
-            if is_same_program(before, after) or (_has_own_image(before) and _has_own_image(after)):
-                yield from (each for each in _between(before, after) if source_of(before, each.old) not in mounted)
+    `prune`: the other services are removed. `anonymous`: the anonymous volumes with data, by the name of their service."""
+    known, named = {spec.name for spec in current}, {spec.name: spec for spec in wanted}
+    added = [spec for spec in wanted if spec.name not in known]
+    staying = [spec for spec in current if spec.name not in named and not prune]
+    mounted = {source_of(spec, mount) for spec in (*wanted, *staying) for mount in spec.task.container.mounts}
+    in_use = {source_of(spec, mount) for spec in wanted for mount in volume_mounts(spec.task)}
+    for before in current:
+        own, new_ones = named.get(before.name), [spec for spec in added if is_job(spec) == is_job(before)]
+        heirs = [own] if own else [spec for spec in new_ones if prune or _has_same_image(before, spec)]
+        for old in _data_mounts(before):
+            source = source_of(before, old)
+            is_passed_on = any(
+                _keeps(before, old, spec) and not _seen_in(spec, old.target).read_only for spec in new_ones
+            )
+            left = LeftMount(before, old, own, is_last=source not in mounted, is_passed_on=is_passed_on)
+            if own is not None and _keeps(before, old, own):
+                continue
+            replacing = _replacing(before, old, heirs) if own or source not in in_use else []
+            yield from (left._replace(after=after, new=new) for after, new in replacing)
+            if not replacing and (own or prune):
+                yield left
+        for old in anonymous.get(before.name, ()):
+            for after in heirs:  # a new service cannot inherit it, and only its image knows whether it has that path
+                new = _mounts_by_path(after).get(normpath(old.target)) or image_volume(old.target)
+                is_replaced = new.type == MOUNT_TYPE_VOLUME and (new.source or after is not own)
+                if is_replaced and old.source not in in_use:
+                    yield LeftMount(before, old, after, new)
+        yield from _with_changed_paths(before, [own] if own else new_ones)
+
+
+def unmounted_warnings(found: Iterable[LeftMount]) -> Iterator[str]:
+    """A warning for each volume that a service no longer gets at any path."""
+    users: dict[tuple[str, str], dict[str, None]] = {}
+    for before, old, after, *_ in found:
+        kept = {each.source for each in volume_mounts(after.task)} if after else set()
+        if after and old in volume_mounts(before.task) and binds(old.volume.spec) and old.source not in kept:
+            users.setdefault((old.source, old.target), {})[after.name] = None
+    for (volume, target), names in users.items():
+        verb = "gets" if len(names) == 1 else "get"
+        yield f"{' and '.join(names)} no longer {verb} the volume {volume} at {target}; the data stays in that volume"
 
 
 def place_of(spec: ServiceSpec, mount: Mount) -> str:
@@ -54,19 +103,35 @@ def volume_of(place: str) -> str:
     return place.partition("/")[0]
 
 
-def _between(before: ServiceSpec, after: ServiceSpec) -> Iterator[ReplacedMount]:
-    """A user who removes a mount, or mounts a tmpfs or a directory of the host in its place, has asked for that.
+def _data_mounts(spec: ServiceSpec) -> list[Mount]:
+    return [each for each in spec.task.container.mounts if each.source and may_hold_data(each)]
 
+
+def _mounts_by_path(spec: ServiceSpec) -> dict[str, Mount]:
+    return {normpath(each.target): each for each in spec.task.container.mounts}
+
+
+def _keeps(before: ServiceSpec, old: Mount, after: ServiceSpec) -> bool:
+    """Whether `after` finds the same files at the mount's path."""
+    return place_of(after, _seen_in(after, old.target)) == place_of(before, old)
+
+
+def _replacing(before: ServiceSpec, old: Mount, heirs: Iterable[ServiceSpec]) -> list[tuple[ServiceSpec, Mount]]:
+    """The services that get another volume at the mount's path, each with that volume.
+
+    A user who removes a mount, or mounts a tmpfs or a directory of the host in its place, has asked for that.
     But no Compose file has the mount that brought back an anonymous volume, so its removal is no such request."""
-    targets = {normpath(each.target): each for each in after.task.container.mounts}
-    for old in before.task.container.mounts:
-        if not (old.source and holds_data(old)):
-            continue
-        new = targets.get(normpath(old.target))
-        if new is None and (_gets_other_target(old, before, after) or was_anonymous_at(old.source, old.target)):
-            new = _seen_at(normpath(old.target), targets)
-        if new is not None and new.type == MOUNT_TYPE_VOLUME and place_of(before, old) != place_of(after, new):
-            yield ReplacedMount(before, old, after, new)
+    found, path = [], normpath(old.target)
+    for after in heirs:
+        if (
+            path in _mounts_by_path(after)
+            or _gets_other_target(old, before, after)
+            or was_anonymous_at(old.source, old.target)
+        ):
+            new = _seen_in(after, path)
+            if new.type == MOUNT_TYPE_VOLUME and not _keeps(before, old, after):
+                found.append((after, new))
+    return found
 
 
 def _gets_other_target(old: Mount, before: ServiceSpec, after: ServiceSpec) -> bool:
@@ -79,8 +144,11 @@ def _gets_other_target(old: Mount, before: ServiceSpec, after: ServiceSpec) -> b
     return is_written and bool(targets(after) - targets(before))
 
 
-def _seen_at(path: str, targets: Mapping[str, Mount]) -> Mount:
-    """What a path without a mount shows: a part of the mount above it, or what the image provides."""
+def _seen_in(spec: ServiceSpec, path: str) -> Mount:
+    """What a path shows: its mount, a part of the mount above it, or what the image provides."""
+    path, targets = normpath(path), _mounts_by_path(spec)
+    if path in targets:
+        return targets[path]
     for parent in map(str, PurePosixPath(path).parents):
         if parent in targets:
             part = deepcopy(targets[parent])
@@ -89,9 +157,50 @@ def _seen_at(path: str, targets: Mapping[str, Mount]) -> Mount:
     return image_volume(path)
 
 
-def _has_own_image(spec: ServiceSpec) -> bool:
-    """Whether the image is named after the service, as a built one is. It is then renamed with the service."""
-    return repository_of(spec).replace("_", "-") == spec.name.lower().replace("_", "-")
+def _has_same_image(one: ServiceSpec, other: ServiceSpec) -> bool:
+    """Whether their images differ at most in their versions."""
+    with suppress(InvalidArgument):  # the check of the spec reports it
+        return repository_of(one.task.container.image, "") == repository_of(other.task.container.image, "")
+    return False
+
+
+def _with_changed_paths(before: ServiceSpec, heirs: Iterable[ServiceSpec]) -> Iterator[LeftMount]:
+    """The mounts that stay, with each path in the settings that may send the program to another directory."""
+    written = [each for each in _data_mounts(before) if holds_data(each) and not each.read_only]
+    targets = {normpath(each.target) for each in written}
+    for after in heirs:
+        if kept := [old for old in written if _keeps(before, old, after)]:
+            paths = sorted(_changed_paths(before, after, targets))
+            yield from (LeftMount(before, old, after, changed_path=path) for path in paths for old in kept)
+
+
+def _changed_paths(before: ServiceSpec, after: ServiceSpec, targets: set[str]) -> set[str]:
+    """The paths in the mounts at `targets` that the settings no longer name. If there are none, those that they begin to name.
+
+    A new setting that names a mount itself only spells out the default. One that leads outside may override it."""
+
+    def inside(settings: Iterable[tuple[str, str]]) -> set[str]:
+        return {path for _, path in settings if any(map(PurePosixPath(path).is_relative_to, targets))}
+
+    old, new = _path_settings(before), _path_settings(after)
+    known = {name for name, _ in old}
+    added = {path for name, path in new if name and name not in known and _may_get_data(after, path)}
+    return inside(old) - inside(new) or (inside(new) | added) - inside(old) - targets
+
+
+def _path_settings(spec: ServiceSpec) -> list[tuple[str, str]]:
+    """The absolute paths in the container's variables, command and arguments, each with the name before its `=`."""
+    container = spec.task.container
+    words = (word.rpartition("=") for word in (*container.env, *container.command, *container.args))
+    return [(name, normpath(value)) for name, _, value in words if value.startswith("/")]
+
+
+def _may_get_data(spec: ServiceSpec, path: str) -> bool:
+    """Whether a program could keep data at the path. It cannot in the system's directories, or in what it only reads."""
+    container = spec.task.container
+    files = {normpath(each.target) for each in (*container.secrets, *container.configs)}
+    is_given = path in files or PurePosixPath(path).is_relative_to("/etc")
+    return not is_given and may_hold_data(image_volume(path)) and not _seen_in(spec, path).read_only
 
 
 def emptying_refusal(emptied: Sequence[str]) -> FailedPrecondition:
