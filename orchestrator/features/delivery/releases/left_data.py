@@ -9,9 +9,8 @@ from pathlib import PurePosixPath
 from swarm.specs.storage.replacements import LeftMount, volume_of
 from swarm.specs.storage.writers import holds_data, image_volume, source_of, written_data, written_volumes
 
-from orchestrator.core.queries.roles import role_of
+from orchestrator.core.queries.roles import may_keep_data, role_of
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.services.databases import may_convert_data
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.emptying import (
     Replacement,
@@ -56,7 +55,8 @@ def _is_risk(snapshot: Snapshot, left: LeftMount) -> bool:
     is_outside = left.changed_path and not PurePosixPath(left.changed_path).is_relative_to(left.old.target)
     if is_outside and not holds_data(image_volume(left.changed_path), is_database=role.is_database):
         return False  # the service only names a place for logs or caches
-    return may_convert_data(snapshot, service) or (left.is_last and source in written_volumes(left.before))
+    may_be_database = not role.is_application and may_keep_data(snapshot, service)
+    return may_be_database or (left.is_last and source in written_volumes(left.before))
 
 
 def replaced_by_rollbacks(snapshot: Snapshot, name: str) -> list[Replacement]:
