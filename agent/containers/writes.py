@@ -51,9 +51,11 @@ class WriteWatch:
     """Watches the places of one container through all its runs.
 
     `on_change` gets a place, and whether the changed file is data. Other files are data only if a database has written them.
-    It returns whether the watch of that place may end."""
+    It returns whether the watch of that place may end. Without a `stamp`, no later process continues the watch."""
 
-    def __init__(self, kernel: MountWatcher, stamp: Path, on_change: Callable[[WatchedMount, bool], bool]) -> None:
+    def __init__(
+        self, kernel: MountWatcher, stamp: Path | None, on_change: Callable[[WatchedMount, bool], bool]
+    ) -> None:
         self._kernel, self._stamp, self._on_change = kernel, stamp, on_change
         self._listeners: dict[WatchedMount, WriteListener] = {}  # of the places that are still watched
         self._gaps: dict[WatchedMount, float] = {}  # since when a change may have been missed
@@ -63,7 +65,7 @@ class WriteWatch:
     def seen_until(self) -> float | None:
         """Until when this or an earlier process has missed no change. None if none has watched the container."""
         try:
-            return self._stamp.stat().st_mtime
+            return None if self._stamp is None else self._stamp.stat().st_mtime
         except OSError:
             return None
 
@@ -159,6 +161,8 @@ class WriteWatch:
             self._write_stamp(self._seen_until)
 
     def _write_stamp(self, at: float, *, only_first: bool = False) -> None:
+        if self._stamp is None:
+            return
         with suppress(OSError):  # then the next process searches a longer time
             self._stamp.touch(exist_ok=not only_first)
             os.utime(self._stamp, (at, at))

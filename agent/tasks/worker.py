@@ -14,6 +14,7 @@ from contextlib import suppress
 from copy import deepcopy
 from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import Protocol
 
 from swarm.basics.clock import seconds_of
@@ -53,7 +54,7 @@ from agent.tasks.ports import AwaitedPorts
 from agent.tasks.pre_start import PREPARED, StepLaunch, Steps, step_spec, wait_for_turn
 from agent.tasks.pre_stop import drain_connections, run_pre_stop
 from agent.tasks.project_files import project_files
-from agent.tasks.readiness import Readiness
+from agent.tasks.readiness import Readiness, is_late
 from agent.tasks.records import TaskRecord, differs, next_status, with_memory_kills
 from agent.tasks.restarts import InPlaceRestarts
 from agent.tasks.route_checks import RouteChecks
@@ -257,6 +258,7 @@ class TaskWorker:
                 self._spawn(self._record_project_files, failures.unhealthy)
                 self._spawn(self._record_writes, failures.unhealthy)
                 self._spawn(self._record_additions, failures.unhealthy)
+                self._spawn(self._watch_start, failures.unhealthy)
                 self._spawn(self._watch_anonymous_volumes, failures.unhealthy)
                 self._spawn(self._note_readiness, failures.unhealthy)
             case events.WatchReadiness():
@@ -428,7 +430,7 @@ class TaskWorker:
             before, result = monitor.state, await monitor.next_probe()
             if monitor.failures:
                 self._host.counters.failed_probes[self.service] += 1
-                if self._may_convert and self.task.upgrade.listens and not await self._readiness().has_open_port():
+                if self.task.upgrade.listens and self._is_converting() and not await self._readiness().has_open_port():
                     monitor = self.container.health_monitor(self.record.health, known_healthy=False)
                     continue  # failures count once it listens
             if monitor.state == types.HEALTH_STATE_UNHEALTHY:
@@ -451,6 +453,13 @@ class TaskWorker:
     def _may_convert(self) -> bool:
         is_starting = has_no_start_timeout(self.task) and self.status.state < types.TASK_STATE_RUNNING
         return is_starting and not self._container_spec.HasField("start_timeout")
+
+    def _is_converting(self) -> bool:
+        """Whether a new version may still be working on its files, so that its health check cannot pass yet."""
+        now = self._backends.clock.monotonic()
+        has_time = not is_late(self._start_timeout, now - self._started_at, now - self._writes.last_write)
+        is_writing = has_time and self._writes.last_write > -inf and self.status.state < types.TASK_STATE_RUNNING
+        return self._may_convert or is_writing
 
     @property
     def _has_readiness(self) -> bool:
@@ -489,6 +498,7 @@ class TaskWorker:
             self._start_timeout,
             self.task.expected.has_deadline,
             self._may_convert,
+            lambda: self._writes.last_write,
         )
 
     async def _watch_readiness(self, was_running: bool) -> None:
@@ -509,7 +519,7 @@ class TaskWorker:
     async def _record_ports(self) -> None:
         if not self.task.attachments:
             return
-        await self.container.until(lambda: self.status.state >= types.TASK_STATE_RUNNING)
+        await self._until_running()
         async for ports in self._readiness().survey():
             if self.machine.phase is events.Phase.RUNNING:
                 status = deepcopy(self.status)
@@ -522,10 +532,19 @@ class TaskWorker:
     def _seconds_since_start(self) -> int:
         return round(self._backends.clock.monotonic() - self._started_at)
 
+    async def _until_running(self) -> None:
+        await self.container.until(lambda: self.status.state >= types.TASK_STATE_RUNNING)
+
+    async def _watch_start(self) -> None:
+        is_timed = self.task.expected.has_deadline or self._upgrade is not None
+        if self.spec is not None and is_timed and not has_no_start_timeout(self.task):
+            launch = TaskLaunch(self.task, self.spec, self._host, self._post, lambda _: None)
+            await self._writes.watch_start(launch, self._until_running)
+
     async def _record_additions(self) -> None:
         if self._upgrade is None:
             return
-        await self.container.until(lambda: self.status.state >= types.TASK_STATE_RUNNING)
+        await self._until_running()
         await self._upgrade.watch_additions()
         if self.status.has_only_added:
             await self._note(self._upgrade.added_to(self.status), urgent=True)

@@ -5,6 +5,8 @@ and the final status has all of them. For an anonymous volume it only wakes `ano
 
 A database's first task may write before it opens its port. So directories with only logs and the like are noted too, and
 reported once the task turns out to be a database.
+
+The start timeout counts from a task's last write of data, also to a named volume. So a slow start gets a second watch.
 """
 
 import asyncio
@@ -13,11 +15,14 @@ from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from pathlib import Path
 
 from swarm.basics.errors import SwarmError
+from swarm.host.paths import exists
 from swarm.host.threads import in_own_thread
 from swarm.specs.storage.anonymous import keeps_anonymous_volumes
+from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.storage.writers import data_directories
 from swarm.v1 import types_pb2 as types
 
@@ -27,10 +32,13 @@ from agent.containers.container import Container
 from agent.containers.host_paths import ExpectedPaths
 from agent.containers.launch import Launch
 from agent.containers.writes import WatchedMount, WriteWatch
-from agent.host.file_systems import storage_of
+from agent.host.fanotify import MountWatcher
+from agent.host.file_systems import Storage, storage_of
 from agent.images.interface import ImageConfig
 from agent.tasks.anonymous import AnonymousVolumes, TaskFacts
 from agent.tasks.inheritance import may_last, mounted_name
+
+QUICK_START = 1.0  # seconds; a task that is ready by then needs no watch of its start
 
 
 @dataclass(frozen=True)
@@ -56,6 +64,7 @@ class TaskWrites:
         self._mounts: dict[WatchedMount, set[_DataMount]] = {}
         self._is_watching = False  # the current run
         self._has_news = asyncio.Event()
+        self.last_write = -inf  # of data, while `watch_start` runs; by the monotonic clock
 
     def recall(self, status: types.TaskStatus) -> None:
         """Takes over what an earlier agent process has found."""
@@ -93,6 +102,32 @@ class TaskWrites:
                 since = seen_until or await self._first_use(mount) or view.created_at.seconds
                 await self._watch.add(place, pid, since)
         self._is_watching = True
+
+    async def watch_start(self, launch: Launch, until_ready: Callable[[], Awaitable[None]]) -> None:
+        """Keeps `last_write` current until the task is ready. What other containers write to its mounts does not count."""
+
+        def note(_: WatchedMount, is_data: bool) -> bool:
+            if is_data:
+                self.last_write = self._backends.clock.monotonic()
+            return False
+
+        with suppress(TimeoutError):
+            return await asyncio.wait_for(until_ready(), QUICK_START)
+        watch = WriteWatch(MountWatcher(), None, note)  # the node's watcher has only one listener for each mount
+        try:
+            with suppress(SwarmError, OSError):  # then the timeout counts from the start
+                image, pid = settings.image_config(await self._container.inspect()), await self._current_pid()
+                for mount in (*self._data_mounts(launch, image), *self._named_volumes(launch)):
+                    path = Path(mount.source)
+                    await watch.add(WatchedMount(mount.target, Storage(path, (path,), is_shared=False)), pid)
+            await until_ready()
+        finally:
+            watch.close()
+
+    def _named_volumes(self, launch: Launch) -> Iterator[_DataMount]:
+        for mount in volume_mounts(launch.spec):
+            if not mount.read_only and exists(path := self._backends.volumes.path(mount.source)):
+                yield _DataMount(str(path / mount.volume.subpath), mount.target, is_volume=True)
 
     def review(self) -> None:
         """Call this when the `TaskFacts` have changed."""

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import programs
+from tests.support import postgres, programs
 from tests.support.lab import SWARMCTL, TestLab, temporary_lab
 from tests.support.waiting import eventually
 
@@ -63,7 +63,7 @@ def test_mysql_survives_failed_upgrades_with_its_rows(lab: TestLab, tmp_path: Pa
     state = "SELECT version(), @@hostname, count(*) FROM shop.orders"
     try:
         code, said = deploy(f"8.0 {FLAG}", start_period="300s")
-        assert code == 0 and "shop_db counts as a database" in said
+        assert code == 0, said
         sql("CREATE DATABASE shop; CREATE TABLE shop.orders (id int); INSERT INTO shop.orders VALUES (1), (2)")
 
         code, said = deploy(f"8.4 {FLAG}")  # its health check fails throughout the conversion
@@ -84,6 +84,72 @@ def test_mysql_survives_failed_upgrades_with_its_rows(lab: TestLab, tmp_path: Pa
     finally:
         lab.run("stack", "rm", "shop", timeout=120)
         lab.run("volume", "rm", *volumes())
+
+
+POSTGRES = """
+services:
+  db:
+    image: postgres:15
+    environment: {{POSTGRES_PASSWORD_FILE: /etc/hostname, ROUND: "{round}"}}
+    volumes: ["rows:/var/lib/postgresql/data"]
+    deploy: {{update_config: {{order: start-first, monitor: 3s}}}}
+volumes: {{rows: {{}}}}
+"""
+# Prints the number of each row that the database has confirmed.
+WRITER = """i=0; while i=$((i + 1)); do
+    psql -qtAh shop_db -U postgres -c "INSERT INTO orders VALUES ($i) RETURNING id" 2>/dev/null
+done"""
+
+
+@pytest.mark.usefixtures("examples")
+def test_postgres_with_start_first_loses_no_row_under_writes(lab: TestLab, tmp_path: Path) -> None:
+    def deploy(round_: int) -> str:
+        (file := tmp_path / "compose.yaml").write_text(POSTGRES.format(round=round_))
+        done = lab.run("stack", "deploy", "-c", str(file), "shop", timeout=300)
+        assert done.returncode == 0, done.stderr
+        return " ".join(done.stderr.split())
+
+    def sql(query: str) -> set[str]:
+        return set(lab.swarmctl("exec", "shop_db", "psql", "-qtAc", query).split())
+
+    def confirmed() -> set[str]:
+        return set(lab.swarmctl("service", "logs", "--raw", "writer").split())
+
+    (tmp_path / "Dockerfile").write_text(f'FROM examples\nCMD ["postgres-server"]\n{postgres.settings(15)}')
+    lab.swarmctl("image", "build", "--quiet", "--tag", "postgres:15", str(tmp_path), timeout=600)
+    try:
+        assert "shop_db is a database: it uses port 5432" in deploy(0)
+        eventually(lambda: sql("CREATE TABLE orders (id int); ALTER USER postgres PASSWORD 'x'; SELECT 1"), timeout=120)
+        writer = ("--network", "shop_default", "--env", "PGPASSWORD=x", "--init", "examples", "sh", "-c", WRITER)
+        lab.swarmctl("service", "create", "--name", "writer", *writer)
+        for round_ in (1, 2):
+            before = len(eventually(confirmed, timeout=60))
+            assert "stops its old task first, despite start-first" in deploy(round_)
+            eventually(lambda before=before: len(confirmed()) > before + 20, timeout=60)
+        assert confirmed() <= sql("SELECT id FROM orders")
+    finally:
+        lab.run("service", "rm", "writer")
+        lab.run("stack", "rm", "shop", timeout=120)
+        lab.run("volume", "rm", "shop_rows")
+
+
+@pytest.mark.parametrize(("writes_to", "code"), [("/data/rows", 0), ("/data/app.log", 7), ("/dev/null", 7)])
+def test_a_slow_start_gets_time_while_the_task_itself_writes_data(lab: TestLab, writes_to: str, code: int) -> None:
+    mount = ("--mount", "src=files,dst=/data", "--init")
+    lab.swarmctl(
+        "service", "create", "--name", "php", *mount, "--start-timeout", "6s", "web", "httpd", "-f", "-p", "9000"
+    )
+    lab.swarmctl(
+        "service", "create", "--name", "cron", *mount, "web", "sh", "-c", "while sleep 1; do date >/data/$RANDOM; done"
+    )
+    script = f"for i in $(seq 14); do date >>{writes_to}; sleep 1; done; exec httpd -f -p 9000"
+    done = lab.run("service", "update", "--args", f"sh -c '{script}'", "php", timeout=180)
+    assert done.returncode == code, done.stderr
+    eventually(lambda: lab.swarmctl("exec", "php", "nc", "-z", "127.0.0.1", "9000") == "")
+    assert (
+        script in lab.swarmctl("service", "inspect", "--format", "{{.Spec.TaskTemplate.ContainerSpec.Args}}", "php")
+    ) == (not code)
+    lab.swarmctl("service", "rm", "--volumes", "php", "cron")
 
 
 def test_the_copy_follows_a_restore_and_a_lost_host_restores_nothing(lab: TestLab) -> None:

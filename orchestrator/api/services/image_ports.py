@@ -1,7 +1,7 @@
 """Reads the TCP ports that a service's image exposes, where the managers need them before a node has run it.
 
-A route that names no port gets the only one. Replicas with one volume get a node each if a port is that of a database. Other
-services do not read the image's configuration.
+A route that names no port gets the only one. The port of a database says what a service with a writable mount is, from its
+first task on. Other services do not read the image's configuration.
 """
 
 import json
@@ -12,8 +12,10 @@ from swarm.basics.names import DATABASE_LABEL, some_of
 from swarm.specs.https.routes import needs_default_port, route_name
 from swarm.specs.networking.ports import exposed_ports
 from swarm.specs.scheduling.declarations import label_of
+from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.replicas import may_share_volume
 from swarm.specs.storage.roles import DATABASE_PORTS
+from swarm.specs.storage.writers import has_writable_mount
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.nodes.agents import AgentChannel
@@ -49,10 +51,11 @@ async def set_image_ports(
 
 
 def _needs_database_port(spec: types.ServiceSpec, before: types.ServiceSpec, *, is_same_image: bool) -> bool:
-    """Whether replicas get a common volume for the first time, or a port from an earlier image may be wrong now."""
+    """Whether the service gets its first writable mount or replicas that could share one, or a known port may be wrong now."""
     if before.image_database_port:
         return not is_same_image
-    return may_share_volume(spec) and not may_share_volume(before) and label_of(spec, DATABASE_LABEL) is None
+    is_new = any(matters(spec) and not matters(before) for matters in (has_writable_mount, may_share_volume))
+    return is_new and not is_job(spec) and label_of(spec, DATABASE_LABEL) is None
 
 
 def _set_default_port(spec: types.ServiceSpec, config: str, known: Sequence[int]) -> list[str]:

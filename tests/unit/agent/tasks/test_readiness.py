@@ -13,6 +13,7 @@ from swarm.v1.dispatcher_pb2 import Endpoint, ServiceEndpoint
 from agent.containers.settings import HealthCheck, readiness_check
 from agent.runtime.interface import ExecResult
 from agent.session.mirror import Mirror
+from agent.tasks.writes import TaskWrites
 from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 
@@ -58,6 +59,19 @@ class Program(AsyncExitStack):
     async def status(self, wanted: Callable[[types.TaskStatus], object]) -> types.TaskStatus:
         await until(lambda: wanted(self.tasks.workers["t1"].status) and wanted(self.host.sink.last("t1")))
         return self.host.sink.last("t1")
+
+
+@pytest.mark.parametrize(("last_write", "seconds"), [(-1000, 60), (20, 80), (200, 260), (5000, 600)])
+async def test_the_timeout_counts_from_the_last_write_up_to_ten_timeouts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, last_write: int, seconds: int
+) -> None:
+    async with Program(tmp_path, expected={"ports": [80], "has_deadline": True}) as program:
+        clock, began = program.host.clock, program.host.clock.monotonic()
+        written = property(lambda _: min(clock.monotonic(), began + last_write), lambda *_: None)
+        monkeypatch.setattr(TaskWrites, "last_write", written, raising=False)
+        await program.start_agent()
+        status = await program.status(lambda status: status.state == FAILED)
+        assert seconds <= round(seconds_of(status.at) - program.began) <= seconds + 3
 
 
 @pytest.mark.parametrize(
