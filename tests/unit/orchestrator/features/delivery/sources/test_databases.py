@@ -44,17 +44,17 @@ def pushes(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(type(swarm.api.service), "_pin_all", staticmethod(as_push))
 
 
-def test_only_the_first_deployment_says_what_counts_as_a_database(swarm: Swarm) -> None:
+def test_only_the_first_deployment_says_what_is_a_database(swarm: Swarm) -> None:
     text = COMPOSE.replace("'web:1',", f"'web:1', {DATABASE},")
     said = swarm.deploy(text)
-    assert "s_web counts as a database" in said and "If a guess is wrong" not in said  # its label leaves none
+    assert "s_web is a database" in said and "give it the label" not in said
     said = swarm.deploy(text.replace("'web:1',", "'web:1', hostname: other,"))
     assert "Updating service s_web" in said and "database" not in said
 
 
 def test_a_push_keeps_the_digest_of_a_database(swarm: Swarm, pushes: None) -> None:
     text = COMPOSE.replace("'web:1',", f"'web:1', {DATABASE},")
-    assert "s_web counts as a database: its label" in swarm.deploy(text)
+    assert "s_web is a database: its label" in swarm.deploy(text)
     swarm.api.images |= {"web:1": NEW, "app:1": NEW}
     swarm.deploy(text)
     assert digests(swarm) == [DIGEST, NEW]
