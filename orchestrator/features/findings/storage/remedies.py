@@ -75,7 +75,7 @@ def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
         commands = max(origin_of(snapshot, each.spec.labels) for each in users_of(snapshot, volume)).lasting(commands)
     may_start_empty = _to_start_empty(volume) in commands
     others = warn_of_dependents(snapshot, users_of(snapshot, volume)) if may_start_empty else ""
-    return others + _warning_of_loss(snapshot, volume, found) + commands
+    return _warning_of_loss(snapshot, volume, found, others) + commands
 
 
 def _to_start_empty(volume: Volume) -> str:
@@ -119,15 +119,17 @@ def _has_only_backups(volume: Volume, found: Sequence[Candidate]) -> bool:
     return bool(found) and not volume.home.node_id and all(each.node is None for each in found)
 
 
-def _warning_of_loss(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> str:
-    """What any of the remedies loses. Empty if the volume is not lost, and its service does not seem to replicate."""
-    may_replicate = may_be_member(snapshot, volume)
-    if not may_replicate and not _is_lost(snapshot, volume):
+def _warning_of_loss(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate], others: str) -> str:
+    """What any of the remedies loses. Empty if the volume is not lost, and no other data seems to be at risk.
+
+    `others` is the sentence about other services, if there is one."""
+    risks = (MAY_REPLICATE if may_be_member(snapshot, volume) else "") + others
+    if not risks and not _is_lost(snapshot, volume):
         return ""
     loss = "tasks lose the writes that the chosen contents lack"
     if any(each.node is None for each in filter(_is_usable, found)) and _stack_with_sets(snapshot, volume):
         loss += ", and a restore of the stack loses the later writes of all its volumes"
-    subject = f"{MAY_REPLICATE}Its" if may_replicate else "its"
+    subject = f"{risks}Its" if risks else "its"
     return f"{subject} {loss}. To accept that: "
 
 
