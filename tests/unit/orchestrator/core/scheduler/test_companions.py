@@ -194,6 +194,15 @@ def test_a_new_volume_with_copies_joins_that_of_a_stopped_service() -> None:
     assert places(run(snapshot(*NODES, *others, rows, files, task(2, web)))[0]) == {2: "n2"}
 
 
+def test_services_that_only_look_like_a_cluster_are_placed_like_any_others() -> None:
+    web, worker = mounting("web", "files"), mounting("worker", "results")
+    for each in (web, worker):
+        each.spec.task.container.image = "app"
+        each.spec.task.container.env.append("PROCESS_TYPES=web,worker")
+    state = snapshot(*NODES, *in_stack_with_copies(web, worker), task(1, web), task(2, worker))
+    assert len(set(places(run(state)[0]).values())) == 1
+
+
 @pytest.mark.parametrize("why", ["no room", "quorum", "avoidance"])
 def test_volumes_with_copies_start_apart_if_they_must(why: str) -> None:
     memory = 3 * GIB if why == "no room" else 0
