@@ -11,6 +11,7 @@ from operator import attrgetter
 
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
+from swarm.basics.names import CLONE_LABEL, GAPS_LABEL
 from swarm.specs.comparison import IMAGE, changed_settings
 from swarm.specs.containers.file_paths import files_of
 from swarm.specs.https.guards import prefix_of
@@ -36,14 +37,9 @@ _SORTED = (
     *(f"task.container.{name}" for name in ("env", "mounts", "secrets", "configs", "ulimits", "hosts")),
     *(f"task.container.capabilities_{name}" for name in ("add", "drop")),
 )
-_OBJECT_LISTS = (
-    "ports",
-    "networks",
-    "mounts",
-    "secrets",
-    "configs",
-    "generic",
-)  # clients see all items, but not all of each
+# Clients see each item of these lists, but not all of its fields.
+_OBJECT_LISTS = ("ports", "networks", "mounts", "secrets", "configs", "generic")
+_ADDED_LABELS = (GAPS_LABEL, CLONE_LABEL)  # `swarmctl stack deploy` adds these to what the files say
 _TMPFS_OPTIONS = ("tmpfs_uid", "tmpfs_gid", "tmpfs_exec", "tmpfs_atime")
 
 
@@ -57,17 +53,18 @@ def updated_spec(
     ids = {each.spec.name: each.id for each in networks}
     for attachment in spec.task.networks:  # `docker stack deploy` sends names
         attachment.network = ids.get(attachment.network, attachment.network)
-    unchanged = _as_sent_back(document, spec, summary)
+    has_read = bool(taken(copied(document), "TaskTemplate.Runtime"))  # a spec that is made from a file lacks this
+    if not has_read:
+        spec.labels.update({key: before.labels[key] for key in _ADDED_LABELS if key in before.labels})
+    unchanged = _as_sent_back(spec, summary, has_read=has_read)
     sent = spec.task.container
     adds_tag = bool(sent.image_digest) and sent.image == f"{before.task.container.image}:latest"
     if adds_tag:  # Docker's command line does that by itself
         sent.image = unchanged.task.container.image
     _restore_dropped(sent, unchanged.task.container, api)
     _restore_order(spec, unchanged)
-    names_platforms, is_image_as_read = (
-        bool(spec.task.placement.platforms),
-        IMAGE not in changed_settings(spec, unchanged),
-    )
+    names_platforms = bool(spec.task.placement.platforms)
+    is_image_as_read = IMAGE not in changed_settings(spec, unchanged)
     _keep_unchanged(spec, unchanged, before)
     _keep_routes(spec, unchanged, before)
     if not (is_image_as_read or (adds_tag and spec.task == before.task)):
@@ -77,14 +74,13 @@ def updated_spec(
     return spec
 
 
-def _as_sent_back(document: Loose, sent: types.ServiceSpec, summary: ServiceSummary) -> types.ServiceSpec:
+def _as_sent_back(sent: types.ServiceSpec, summary: ServiceSummary, *, has_read: bool) -> types.ServiceSpec:
     """What the client would have sent if it had changed nothing.
 
-    A request does not say whether its client has read the spec with the defaults. It has if it sends most of them back.
-    A client that writes a spec of its own, as `docker stack deploy` does, sends no `Runtime`."""
+    A request does not say whether its client has read the spec with the defaults. It has if it sends most of them back."""
     shown = shown_spec(with_current_replicas(summary))
     plain = _read_shown(with_policies(shown))
-    if not taken(copied(document), "TaskTemplate.Runtime"):
+    if not has_read:
         return plain
     complete = _read_shown(with_defaults(shown, summary))
     defaults = changed_settings(plain, complete)

@@ -147,3 +147,11 @@ def test_an_old_client_keeps_the_settings_that_it_cannot_read() -> None:
     assert sent(document, site(), (1, 41)) == site().service.spec
     removed = {"container.health.start_interval", "container.no_new_privileges", "mount /z"}
     assert changed_settings(site().service.spec, sent(document, site())) == removed
+
+
+def test_only_a_client_that_has_read_the_label_of_a_gap_removes_it() -> None:
+    summary = site(labels={"swarm.gaps": "x-backup", "team": "a"})
+    document = plain(summary) | {"Labels": {}}
+    assert not sent(document, summary).labels
+    del document["TaskTemplate"]["Runtime"]
+    assert sent(document, summary).labels == {"swarm.gaps": "x-backup"}
