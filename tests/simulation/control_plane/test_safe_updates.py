@@ -1,6 +1,5 @@
 """The default settings of updates, and what the controllers expect of new tasks."""
 
-from copy import deepcopy
 from typing import Any
 
 import pytest
@@ -18,9 +17,7 @@ from orchestrator.core.controllers.rebalancing import Move
 from orchestrator.core.controllers.stall_reason import stall_reason
 from orchestrator.core.queries.update_status import is_paused, was_rolled_back
 from orchestrator.core.services.downtime import downtime_warnings
-from orchestrator.core.services.update_defaults import has_safe_defaults
 from orchestrator.core.store import Update, copy_of
-from orchestrator.docker.service_spec import as_sent_back, updated_spec
 from tests.simulation.control_plane.world import Agent, World
 
 DOMAIN = {"domain": ["shop.test,port=80"]}
@@ -193,17 +190,6 @@ def test_a_plain_service_keeps_its_old_task_until_the_new_one_listens() -> None:
     shop.release("next")
     shop.run(100)
     assert was_rolled_back(shop.service) and shop.keeps_old_task()
-
-
-def test_the_client_that_changes_the_tasks_chooses_the_defaults() -> None:
-    shop = Shop({}, {})
-    sent = as_sent_back(shop.service.spec)
-    sent.mode.replicated.replicas = 2
-    assert has_safe_defaults(shop.snapshot, updated_spec(deepcopy(sent), shop.service.spec))
-    sent.task.container.image = "next"
-    dockers = updated_spec(sent, shop.service.spec)
-    assert not has_safe_defaults(shop.snapshot, dockers)
-    assert has_safe_defaults(shop.snapshot, changed_spec(dockers, {"force": True}, SettingContext()))
 
 
 @pytest.fixture(params=["routed", "behind nginx"])

@@ -6,11 +6,18 @@ import pytest
 from swarm.basics.errors import InvalidArgument
 from swarm.specs.services import changed_spec, check_service_spec, new_spec
 from swarm.specs.syntax.setting import SettingContext
+from swarm.v1.control_pb2 import ServiceSummary
 
 from orchestrator.docker.run_settings import new_container
-from orchestrator.docker.service_spec import as_sent_back, updated_spec
+from tests.unit.orchestrator.docker.test_service_updates import plain, sent
 
 CONTEXT = SettingContext()
+
+
+def sent_back(spec):
+    """The spec after one of Docker's clients has read it and sent it back."""
+    summary = ServiceSummary(service={"spec": spec})
+    return sent(plain(summary), summary)
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -28,14 +35,14 @@ def test_references_follow_the_variables_and_keep_their_versions(seed: int) -> N
         if value in secrets:
             expected[name] = secrets[value], version
         assert {each.target: (each.name, each.id) for each in references} == expected
-        assert updated_spec(as_sent_back(spec), spec).task == spec.task
+        assert sent_back(spec).task == spec.task
 
 
 def test_a_value_that_an_earlier_release_stored_stays_text() -> None:
     spec = new_spec("web", (), {}, CONTEXT)
     spec.task.container.env.append("A=secret://a")
     assert not changed_spec(spec, {"env-add": ["B=1"]}, CONTEXT).task.container.secret_variables
-    assert not updated_spec(as_sent_back(spec), spec).task.container.secret_variables
+    assert not sent_back(spec).task.container.secret_variables
 
 
 def test_a_reference_needs_a_name_and_a_service() -> None:
