@@ -37,6 +37,7 @@ nav:
           - guides/https.md
           - guides/networks.md
           - guides/volumes.md
+          - guides/data.md
           - guides/backups.md
           - guides/availability.md
           - guides/users.md
