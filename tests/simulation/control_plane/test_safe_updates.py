@@ -53,7 +53,10 @@ class Shop(World):
     def report(self, agent: Agent, task_id: str, status: types.TaskStatus) -> None:
         if status.HasField("running_since") and self.port:
             status.open_ports[:] = [self.port]
-        expected = (self.snapshot.tasks.get(task_id) or types.Task()).expected
+        task = self.snapshot.tasks.get(task_id) or types.Task()
+        if task.HasField("upgrade") and status.state == types.TASK_STATE_FAILED:
+            status.data = types.DATA_OUTCOME_UNCHANGED  # these programs write nothing
+        expected = task.expected
         delay = self.warm_up if status.state == types.TASK_STATE_RUNNING and expected.ByteSize() else 0.0
         if delay > DEFAULT_START_TIMEOUT and expected.has_deadline:
             status.ClearField("running_since")
