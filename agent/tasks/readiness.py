@@ -174,11 +174,11 @@ class Readiness:
 
     async def wait_for_first_sign(self, has_passed_check: Callable[[], bool]) -> bool | None:
         """Returns True when the task opens any port or passes a check, False after the start timeout, None after its exit."""
-        age = 0.0
+        age, began = 0.0, self.backends.clock.monotonic()
         while (listeners := await self.listeners()) is not None:
             if open_ports(listeners) or has_passed_check():
                 return True
-            if age >= (self.timeout or DEFAULT_START_TIMEOUT):
+            if age >= (self.timeout or DEFAULT_START_TIMEOUT) and self._is_late(began):
                 return False
             await asyncio.sleep(delay := min(MAX_SIGN_POLL, max(MIN_POLL, age / 20)))
             age += delay

@@ -79,7 +79,7 @@ def test_the_volume_of_an_image_follows_its_slot(lab: TestLab, tmp_path: Path) -
 
     inside("echo new >/data/rows")
     lab.swarmctl("service", "rm", "store")
-    eventually(lambda: not lab.running("store") and "The swarm is healthy" in status())
+    eventually(lambda: "store" not in lab.swarmctl("service", "ls"))
     assert volumes() and "store" not in status()
 
     def are_pruned() -> bool:

@@ -5,6 +5,7 @@ from typing import Annotated
 import typer
 from swarm.basics.errors import NotFound
 from swarm.rules.earlier_roles import describe_record
+from swarm.specs.storage.anonymous import owner_of_anonymous
 from swarm.specs.storage.roles import record_in_force
 from swarm.v1 import control_pb2 as control
 
@@ -124,7 +125,11 @@ def rm(
             wait_until_gone(managers, response.id)
 
     def remove_volume(name: str) -> None:
-        remove_everywhere(managers, name)
+        try:
+            remove_everywhere(managers, name)
+        except NotFound:
+            if not owner_of_anonymous(name):  # nodes remove some of those by themselves
+                raise
         output.line(name)
 
     try:

@@ -291,7 +291,7 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
         other = on_node(found, node.id, own=True)
         relation = None if ours is None or other is None else compare(ours.contents, other.contents)
         is_older = relation is Relation.OLDER
-        if not used.empty and node.id not in leftovers:
+        if not used.empty and node.id not in leftovers and not _is_set_aside(node, name):
             what = "older" if is_older else "may have writes of its own"
             if is_older and other is not None and not other.contents.compared:
                 is_older, what = False, "older, but not compared with the volume"
@@ -325,8 +325,8 @@ def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:  # noqa: C901
             for used in node.description.used_volumes:
                 if not is_superseded_volume(used.name) or has_only_differing_files(snapshot, used):
                     continue
-                if any(each.volume.name == used.name for each in node.set_aside):
-                    continue  # it goes by itself
+                if _is_set_aside(node, used.name):
+                    continue
                 if not any(users_of(snapshot, types.Volume(spec=types.VolumeSpec(name=used.name)))):
                     kept.setdefault(used.name.rpartition(".")[0], []).append((used, node))
     one_way = sorted((each for each in snapshot.releases if each.one_way), key=lambda each: each.number)
@@ -345,6 +345,11 @@ def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:  # noqa: C901
                     way_back = f"; to return to them, without all later writes: {commands}"
         problem = f"keeps {what}: {some_of(shown, MAX_NAMED)}{in_all}"
         yield finding("volume", name, "contents-set-aside", problem, advice + way_back, severity=NOTE)
+
+
+def _is_set_aside(node: types.Node, name: str) -> bool:
+    """Whether it is an anonymous volume that goes by itself."""
+    return any(each.volume.name == name for each in node.set_aside)
 
 
 def _size(used: types.UsedVolume, form: str) -> str:

@@ -45,6 +45,8 @@ class Program:
         spec.mode.replicated.replicas, spec.task.container.image = replicas, f"{self.name}:1"
         if self.is_application:
             spec.labels[DATABASE_LABEL] = "false"
+        if Storage.ANONYMOUS in self.paths.values():  # interchangeable replicas would start empty
+            spec.task.container.hostname = self.name + "-{{.Task.Slot}}"
         for path, storage in self.paths.items():
             if storage is Storage.PROJECT:
                 spec.labels[PROJECT_PATHS_LABEL] = path

@@ -234,7 +234,7 @@ class StorageWorld(ManyVolumes, LeasingWorld):
         slots = {Slot(task.service_id, task.slot) for task in tasks if task.service_id in services}
         for ledger in self.ledgers.values():
             ledger.keep_slots(slots)
-            if ledger.storage is Storage.ANONYMOUS:  # `service rm` removes them
+            if ledger.storage is Storage.ANONYMOUS:  # no later service gets them
                 ledger.data[:] = [each for each in ledger.data if each.service_id in services]
         self.last_written = {slot: write for slot, write in self.last_written.items() if slot.service_id in services}
         for box in map(self.boxes.get, self.containers()):
