@@ -13,7 +13,7 @@ from swarm.specs.networking.networks import RESERVED
 from swarm.specs.scheduling.modes import is_job, mode_name
 from swarm.specs.storage.replacements import left_mounts, unmounted_warnings
 from swarm.specs.storage.replication import by_host_name, lookalikes
-from swarm.specs.storage.volumes import asks_to_spread, binds, plugin_of
+from swarm.specs.storage.volumes import asks_to_spread, binds, is_cache_path, plugin_of
 from swarm.specs.templates import in_service
 from swarm.v1 import types_pb2 as types
 
@@ -300,7 +300,7 @@ def _undeclared_clusters(stack: Stack, current: CurrentObjects) -> Iterator[str]
 
 
 def _bound_services(stack: Stack, current: CurrentObjects) -> Iterator[str]:
-    """The new services that their volumes will bind to a node."""
+    """The new services that their volumes will bind to a node. Only the managers know whether the path of a cache does."""
     declared = {spec.name: spec for spec in (*(volume.spec for volume in current.volumes), *stack.volumes)}
     existing = current.by_name("service")
     for spec in stack.services:
@@ -308,6 +308,7 @@ def _bound_services(stack: Stack, current: CurrentObjects) -> Iterator[str]:
             mount.source
             for mount in _volume_mounts(spec)
             if binds(mount.volume.spec, declared.get(mount.source, types.VolumeSpec()))
+            and not is_cache_path(mount.target)
         )
         if names and spec.name not in existing and not (is_job(spec) or mode_name(spec).startswith("global")):
             data = in_service(", ".join(names), spec.name)

@@ -61,9 +61,7 @@ def _written_on_node(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
     names = set()
     for mount in volume_mounts(spec.task):
         declared = snapshot.volumes.get(mount.declared.id) or snapshot.volumes.by_name(mount.source)
-        holds_data = binds(mount.volume.spec, *([declared.spec] if declared else [])) and not is_cache_mount(
-            snapshot, mount
-        )
-        if holds_data and not mount.read_only and ".Task." not in mount.source:
+        is_local = binds(mount.volume.spec, *([declared.spec] if declared else []))
+        if is_local and not mount.read_only and ".Task." not in mount.source and not is_cache_mount(snapshot, mount):
             names.add(source_of(spec, mount))
     return sorted(names)

@@ -88,7 +88,7 @@ def is_cache_volume(snapshot: Snapshot, name: str) -> bool:
 
 
 def is_cache_mount(snapshot: Snapshot, mount: types.Mount) -> bool:
-    """Like `is_cache_volume`, for the mount of a named volume. Most paths give the answer at once."""
+    """Like `is_cache_volume`, for a mount. Most paths give the answer at once."""
     return is_cache_path(mount.target) and is_cache_volume(snapshot, mount.source)
 
 

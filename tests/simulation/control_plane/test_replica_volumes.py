@@ -4,6 +4,7 @@ import pytest
 from swarm.basics.names import DATABASE_LABEL
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.api.services.requests import plan_of
 from orchestrator.core.store import Create
 from orchestrator.core.store.states import holds_place
 from orchestrator.core.volumes.node_data import only_on
@@ -136,6 +137,14 @@ def test_replicas_with_a_cache_spread_and_fail_over(target: str) -> None:
     world.crash(lost)
     world.run(40)
     assert len(nodes_of(world, web)) == 3 and lost not in nodes_of(world, web)
+
+
+def test_replicas_with_a_cache_can_be_rebalanced() -> None:
+    world = World(1, nodes=1)
+    web = start(world, mounting(2, "/var/cache/nginx"))
+    world.add_node(2)
+    world.run(60)
+    assert len(plan_of(world.snapshot, [web], world.now).begin) == 1
 
 
 @pytest.mark.parametrize("why", ["copies", "backups", "reader", "database", "second mount", "other name"])
