@@ -29,7 +29,7 @@ from agent.tasks.machine import is_final
 log = logging.getLogger(__name__)
 
 SCHEMA_VERSION = 1
-_WRITES = ("changed_directories", "network_directories")  # fields of the status
+_WRITES = ("changed_directories", "network_directories", "written_volumes")  # fields of the status
 
 
 @dataclass(frozen=True)

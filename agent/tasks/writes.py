@@ -1,4 +1,4 @@
-"""Finds out where a task writes data outside of named volumes: in directories of the host, and in anonymous volumes.
+"""Finds out where a task writes data: in directories of the host, and in volumes.
 
 The managers keep a slot with that data. An update or a drain may follow right after a write. So a change is reported at once,
 and the final status has all of them. For an anonymous volume it only wakes `anonymous`, which looks at the files.
@@ -7,6 +7,7 @@ A database's first task may write before it opens its port. So directories with 
 reported once the task turns out to be a database.
 
 The start timeout counts from a task's last write of data, also to a named volume. So a slow start gets a second watch.
+Named volumes always hold data. A write to one is reported only because it tells whether undeclared replicas must share it.
 """
 
 import asyncio
@@ -47,6 +48,7 @@ class _DataMount:
     target: str
     is_volume: bool = False
     holds_data: bool = False  # it is a directory, and its path is not that of logs or the like
+    name: str = ""  # of a named volume; `is_volume` is for anonymous ones
 
 
 class TaskWrites:
@@ -60,7 +62,7 @@ class TaskWrites:
         self._watch = WriteWatch(backends.mount_watcher, stamp, self._note)
         self._directories, self._volumes = set[str](), set[str]()
         self._without_data = set[str]()  # changed directories that count only for a database
-        self._shared = set[str]()
+        self._shared, self._named = set[str](), set[str]()
         self._mounts: dict[WatchedMount, set[_DataMount]] = {}
         self._is_watching = False  # the current run
         self._has_news = asyncio.Event()
@@ -70,6 +72,7 @@ class TaskWrites:
         """Takes over what an earlier agent process has found."""
         self._directories.update(status.changed_directories)
         self._shared.update(status.network_directories)
+        self._named.update(status.written_volumes)
 
     def added_to(self, status: types.TaskStatus) -> types.TaskStatus:
         status = deepcopy(status)
@@ -77,6 +80,7 @@ class TaskWrites:
             self._directories |= self._without_data
         status.changed_directories[:] = sorted(self._directories)
         status.network_directories[:] = sorted(self._shared)
+        status.written_volumes[:] = sorted(self._named)
         return status
 
     async def begin(self, launch: Launch) -> None:
@@ -164,6 +168,16 @@ class TaskWrites:
         for volume in may_last(launch.id, settings.volumes_of(launch.id, container, image) if is_kept else ()):
             if not volume.read_only and (name := mounted_name(facts.task, volume, volumes)):
                 yield _DataMount(str(volumes.path(name) / volume.options.subpath), volume.target, is_volume=True)
+        if (
+            facts.spec
+            and facts.spec.mode.HasField("replicated")
+            and not (facts.is_database or facts.task.is_application)
+        ):
+            for mount in volume_mounts(launch.spec):
+                if not mount.read_only and mount.source not in self._named and volumes.is_directory(mount.source):
+                    yield _DataMount(
+                        str(volumes.path(mount.source) / mount.volume.subpath), mount.target, name=mount.source
+                    )
 
     async def _places(self, mounts: list[_DataMount]) -> AsyncIterator[tuple[WatchedMount, _DataMount]]:
         """The local mounts that have not changed yet. Notes the directories on file servers."""
@@ -191,11 +205,15 @@ class TaskWrites:
     async def _first_use(self, mount: _DataMount) -> float | None:
         """An earlier release watched nothing. So the writes of the tasks before this one count too."""
         paths = ExpectedPaths.of(self._backends.directories)
-        return None if mount.is_volume else await asyncio.to_thread(paths.first_use, Path(mount.source))
+        return None if mount.is_volume or mount.name else await asyncio.to_thread(paths.first_use, Path(mount.source))
 
     def _note(self, place: WatchedMount, is_data: bool) -> bool:
         """Notes a changed file, and returns whether the watch of that place may end."""
         mounts = self._mounts[place]
+        if named := {each.name for each in mounts} - {""}:
+            self._named |= named
+            self._has_news.set()
+            return True
         if not (is_data or self._facts().is_database):
             self._without_data.update(each.source for each in mounts if not each.is_volume)
             return False

@@ -19,6 +19,7 @@ def test_a_node_reports_the_directories_in_which_a_task_has_changed_files(lab: T
     for name in names:
         (tmp_path / name).mkdir()
     mounts = [f"--mount=type=bind,source={tmp_path / name},target=/{name}" for name in names]
+    mounts += [f"--mount=source={name},target=/{name}" for name in ("uploads", "idle")]
     script = "trap 'echo a >/last/a; exit' TERM; sleep 600 & wait"
     lab.swarmctl(
         "service",
@@ -41,6 +42,8 @@ def test_a_node_reports_the_directories_in_which_a_task_has_changed_files(lab: T
     lab.swarmctl("exec", "writer", "sh", "-c", "cat /read/*; echo a >/logs/a; echo a >/written/a")
     eventually(changed, timeout=2)
     assert changed() == {"written"}
+    lab.swarmctl("exec", "writer", "sh", "-c", "echo a >/uploads/a")
+    eventually(lambda: status_of(lab, task.id).written_volumes == ["uploads"], timeout=2)
 
     (tmp_path / "read/of the host").unlink()  # after a crash, it could pass for the task's
     lab.kill_daemon("w1")
@@ -51,6 +54,7 @@ def test_a_node_reports_the_directories_in_which_a_task_has_changed_files(lab: T
     lab.swarmctl("service", "stop", "writer")
     eventually(lambda: status_of(lab, task.id).state == types.TASK_STATE_SHUTDOWN)
     assert changed() == {"written", "unwatched", "last"}
+    assert status_of(lab, task.id).written_volumes == ["uploads"]
 
 
 def test_a_writable_mount_of_the_project_is_only_for_services_that_have_it(lab: TestLab, tmp_path: Path) -> None:
