@@ -20,6 +20,7 @@ from swarm.v1.types_pb2 import (
     VolumeSpec,
 )
 
+from orchestrator.core.queries.roles import is_cache_mount
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import has_run
 from orchestrator.core.volumes import anonymous
@@ -76,6 +77,7 @@ def replacements(snapshot: Snapshot, found: Iterable[LeftMount]) -> list[Replace
         each
         for left in found
         if left.after and left.new and not is_cache(_storage(snapshot, left.old), _storage(snapshot, left.new))
+        if not is_cache_mount(snapshot, left.old)
         for each in _by_name(snapshot, left, left.after, left.new)
     ]
 

@@ -9,7 +9,7 @@ from pathlib import PurePosixPath
 from swarm.specs.storage.replacements import LeftMount, volume_of
 from swarm.specs.storage.writers import holds_data, image_volume, source_of, written_data, written_volumes
 
-from orchestrator.core.queries.roles import may_keep_data, role_of
+from orchestrator.core.queries.roles import is_cache_mount, may_keep_data, role_of
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.emptying import (
@@ -47,7 +47,7 @@ def left_data(snapshot: Snapshot, stack: Stack, *, prune: bool, empty: Collectio
 def _is_risk(snapshot: Snapshot, left: LeftMount) -> bool:
     """Whether the service has written through the mount, and may be a database or was the last user of that volume."""
     service, source = snapshot.services.by_name(left.before.name), source_of(left.before, left.old)
-    if service is None or left.old.read_only or left.is_passed_on:
+    if service is None or left.old.read_only or left.is_passed_on or is_cache_mount(snapshot, left.old):
         return False
     role = role_of(snapshot, service)
     if source not in written_data(left.before, is_database=role.is_database):

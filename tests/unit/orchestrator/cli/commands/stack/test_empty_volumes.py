@@ -154,9 +154,10 @@ def test_the_managers_refuse_it_too(swarm: Swarm, monkeypatch: pytest.MonkeyPatc
     assert "its data is in s_data" in swarm.deploy(compose("date:/data"), code=10)
 
 
-def test_a_cache_is_exempt(swarm: Swarm) -> None:
-    swarm.deploy(compose(volumes=f"data: {FRESH}"))
-    swarm.deploy(compose("date:/data"))
+@pytest.mark.parametrize(("target", "settings"), [("/data", FRESH), ("/var/cache/db", "")])
+def test_a_cache_is_exempt(swarm: Swarm, target: str, settings: str) -> None:
+    swarm.deploy(compose(f"data:{target}", f"data: {settings}"))
+    swarm.deploy(compose(f"date:{target}"))
     assert mounted(swarm) == ["s_date"]
 
 
