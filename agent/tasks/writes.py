@@ -7,7 +7,7 @@ A database's first task may write before it opens its port. So directories with 
 reported once the task turns out to be a database.
 
 The start timeout counts from a task's last write of data, also to a named volume. So a slow start gets a second watch.
-Named volumes always hold data. A write to one is reported only because it tells whether undeclared replicas must share it.
+Otherwise a write to a named volume matters only because it tells whether undeclared replicas must share that volume.
 """
 
 import asyncio
@@ -87,7 +87,7 @@ class TaskWrites:
         """Starts to watch the data mounts for writes.
 
         Call this when a step or the container has been created, and before it starts."""
-        if mounts := list(self._data_mounts(launch, launch.image.config)):
+        if mounts := [*self._data_mounts(launch, launch.image.config), *self._undeclared_volumes(launch)]:
             pid = await self._current_pid()
             async for place, _ in self._places(mounts):
                 await self._watch.add(place, pid)
@@ -100,7 +100,7 @@ class TaskWrites:
         view = self._container.view
         with suppress(SwarmError, OSError):  # then only the spec's mounts are known
             view = await self._container.inspect()
-        if mounts := list(self._data_mounts(launch(), settings.image_config(view))):
+        if mounts := [*self._data_mounts(launch(), settings.image_config(view)), *self._undeclared_volumes(launch())]:
             pid, seen_until = await self._current_pid(), self._watch.seen_until()
             async for place, mount in self._places(mounts):
                 since = seen_until or await self._first_use(mount) or view.created_at.seconds
@@ -131,7 +131,23 @@ class TaskWrites:
     def _named_volumes(self, launch: Launch) -> Iterator[_DataMount]:
         for mount in volume_mounts(launch.spec):
             if not mount.read_only and exists(path := self._backends.volumes.path(mount.source)):
-                yield _DataMount(str(path / mount.volume.subpath), mount.target, is_volume=True)
+                yield _DataMount(str(path / mount.volume.subpath), mount.target, name=mount.source)
+
+    def _undeclared_volumes(self, launch: Launch) -> list[_DataMount]:
+        """The local named volumes whose first write may decide where further replicas run."""
+        facts, volumes = self._facts(), self._backends.volumes
+        if (
+            facts.spec is None
+            or not facts.spec.mode.HasField("replicated")
+            or facts.is_database
+            or facts.task.is_application
+        ):
+            return []
+        return [
+            each
+            for each in self._named_volumes(launch)
+            if each.name not in self._named and volumes.is_directory(each.name)
+        ]
 
     def review(self) -> None:
         """Call this when the `TaskFacts` have changed."""
@@ -168,16 +184,6 @@ class TaskWrites:
         for volume in may_last(launch.id, settings.volumes_of(launch.id, container, image) if is_kept else ()):
             if not volume.read_only and (name := mounted_name(facts.task, volume, volumes)):
                 yield _DataMount(str(volumes.path(name) / volume.options.subpath), volume.target, is_volume=True)
-        if (
-            facts.spec
-            and facts.spec.mode.HasField("replicated")
-            and not (facts.is_database or facts.task.is_application)
-        ):
-            for mount in volume_mounts(launch.spec):
-                if not mount.read_only and mount.source not in self._named and volumes.is_directory(mount.source):
-                    yield _DataMount(
-                        str(volumes.path(mount.source) / mount.volume.subpath), mount.target, name=mount.source
-                    )
 
     async def _places(self, mounts: list[_DataMount]) -> AsyncIterator[tuple[WatchedMount, _DataMount]]:
         """The local mounts that have not changed yet. Notes the directories on file servers."""
