@@ -404,10 +404,6 @@ class ServiceTable(Table[Service]):
         """The services that mount this volume or host path, or any whose name has placeholders. One may be listed twice."""
         return self._find("mount", source) + self._find("mount", _ANY_SOURCE)
 
-    def routed_with_mount(self, source: str) -> tuple[Service, ...]:
-        """The `routed` services that mount this volume or host path."""
-        return self._find("routed mount", source)
-
     def declares_single_writer(self, source: str) -> bool:
         """Whether the mount of any service says that this volume has a single writer."""
         return ("single writer", source) in self._index
@@ -435,7 +431,6 @@ class ServiceTable(Table[Service]):
             keys.append(("quorum", quorum))
         if obj.spec.routes:
             keys += [("routed", True), *(("domain", domain) for domain in {route.domain for route in obj.spec.routes})]
-            keys += [("routed mount", mount.source) for mount in mounts]
         for ports in (obj.spec.ports, obj.published_ports):
             keys += [
                 ("host port" if port.mode == PUBLISH_MODE_HOST else "port", port_key(port))

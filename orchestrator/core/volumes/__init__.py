@@ -17,7 +17,7 @@ are, and `Service.slot_data` stores only what no task can show.
 
     where a task may start
         admission                       the last check before a task gets a node
-        companions, replicas            services and replicas that need one node
+        companions, replicas            services and replicas that need one node, or a node each
         writers, single_writers         no second writer; `shared_storage` if several nodes reach the files
 
     why a task waits
