@@ -145,7 +145,7 @@ def test_a_slow_start_gets_time_while_the_task_itself_writes_data(lab: TestLab, 
     script = f"for i in $(seq 14); do date >>{writes_to}; sleep 1; done; exec httpd -f -p 9000"
     done = lab.run("service", "update", "--args", f"sh -c '{script}'", "php", timeout=180)
     assert done.returncode == code, done.stderr
-    eventually(lambda: lab.swarmctl("exec", "php", "nc", "-z", "127.0.0.1", "9000") == "")
+    eventually(lambda: ":9000" in lab.swarmctl("exec", "php", "netstat", "-ltn"))
     assert (
         script in lab.swarmctl("service", "inspect", "--format", "{{.Spec.TaskTemplate.ContainerSpec.Args}}", "php")
     ) == (not code)
@@ -174,7 +174,7 @@ def test_the_copy_follows_a_restore_and_a_lost_host_restores_nothing(lab: TestLa
     copy = ".copies/data/complete/content"
     lab.swarmctl("volume", "create", "--copies", "1", "--every", "5s", "data")
     lab.swarmctl(
-        *("service", "create", "--name", "db", "--init", "--update-failure-action", "rollback"),
+        *("service", "create", "--name", "db", "--init"),
         *("--update-monitor", "5s", "--rollback-monitor", "5s"),  # meanwhile its node reports its port
         *("--constraint", "node.role==worker", "--mount", "type=volume,source=data,target=/data", "web"),
         *("sh", "-c", "[ -e /data/format ] || echo 1 >/data/format; exec httpd -f -p 8123"),
