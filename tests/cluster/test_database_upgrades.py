@@ -152,6 +152,31 @@ def test_a_slow_start_gets_time_while_the_task_itself_writes_data(lab: TestLab, 
     lab.swarmctl("service", "rm", "--volumes", "php", "cron")
 
 
+def test_an_anonymous_volume_returns_to_its_snapshot_by_itself_or_by_the_advice(lab: TestLab) -> None:
+    def rows() -> str:
+        lab.wait_running("db", 1)
+        return lab.swarmctl("exec", "db", "cat", "/data/rows").strip()
+
+    def update(script: str) -> str:
+        done = lab.run("service", "update", "--args", f"sh -c 'echo converted >/data/rows; {script}; exit 1'", "db")
+        assert done.returncode == 7, done.stderr
+        return " ".join(done.stderr.split())
+
+    lab.swarmctl("service", "create", "--name", "peer", "web")
+    flags = ("--name", "db", "--init", "--mount", "type=volume,target=/data", "--label", "swarm.database=true")
+    lab.swarmctl("service", "create", *flags, "web", "httpd", "-f", "-p", "8123")
+    lab.swarmctl("exec", "db", "sh", "-c", "echo paid >/data/rows")
+    eventually(lambda: ".anonymous-" in lab.swarmctl("volume", "ls", "-q"))
+    assert "its data returned to the snapshot" in update("true")
+    assert eventually(rows) == "paid"
+
+    assert "may have converted its data" in update("wget -qO- http://peer/")
+    (way_back,) = re.findall("swarmctl service stop .*? service start db", " ".join(lab.run("status").stdout.split()))
+    lab.shell(way_back.removeprefix("swarmctl ").replace("swarmctl", str(SWARMCTL)))
+    assert eventually(rows) == "paid"
+    lab.swarmctl("service", "rm", "--volumes", "db")
+
+
 def test_the_copy_follows_a_restore_and_a_lost_host_restores_nothing(lab: TestLab) -> None:
     """Outside a stack. The new version exits when the test removes its file `busy`."""
 

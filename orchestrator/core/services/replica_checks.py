@@ -28,9 +28,15 @@ def check_replica_volumes(before: Snapshot, after: Snapshot, names: Iterable[str
 
 
 def check_canary_volumes(snapshot: Snapshot, service: Service) -> None:
-    """Raises FailedPrecondition if the canary of an undeclared service would be the second task of a volume."""
+    """Raises FailedPrecondition if the canary of a database or an undeclared service would be the second task of a volume."""
     names = common_volumes(snapshot, service.spec) if most_replicas(service.spec) == 1 else []
-    if names and sharing_of(snapshot, service) is Sharing.UNDECLARED:
+    sharing = sharing_of(snapshot, service) if names else None
+    if sharing is Sharing.EXCLUSIVE:
+        raise FailedPrecondition(
+            f'service "{service.spec.name}" is a database, so a canary could not share its volume {names[0]}, '
+            "and would serve an empty one; update it without --canary"
+        )
+    if sharing is Sharing.UNDECLARED:
         raise FailedPrecondition(
             f'service "{service.spec.name}" writes to the volume {names[0]}, and does not say whether a canary may share it; '
             f"if it may, give the service the label {DATABASE_LABEL}=false; otherwise update it without --canary"

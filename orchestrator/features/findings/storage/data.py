@@ -73,8 +73,8 @@ def _restore_commands(snapshot: Snapshot, service: Service, after: int) -> list[
         revision, node = snapshot.revisions.get(task.revision_id), snapshot.nodes.get(task.node_id) or Node()
         if revision is None or revision.number <= after:
             continue
-        for template in written_volumes(revision.spec):
-            volume = in_slot(template, service.spec.name, task.slot)
+        named = (in_slot(template, service.spec.name, task.slot) for template in written_volumes(revision.spec))
+        for volume in (*named, *(each.name for each in task.inherited)):
             kept = superseded_volume(volume, task.upgrade.snapshot_at.seconds)
             if any(used.name == kept for used in node.description.used_volumes):
                 commands[volume] = _restore(kept, volume)

@@ -119,6 +119,11 @@ def test_a_canary_needs_the_label_too(swarm: Swarm) -> None:
     assert "swarm.database=false" in swarm.run("service update -d --canary 1 --image web:2 s_web", 10)
 
 
+def test_a_database_gets_no_canary_with_an_empty_volume(swarm: Swarm) -> None:
+    swarm.deploy(compose(1, labels="swarm.database: 'true'"))
+    assert "would serve an empty one" in swarm.run("service update -d --canary 1 --image web:2 s_web", 10)
+
+
 def test_a_rollback_is_not_refused(swarm: Swarm) -> None:
     swarm.run(f"{CREATE} web:1")
     swarm.run("service update -d --replicas 2 --container-label-add swarm.database=false web")
