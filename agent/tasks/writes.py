@@ -63,6 +63,7 @@ class TaskWrites:
         self._directories, self._volumes = set[str](), set[str]()
         self._without_data = set[str]()  # changed directories that count only for a database
         self._shared, self._named = set[str](), set[str]()
+        self._shared_without_data = set[str]()  # directories on file servers that count only for a database
         self._mounts: dict[WatchedMount, set[_DataMount]] = {}
         self._is_watching = False  # the current run
         self._has_news = asyncio.Event()
@@ -76,8 +77,9 @@ class TaskWrites:
 
     def added_to(self, status: types.TaskStatus) -> types.TaskStatus:
         status = deepcopy(status)
-        if self._without_data and self._facts().is_database:
+        if self._has_unreported() and self._facts().is_database:
             self._directories |= self._without_data
+            self._shared |= self._shared_without_data
         status.changed_directories[:] = sorted(self._directories)
         status.network_directories[:] = sorted(self._shared)
         status.written_volumes[:] = sorted(self._named)
@@ -152,8 +154,12 @@ class TaskWrites:
     def review(self) -> None:
         """Call this when the `TaskFacts` have changed."""
         self._anonymous.wake()
-        if self._without_data - self._directories and self._facts().is_database:
+        if self._has_unreported() and self._facts().is_database:
             self._has_news.set()
+
+    def _has_unreported(self) -> bool:
+        """Whether there are directories to report if the task turns out to be a database."""
+        return bool(self._without_data - self._directories or self._shared_without_data - self._shared)
 
     def restart(self) -> None:
         """Notes that the next container needs a new watch. Call this when the container has exited, and will start again."""
@@ -197,6 +203,8 @@ class TaskWrites:
             if storage.is_shared and mount.holds_data and mount.source not in self._shared:
                 self._shared.add(mount.source)
                 self._has_news.set()
+            elif storage.is_shared and not (mount.is_volume or mount.name):
+                self._shared_without_data.add(mount.source)
             if storage.local:
                 place = WatchedMount(mount.target, storage, is_filled=mount.is_volume)
                 self._mounts.setdefault(place, set()).add(mount)

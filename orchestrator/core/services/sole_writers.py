@@ -11,7 +11,7 @@ from swarm.basics.names import DATABASE_LABEL
 from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import mode_name, most_replicas
 from swarm.specs.storage.volumes import is_single_writer
-from swarm.specs.storage.writers import holds_data
+from swarm.specs.storage.writers import may_hold_data
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, NODE_ROLE_WORKER, Service
 
@@ -122,11 +122,11 @@ def _writes_alone(snapshot: Snapshot, service: Service, replicas: int) -> bool:
 
 
 def _may_write_to_server(snapshot: Snapshot, service: Service) -> bool:
-    """Whether the service may write data to a host directory on a file server.
+    """Whether a database may write data to a host directory on a file server.
 
     Only a node knows whether a directory is on a file server. Until a task has run, any may be."""
     binds = (each for each in service.spec.task.container.mounts if each.type == MOUNT_TYPE_BIND)
-    if not any(not each.read_only and holds_data(each) for each in binds):
+    if not any(not each.read_only and may_hold_data(each) for each in binds):
         return False
     return _has_network_directory(snapshot, service) or not any(map(has_run, snapshot.tasks.of_service(service.id)))
 

@@ -6,7 +6,15 @@ from functools import cached_property
 from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.storage.writers import written_paths
 from swarm.specs.templates import in_slot
-from swarm.v1.types_pb2 import NODE_STATE_READY, TASK_STATE_ASSIGNED, TASK_STATE_RUNNING, ServiceSpec, Task, TaskSpec
+from swarm.v1.types_pb2 import (
+    DATA_ROLE_DATABASE,
+    NODE_STATE_READY,
+    TASK_STATE_ASSIGNED,
+    TASK_STATE_RUNNING,
+    ServiceSpec,
+    Task,
+    TaskSpec,
+)
 
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_confirmed_stopped, is_wanted
@@ -18,9 +26,11 @@ def volume_names(task: TaskSpec, service: str, slot: int) -> set[str]:
     return {in_slot(mount.source, service, slot) for mount in volume_mounts(task)}
 
 
-def _data_of(spec: TaskSpec, task: Task) -> set[str]:
+def _data_of(spec: TaskSpec, task: Task, *, is_database: bool) -> set[str]:
     """The task's named volumes, and the paths that it writes to on its host."""
-    return volume_names(spec, task.service_name, task.slot) | written_paths(ServiceSpec(task=spec))
+    return volume_names(spec, task.service_name, task.slot) | written_paths(
+        ServiceSpec(task=spec), is_database=is_database
+    )
 
 
 class OldWriters:
@@ -33,7 +43,7 @@ class OldWriters:
         """Why the task must wait for an old task that uses the same data.
 
         Empty if it need not wait. A prepared task does not start before its own slot is free."""
-        names = _data_of(spec, task)
+        names = _data_of(spec, task, is_database=task.role == DATA_ROLE_DATABASE)
         in_its_slot = self._snapshot.tasks.in_slot(task.service_id, slot_key(task))
         own = self._stopping(in_its_slot) if names and task.desired_state == TASK_STATE_RUNNING else ()
         if names:
@@ -56,5 +66,5 @@ class OldWriters:
             may_run = task.status.state >= TASK_STATE_ASSIGNED and not is_confirmed_stopped(task)
             is_up = node is not None and node.status.state == NODE_STATE_READY
             if may_run and is_up and revision is not None and (removed or not is_wanted(task)):
-                found.append((task, _data_of(revision.spec.task, task)))
+                found.append((task, _data_of(revision.spec.task, task, is_database=True)))
         return found
