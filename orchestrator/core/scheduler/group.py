@@ -148,7 +148,9 @@ class Group:
         return locate(self.snapshot, task, self.spec, self.now, new_primaries=self.new_primaries, shared_on=shared_on)
 
     def _linked_nodes(self, task: Task) -> list[str]:
-        """The ids of the nodes that suit the linked services best, as far as the revision's constraints allow them."""
+        """The ids of the nodes that suit the linked services best, as far as the revision's constraints allow them.
+
+        Replicas that share their files wait for the node that has them, because they would find others elsewhere."""
         linked, tallies, constraints = self.sharing.linked, self.cache.tallies, self.assigner.demand.constraints
         if (home := self.sharing.home_of_replicas) and home not in self.snapshot.nodes:
             return [home]
@@ -157,7 +159,8 @@ class Group:
         allowed = [found for found in used if all(each.allows(found.node) for each in constraints)]
         allowed.sort(key=lambda found: found.by_service.get(task.service_id, 0))
         nearest = min(map(self.sharing.distance, allowed), default=0)
-        return [found.node.id for found in allowed if self.sharing.distance(found) == nearest]
+        best = [found.node.id for found in allowed if self.sharing.distance(found) == nearest]
+        return best or ([home] if home else [])
 
     def _return_to(self, task: Task, location: Location) -> Generator[Change, None, bool]:
         """Assigns a task to the node with its data, or lets it wait for that node. Returns False if any node will do."""
