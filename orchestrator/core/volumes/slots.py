@@ -30,6 +30,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.queries.node_filters import demand_of
+from orchestrator.core.queries.replica_volumes import exclusive_volumes
 from orchestrator.core.queries.roles import is_cache_mount
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import has_run, is_confirmed_stopped
@@ -131,8 +132,11 @@ def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) ->
             node.id,
         )
 
-    node = sorted(holders, key=rank, reverse=True)[place]
-    return None if is_taken(snapshot, task, source, node.id) else Primary(node.id, name)
+    ranked = sorted(holders, key=rank, reverse=True)
+    # The ranks may have changed since another replica of a database took its volume.
+    others = ranked if service is not None and exclusive_volumes(snapshot, service) else ()
+    free = (node for node in (ranked[place], *others) if not is_taken(snapshot, task, source, node.id))
+    return next((Primary(node.id, name) for node in free), None)
 
 
 def is_taken(snapshot: Snapshot, task: Task, source: str, node_id: str) -> bool:
