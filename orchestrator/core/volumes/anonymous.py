@@ -70,11 +70,11 @@ def written_by(task: Task) -> list[AnonymousVolume]:
 
 def holder_of(tasks: Sequence[Task]) -> Task | None:
     """The task that has the data of a slot, or had it last. A successor that starts first has not taken over yet."""
-    ran = [task for task in tasks if _has_used_volumes(task) and not task.passed_over]
+    ran = [task for task in tasks if has_used_volumes(task) and not task.passed_over]
     return next(filter(is_wanted, ran), ran[-1] if ran else None)
 
 
-def _has_used_volumes(task: Task) -> bool:
+def has_used_volumes(task: Task) -> bool:
     """Whether the task may have written to its volumes. A task may write, and be stopped before it is healthy."""
     return has_run(task) or bool({each.name for each in written_by(task)} - {each.name for each in task.inherited})
 
@@ -142,7 +142,7 @@ def pass_over(tasks: Sequence[Task]) -> Iterator[Change]:
     holder = holder_of(tasks) if len(tasks) > 1 else None
     if holder is not None and is_wanted(holder) and holder.status.anonymous_volumes:
         for task in tasks[tasks.index(holder) + 1 :]:
-            if not is_wanted(task) and _has_used_volumes(task) and not task.passed_over:
+            if not is_wanted(task) and has_used_volumes(task) and not task.passed_over:
                 marked = copy_of(task)
                 marked.passed_over = True
                 yield Update(marked)
@@ -186,7 +186,7 @@ def _of_one(snapshot: Snapshot, service: Service, key: SlotKey) -> Iterator[Inhe
             binds = not volume.is_unused and volume.target not in replaced
             taken.add(volume.target)
             yield Inherited(volume, moved.home.node_id or holder.node_id, holder, binds)
-    if upcoming is not None and not _has_used_volumes(upcoming):
+    if upcoming is not None and not has_used_volumes(upcoming):
         found = _taken_back(snapshot, service, tasks, is_first=holder is None)
         yield from (each for each in found if each.volume.target not in taken | replaced)
 

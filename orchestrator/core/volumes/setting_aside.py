@@ -105,10 +105,12 @@ class _ServiceVolumes:
         for _, tasks in snapshot.tasks.slots(service.id):
             holder = anonymous.holder_of(tasks) if service.removing else None
             for task in sorted(tasks, key=lambda each: each is holder):
+                # A task that was only prepared does not make its volumes newer.
+                index = task.meta.created_index if anonymous.has_used_volumes(task) else 0
                 for volume in _left_by(task):
-                    entry = SetAsideVolume(
-                        volume=volume, task_index=task.meta.created_index, revision_id=task.revision_id
-                    )
+                    if not index and volume.name in last:
+                        continue
+                    entry = SetAsideVolume(volume=volume, task_index=index, revision_id=task.revision_id)
                     if task is holder:
                         entry.service_name, entry.removed_index = service.spec.name, snapshot.index
                         passes_on = anonymous.passes_on(snapshot, service, task, volume, service.spec)
