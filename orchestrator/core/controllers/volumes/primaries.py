@@ -48,6 +48,7 @@ from orchestrator.core.volumes.homes import (
     is_lost,
     set_primary,
 )
+from orchestrator.core.volumes.moved_caches import release_lost_cache
 from orchestrator.core.volumes.moves import end_namesake
 from orchestrator.core.volumes.patterns import apply_patterns
 from orchestrator.core.volumes.sets import copy_sets
@@ -89,6 +90,9 @@ class VolumePrimaries:
             with faults.guard(VOLUMES_STEP, kinds.VOLUME, volume.id):
                 is_skipped = volume.spec.name in self.at_rest and _has_no_plans(volume)
                 if is_skipped or not has_primary(volume) or has_unknown_backups(snapshot, volume):
+                    continue
+                if released := release_lost_cache(snapshot, volume):
+                    snapshot, changes = snapshot.with_changes(released), [*changes, *released]
                     continue
                 changed = copy_of(volume)
                 changed.copy_set = sets.get(volume.id, "")
