@@ -1,7 +1,8 @@
 """A world with several stacks whose services have data. It fails at once if a release harms that data.
 
-* The image `db:N` listens on the world's `port`. It converts its volume to format N as soon as it starts, and cannot read a
-  higher one. `db:0` exits without a change. `db:N-broken` converts and exits. `db:N-reached` also confirms a write first.
+* The image `db:N` listens on the world's `port`, a standard one that the seed draws. It converts its volume to format N as
+  soon as it starts, and cannot read a higher one. `db:0` exits without a change.
+  `db:N-broken` converts and exits. `db:N-reached` also confirms a write first.
   `db:N-brief` opens its port for a moment, but answers nobody.
   `db:N-adding` only adds files, confirms a write, and exits. Other images only add files too.
 * Agents report what a new version did to its files, and restore snapshots, as `agent.tasks.data` does.
@@ -10,6 +11,7 @@
 """
 
 from collections import Counter
+from random import Random
 from typing import Any
 
 from swarm.basics.clock import timestamp
@@ -22,6 +24,8 @@ from orchestrator.core.services.watching import WATCH_PERIOD
 from orchestrator.stacks.model import Stack
 from tests.simulation.control_plane.stacks import StackWorld
 from tests.simulation.control_plane.world import Agent
+from tests.simulation.volumes.ordinary.drawing import PATHS
+from tests.simulation.volumes.ordinary.table import STANDARD_PORTS
 
 
 def service(stack: str, key: str, image: str, version: str = "", *, volume: str = "") -> types.ServiceSpec:
@@ -30,7 +34,8 @@ def service(stack: str, key: str, image: str, version: str = "", *, volume: str 
     spec.task.container.image = image
     spec.task.container.env.append(f"VERSION={version}")
     if volume:
-        spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=f"{stack}_{volume}", target="/data")
+        target = Random(stack).choice(PATHS)
+        spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=f"{stack}_{volume}", target=target)
         spec.task.placement.constraints.append("node.hostname==n1")
     return spec
 
@@ -55,7 +60,7 @@ class DataWorld(StackWorld):
     def __init__(self, seed: int, **options: Any) -> None:
         self.formats: Counter[str] = Counter()  # by volume
         self.formats_before: dict[str, tuple[str, int]] = {}  # by task: its volume, and the format at its start
-        self.port = 5432
+        self.port = Random(f"port of {seed}").choice(STANDARD_PORTS)
         self.reports_outcomes = True
         self.may_downgrade = False  # a user has asked for it
         self.may_interrupt = False

@@ -23,7 +23,8 @@ def store(role: str, image: str = "db:1", version: str = "", **update: object) -
 
 def running(role: str, *others: types.ServiceSpec, **update: object) -> DataWorld:
     world = DataWorld(1)
-    world.port = 5432 if role == "database" else 8086
+    if role != "database":
+        world.port = 8086
     assert has_served(world.release_of(only(store(role, **update), *others)))
     return world
 

@@ -52,6 +52,7 @@ class Host:
         self.name, self.rng = name, rng
         self.disk, self.image = Disk(), Disk()
         self.expected: set[str] = set()  # these notes are on another disk
+        self.measured: set[str] = set()  # the volumes whose sizes it reports
         self.restart()
 
     def restart(self) -> None:
@@ -143,7 +144,8 @@ class Host:
             description.contents.append(volume_versions.summary(name, about))
         for name, files in sorted(disk.volumes.items()):
             is_empty, at = not files and name not in used, timestamp(disk.used_at[name])
-            description.used_volumes.append(UsedVolume(name=name, used_at=at, empty=is_empty))
+            size = len(files) if name in self.measured else 0
+            description.used_volumes.append(UsedVolume(name=name, used_at=at, empty=is_empty, size_bytes=size))
             note, volume = disk.notes.get(name), by_name.get(name, Volume())
             if note is not None:
                 description.contents.append(self.history.reported(name, note, in_use=name in used))

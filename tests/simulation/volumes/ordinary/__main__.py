@@ -2,8 +2,10 @@
 
 import argparse
 import sys
+from contextlib import nullcontext
 
-from tests.simulation.volumes.ordinary.commands import play
+from tests.simulation.volumes.ordinary.defects import DEFECTS, planted
+from tests.simulation.volumes.ordinary.history import play
 from tests.simulation.volumes.ordinary.programs import STACKS
 
 
@@ -14,10 +16,15 @@ def main() -> int:
     parser.add_argument(
         "--stack", choices=STACKS, default="", metavar="NAME", help="%(choices)s (default: by the seed)"
     )
+    parser.add_argument(
+        "--defect", choices=DEFECTS, metavar="NAME", help="a fault to put into the product: %(choices)s"
+    )
     options, failed = parser.parse_args(), 0
+    stack = options.stack or (DEFECTS[options.defect][1] if options.defect else "")
     for seed in range(options.seed, options.seed + options.count):
         try:
-            story = "\n".join(play(seed, options.stack).story)
+            with planted(options.defect) if options.defect else nullcontext():
+                story = "\n".join(play(seed, stack).story)
         except AssertionError as violation:
             failed += 1
             story = f"{violation.__notes__[-1]}\n{violation}"

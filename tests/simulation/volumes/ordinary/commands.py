@@ -1,10 +1,13 @@
 """Draws the commands of an operator, who never says `--force` or `--yes`, and the failures of hosts."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 from swarm.basics.clock import duration
-from swarm.basics.errors import SwarmError
+from swarm.basics.errors import FailedPrecondition, SwarmError
+from swarm.basics.names import DATABASE_LABEL
+from swarm.specs.storage.roles import DATABASE_PORTS
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import PRUNING_WHEN_SERVED
@@ -12,6 +15,7 @@ from swarm.v1.stacks_pb2 import PRUNING_WHEN_SERVED
 from orchestrator.api.nodes import changes as nodes
 from orchestrator.api.services import requests
 from orchestrator.api.volumes import moves
+from orchestrator.core.queries.update_status import is_paused
 from orchestrator.core.services import changes as services
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.core.store.states import has_run
@@ -19,23 +23,21 @@ from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests import deploying, rollbacks
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import merged
-from tests.simulation.control_plane.leader import stop_leaders
+from tests.simulation.volumes.ordinary import table
 from tests.simulation.volumes.ordinary.programs import (
     FAILOVER,
-    IDLE,
     NAMED,
     ON_SERVER,
-    STACKS,
     WITH_COPIES,
+    Fault,
     Program,
     Storage,
-    program_of,
+    fault_of,
 )
+from tests.simulation.volumes.ordinary.table import Role
 from tests.simulation.volumes.ordinary.world import FIRST_MANAGER, StorageWorld
 
 STACK = "s"
-STEPS = 24
-PAUSES = (0.2, 1, 4, 10, 20, 40, 75)  # seconds after a step
 
 
 @dataclass
@@ -56,12 +58,16 @@ class Operator:
         self.world, self.rng = world, world.rng
         self.entries = [Entry(each, each.name, self.rng.randint(1, each.most_replicas)) for each in programs]
         self.version = 1
+        self.docker_share = 0.0  # of the commands for single services
 
     def take(self, step: str) -> None:
         try:
             getattr(self, step)()
         except SwarmError as error:
             self.world.tell(f"    refused: {error}")
+            if isinstance(error, FailedPrecondition) and DATABASE_LABEL in str(error):
+                for entry in self.entries:  # the operator gives up the replicas instead of choosing
+                    entry.replicas = 1
         self.world.run(0)
         self.world.note_slots()
 
@@ -99,6 +105,7 @@ class Operator:
         for node_id in ("n2", "n3"):
             self._set_role(node_id, role)
         world.write_rate = self.rng.choice((1.0, 1.0, 0.3, 0.1))
+        self.docker_share = self.rng.choice((0.0, 0.5, 1.0))
         world.tell(f"{len(world.consensus().members)} managers, write rate {world.write_rate}")
         for entry in self.entries:
             for mount in entry.spec().task.container.mounts:
@@ -111,7 +118,7 @@ class Operator:
         if storage in WITH_COPIES:
             copies = {"count": 1, "failover": duration(FAILOVER) if storage is Storage.FAILS_OVER else None}
             self._write([Create(types.Volume(id=world.new_id(), spec={"name": mount.source, "copies": copies}))])
-        elif storage is Storage.VOLUME and self.rng.random() < 0.3:
+        elif mount.target in table.common_volumes(program) and self.rng.random() < 0.3:
             self._leave_idle(program, mount.target, mount.source)
 
     def _leave_idle(self, program: Program, path: str, name: str) -> None:
@@ -128,28 +135,76 @@ class Operator:
 
     # ------------------------------------------------------------------------------------------------------ services
 
+    def _uses_docker(self) -> bool:
+        return self.rng.random() < self.docker_share
+
+    def _pinned(self, spec: types.ServiceSpec) -> types.ServiceSpec:
+        """Adds what the API reads from the image."""
+        program = self.world.program_of(spec)
+        if program.is_exposed and program.port in DATABASE_PORTS and program.label is None:
+            spec.image_database_port = program.port
+        return spec
+
+    @contextmanager
+    def _checking_refusal(self, specs: Iterable[types.ServiceSpec], *, by_docker: bool) -> Iterator[None]:
+        """swarmctl refuses to add undeclared replicas with one volume, and names both ways out. Nothing else needs that."""
+        roles = set[Role]()
+        for spec in specs:
+            program, old = (
+                self.world.program_of(spec),
+                self.world.snapshot.services.by_name(spec.name) or types.Service(),
+            )
+            is_more = spec.mode.replicated.replicas > max(1, old.spec.mode.replicated.replicas)
+            if is_more and table.common_volumes(program) and not by_docker:
+                roles.add(table.role_of_replicas(program, has_opened=old.id in self.world.opened))
+        try:
+            yield
+        except FailedPrecondition as error:
+            has_primary = Role.DATABASE in roles and "has a primary node" in str(error)  # so only one replica could run
+            if "{{.Task.Slot}}" in str(error) and not has_primary:
+                assert Role.UNDECLARED in roles, f"replicas are refused although the table allows them: {error}"
+                assert f"{DATABASE_LABEL}=false" in str(error)
+            raise
+        assert Role.UNDECLARED not in roles, "undeclared replicas with one volume are accepted"
+
     def create(self) -> None:
         """Those that are missing."""
-        world, running = self.world, {program_of(each.spec) for each in self._services()}
+        world, running = self.world, {self.world.program_of(each.spec) for each in self._services()}
         for entry in self.entries:
             if entry.program not in running:
-                world.tell(f"service create --replicas {entry.replicas} {STACK}_{entry.key}")
-                self._write(services.create_service(world.snapshot, entry.spec(), ids=world.new_id).changes)
+                request = control.CreateServiceRequest(spec=self._pinned(entry.spec()))
+                request.spec.docker_defaults = by_docker = self._uses_docker()
+                world.tell(f"{'docker ' * by_docker}service create --replicas {entry.replicas} {request.spec.name}")
+                with self._checking_refusal([request.spec], by_docker=by_docker):
+                    changes = requests.create_service(world.snapshot, request, ids=world.new_id).changes
+                world.is_rolling_back = False
+                self._write(changes)
 
     def _update(
         self, service: types.Service, words: str, change: Callable[[types.ServiceSpec], object], **fields
     ) -> None:
-        world = self.world
-        world.tell(f"service {words} {service.spec.name}")
+        world, by_docker = self.world, self._uses_docker()
+        world.tell(f"{'docker ' * by_docker}service {words} {service.spec.name}")
         request = control.UpdateServiceRequest(
-            reference=service.id, version=service.meta.version, spec=service.spec, **fields
+            reference=service.id, version=service.meta.version, spec=service.spec, always_write=by_docker, **fields
         )
         change(request.spec)
-        self._write(requests.change_service(world.snapshot, request, world.now, ids=world.new_id).changes)
+        with self._checking_refusal([request.spec], by_docker=by_docker):
+            changes = requests.change_service(world.snapshot, request, world.now, ids=world.new_id).changes
+        self._write(changes)
 
-    def _renew(self, spec: types.ServiceSpec) -> None:
+    def _renew(self, spec: types.ServiceSpec, fault: Fault | None = None) -> None:
         self.version += 1
-        spec.task.container.image = f"{program_of(spec).name}:{self.version}"
+        spec.task.container.image = f"{self.world.program_of(spec).name}:{self.version}" + (
+            f"-{fault.value}" if fault else ""
+        )
+
+    def release_bad_image(self, service: types.Service | None = None, fault: Fault | None = None) -> None:
+        service, fault = service or self._service(), fault or self.rng.choice((Fault.EXITS, Fault.CRASHES))
+        if self.rng.random() < 0.5:
+            self._update(service, f"update --image that {fault.value}", lambda spec: self._renew(spec, fault))
+        else:
+            self.deploy(faults={self.world.program_of(service.spec): fault})
 
     def update(self) -> None:
         self._update(self._service(), "update --image", self._renew)
@@ -177,7 +232,9 @@ class Operator:
 
     def scale(self) -> None:
         service = self._service()
-        counts = set(range(program_of(service.spec).most_replicas + 1)) - {service.spec.mode.replicated.replicas}
+        counts = set(range(self.world.program_of(service.spec).most_replicas + 1)) - {
+            service.spec.mode.replicated.replicas
+        }
         self._scale(service, self.rng.choice(sorted(counts)))
 
     def roll_back(self) -> None:
@@ -220,19 +277,25 @@ class Operator:
 
     # -------------------------------------------------------------------------------------------------------- stacks
 
-    def deploy(self, entries: list[Entry] | None = None) -> None:
+    def deploy(self, entries: list[Entry] | None = None, faults: Mapping[Program, Fault] = {}) -> None:
         """The file keeps `entries` if the managers accept them."""
         world, entries = self.world, entries or self.entries
         stack = Stack(STACK, services=[entry.spec() for entry in entries])
-        world.tell(f"stack deploy --prune with {[(each.key, each.replicas, each.volume) for each in entries]}")
         for spec in stack.services:
-            self._renew(spec)
+            self._renew(spec, faults.get(world.program_of(spec)))
             if stored := world.snapshot.services.by_name(spec.name):
                 spec.CopyFrom(merged(spec, stored.spec))
+            self._pinned(spec)
+        shown = [
+            (one.key, one.replicas, one.volume, spec.task.container.image)
+            for one, spec in zip(entries, stack.services, strict=True)
+        ]
+        world.tell(f"stack deploy --prune with {shown}")
         options, request = ReleaseOptions(pruning=PRUNING_WHEN_SERVED), control.DeployStackRequest(name=STACK)
-        self._write(
-            *deploying.deploy(world.snapshot, stack, options, world.now, request=request, ids=world.new_id).commits
-        )
+        with self._checking_refusal(stack.services, by_docker=False):
+            made = deploying.deploy(world.snapshot, stack, options, world.now, request=request, ids=world.new_id)
+        world.is_rolling_back = False
+        self._write(*made.commits)
         self.entries = entries
 
     def _deploy_with(self, chosen: Entry, **changes: str) -> None:
@@ -247,7 +310,7 @@ class Operator:
 
         It waits until a task has started, because a volume without files may be replaced freely."""
         started = {task.service_id for task in self.world.snapshot.tasks if has_run(task)}
-        running = {program_of(each.spec) for each in self._services() if each.id in started}
+        running = {self.world.program_of(each.spec) for each in self._services() if each.id in started}
         entry = self.rng.choice(self.entries)
         if entry.program in running and set(entry.program.paths.values()) <= set(NAMED):
             self._deploy_with(entry, volume=f"volume{self.version}")
@@ -256,6 +319,7 @@ class Operator:
         world = self.world
         world.tell("stack rollback")
         made = rollbacks.roll_back(world.snapshot, STACK, 0, world.now, ids=world.new_id, options=ReleaseOptions())
+        world.is_rolling_back = True
         self._write(*made.commits)
 
     # --------------------------------------------------------------------------------------------------------- nodes
@@ -304,7 +368,7 @@ class Operator:
         running = world.agents[node_id].running
         if any(world.boxes[id_].paths(*ON_SERVER) and not world.started[id_].lease for id_ in running):
             world.crash(node_id)
-        world.forget_directories(node_id)
+        world.give_up_node(node_id)
         del world.agents[node_id]
         self._write(changes)
 
@@ -377,43 +441,18 @@ class Operator:
             if self._all_run():
                 return
             self.take("start")  # a release may have rolled back
+            self.take("replace_bad_images")
         raise AssertionError(f"a service does not run although all hosts are back:\n{world.status()}")
+
+    def replace_bad_images(self) -> None:
+        """Also continues a paused update."""
+        for service in self._services():
+            if fault_of(service.spec) or is_paused(service):
+                self._update(service, "update --image", self._renew)
 
     def _all_run(self) -> bool:
         found = self._services()
-        return {program_of(each.spec) for each in found} == {each.program for each in self.entries} and all(
-            len(self.world.serving(each.id)) == each.spec.mode.replicated.replicas > 0 for each in found
+        return {self.world.program_of(each.spec) for each in found} == {each.program for each in self.entries} and all(
+            len(self.world.serving(each.id)) == each.spec.mode.replicated.replicas > 0 and not fault_of(each.spec)
+            for each in found
         )
-
-
-WEIGHTS = {
-    **dict.fromkeys(("come_back", "start"), 4),
-    **dict.fromkeys(("constrain", "scale", "drain", "activate", "silence", "power_cut"), 3),
-    **dict.fromkeys(("update", "move_service", "move_volume", "remove_node", "retire", "reboot", "deploy"), 2),
-    **dict.fromkeys(("start_first", "roll_back", "stop", "remove", "demote", "elect"), 1),
-    **dict.fromkeys(("rename_service", "rename_volume", "roll_back_stack"), 1),
-}
-
-
-def play(seed: int, stack: str = "") -> StorageWorld:
-    """One history. A failure has the story as its note."""
-    stack = stack or sorted(STACKS)[seed % len(STACKS)]
-    world = StorageWorld(seed)
-    world.tell(f"the stack {stack}")
-    operator = Operator(world, STACKS[stack])
-    try:
-        operator.add_idle(IDLE)
-        operator.set_up()
-        world.run(world.rng.choice(PAUSES))
-        for step in world.rng.choices(list(WEIGHTS), list(WEIGHTS.values()), k=STEPS):
-            operator.take(step)
-            world.run(world.rng.choice(PAUSES))
-            world.check()
-        operator.recover()
-        world.check()
-    except Exception as error:
-        error.add_note("\n".join(world.story))
-        raise
-    finally:
-        stop_leaders()
-    return world

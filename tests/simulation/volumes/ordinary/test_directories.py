@@ -8,15 +8,16 @@ from orchestrator.api.volumes.moves import move
 from orchestrator.api.volumes.promotion import promote
 from orchestrator.core.services.changes import create_service
 from tests.simulation.volumes.ordinary.commands import Operator
-from tests.simulation.volumes.ordinary.programs import PROGRAMS
+from tests.simulation.volumes.ordinary.programs import PROGRAMS, Program
 from tests.simulation.volumes.ordinary.world import StorageWorld
 
 
-def running(program: str, write_rate: float = 1.0) -> tuple[StorageWorld, Operator]:
+def running(program: Program | str, write_rate: float = 1.0) -> tuple[StorageWorld, Operator]:
     """One replica runs on n2."""
-    world = StorageWorld(1)
+    program = PROGRAMS[program] if isinstance(program, str) else program
+    world = StorageWorld(1, [program])
     world.write_rate = write_rate
-    operator = Operator(world, [PROGRAMS[program]])
+    operator = Operator(world, [program])
     operator.entries[0].replicas = 1
     world.set_availability("n1", types.AVAILABILITY_DRAIN)
     operator.deploy()

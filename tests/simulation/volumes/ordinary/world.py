@@ -1,15 +1,17 @@
 """The real control plane and releases, with hosts whose containers write to all kinds of storage, and a ledger of these writes.
 
 A write is confirmed if clients may have reached its task: the managers have seen it run, and no later task of its slot has
-taken over. Only a host can tell that a directory or an anonymous volume holds data, so its first write there counts only if
-the host can still say so.
+taken over. `ledger` lists the exceptions. The checks take their expectations from `table`.
 """
 
 import re
-from dataclasses import dataclass, field
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
 from functools import partial
+from math import inf
 
-from swarm.specs.storage.anonymous import belongs_to, lasting_name, set_aside_name
+from swarm.basics.clock import seconds_of
+from swarm.basics.errors import FailedPrecondition
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.consensus import ConsensusStatus, Member, MemberStatus
@@ -21,52 +23,43 @@ from tests.simulation.control_plane.leasing import LeasingWorld
 from tests.simulation.control_plane.world import HOST_RESTARTED, World
 from tests.simulation.volumes.hosts import Files, Host
 from tests.simulation.volumes.many import ManyVolumes
+from tests.simulation.volumes.ordinary import table
+from tests.simulation.volumes.ordinary.containers import Container
 from tests.simulation.volumes.ordinary.ledger import MAY_LOSE_AFTER, Ledger, Slot
 from tests.simulation.volumes.ordinary.programs import (
-    NAMED,
-    ON_SERVER,
+    BIND_MOUNTS,
+    OF_IMAGE,
     PROGRAMS,
     WITH_COPIES,
+    Fault,
     Program,
     Storage,
-    program_of,
+    fault_of,
 )
+from tests.simulation.volumes.ordinary.table import Role
 
 FIRST_MANAGER = "n1"  # it runs no tasks, and never fails
 MAX_ENTRIES, MAX_TASKS = 4000, 100  # in one history
 LOST_AT_RESTARTS = (Storage.IMAGE_FILES, Storage.PROJECT)
 
 
-@dataclass(eq=False)
-class Container:
-    task: types.Task
-    program: Program
-    host: Host
-    sources: dict[str, str]  # by path; an anonymous volume has a name only when it has data
-    is_constrained: bool
-    own: dict[str, Files] = field(default_factory=dict)  # by path: the files that only this container has
-    written: set[str] = field(default_factory=set)  # paths
-    is_serving: bool = False
-    is_replaced: bool = False  # a later task of its slot has started
-    is_removed: bool = False  # with its slot
-
-    @property
-    def slot(self) -> Slot:
-        return Slot(self.task.service_id, self.task.slot)
-
-    def paths(self, *kinds: Storage) -> list[str]:
-        return [path for path, storage in self.program.paths.items() if storage in kinds]
-
-
 class StorageWorld(ManyVolumes, LeasingWorld):
     loss_rate = 0.0  # of the leader of releases
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, programs: Iterable[Program] = PROGRAMS.values()) -> None:
+        self.programs = {each.name: each for each in programs}
         self.story: list[str] = []
         self.boxes: dict[str, Container] = {}  # by task
         self.server: dict[str, Files] = {}
-        self.ledgers = {(each, path): Ledger(each, path) for each in PROGRAMS.values() for path in each.paths}
-        self.last_written: dict[Slot, int] = {}  # among the image's files, by tasks that have stopped
+        self.ledgers = {(each, path): Ledger(each, path) for each in programs for path in table.paths_with_data(each)}
+        # By path: the last write to a slot's anonymous volume, and any later ones by tasks that were cut off.
+        self.newest: defaultdict[tuple[Slot, str], set[int]] = defaultdict(set)
+        self.cached: set[int] = set()  # the writes to cache volumes
+        self.noted: dict[str, int] = {}
+        self.opened: dict[str, float] = {}  # by service id: when a node first reported an open port
+        self.service_ids: dict[str, str] = {}  # by name: the last service that had it
+        self.recreated: dict[str, str] = {}  # by id: the removed service that a rollback has created again
+        self.is_rolling_back = False  # the last command that may create services was `stack rollback`
         self.written_at: dict[int, float] = {}
         self.announced: set[str] = set()  # the volumes of which `status` has said that they continue with a copy
         self.at_boot: dict[Host, list[Container]] = {}  # what a power cut has ended
@@ -77,10 +70,17 @@ class StorageWorld(ManyVolumes, LeasingWorld):
     def tell(self, text: str) -> None:
         self.story.append(f"{self.now - self.began:7.2f} {text}")
 
+    def program_of(self, spec: types.ServiceSpec) -> Program:
+        return self.programs[spec.task.container.image.partition(":")[0]]
+
+    def running(self) -> list[Container]:
+        return [self.boxes[id_] for id_ in sorted(self.containers())]
+
     def decide(self) -> Decision:
         """Without the comparison with a second core, which would double the time."""
         assert self.index < MAX_ENTRIES and len(self.snapshot.tasks) < MAX_TASKS, "the managers do not come to rest"
         self._note_withdrawals()
+        self._note_services()
         return self.core.decide(self.snapshot, self.now, self.leader_clock())
 
     def _note_withdrawals(self) -> None:
@@ -91,13 +91,12 @@ class StorageWorld(ManyVolumes, LeasingWorld):
             for new in boxes:
                 if new.slot == old.slot and new not in kept and not new.is_replaced:
                     old.is_replaced, new.is_replaced = False, True
-                    self._note_tie(old, new)
 
-    def _note_tie(self, old: Container, new: Container) -> None:
-        """If both tasks of a start-first update write their first data at once, `status` must name that of the successor."""
-        for path in new.paths(Storage.ANONYMOUS) if old.written else ():
-            if data := self.ledgers[new.program, path].among(self._read(new, path)):
-                data.may_be_lost = True
+    def _note_services(self) -> None:
+        for service in self.snapshot.services:
+            if not service.removing and (last := self.service_ids.get(service.spec.name, "")) != service.id:
+                self.service_ids[service.spec.name] = service.id
+                self.recreated[service.id] = last if self.is_rolling_back else ""
 
     def new_leader(self, behind: float = 0.0) -> None:
         super().new_leader(behind)
@@ -151,7 +150,7 @@ class StorageWorld(ManyVolumes, LeasingWorld):
         if host in self.at_boot:
             host.restart()
         for box in self.at_boot.pop(host, ()):
-            self._clean_up(box)
+            box.set_aside(self.written_at, self.now)
         if node_id in self.agents:
             agent.reachable = True
             self.report_volumes(node_id)
@@ -162,19 +161,23 @@ class StorageWorld(ManyVolumes, LeasingWorld):
         self.join(node_id)
         self.guard(*self.agents.keys() - self.guards.keys())
 
-    def forget_directories(self, node_id: str) -> None:
-        """A user who has removed a service and then its node has given up the directories there."""
-        services = {service.id for service in self.snapshot.services if not service.removing}
+    def give_up_node(self, node_id: str) -> None:
+        """A user who has removed a service and then its node has given up its directories and anonymous volumes there."""
+        services, disk = {each.id for each in self.snapshot.services if not each.removing}, self.hosts[node_id].disk
         for ledger in self.ledgers.values():
-            for data in list(ledger.held_in(self.hosts[node_id].disk.directories.values())):
+            for data in list(ledger.held_in(disk.directories.values())):
                 if not data.slots and data.service_id not in services:
                     ledger.data.remove(data)
+                    ledger.given_up += 1
+            for data in ledger.set_aside:
+                data.may_be_lost |= any(data.writes <= files for files in disk.volumes.values())
 
     def report_volumes(self, node_id: str) -> None:
         node, agent = self.snapshot.nodes.get(node_id), self.agents.get(node_id)
         if node is not None and agent is not None and agent.reachable:
             for name in set(node.discarded) - set(self.mounted(*agent.running)):
                 self.hosts[node_id].remove(name)
+            self.hosts[node_id].measured = {each.volume.name for each in node.set_aside}
             super().report_volumes(node_id)
 
     def containers(self) -> dict[str, str]:
@@ -186,166 +189,248 @@ class StorageWorld(ManyVolumes, LeasingWorld):
         volumes = filter(None, map(self.snapshot.volumes.by_name, self.mounted(task.id)))
         return [*super().needs(task), *(each.id for each in volumes if each.spec.copies.HasField("failover"))]
 
+    def agent_sees(self, node_id: str, task_id: str) -> None:
+        if task_id in self.boxes and task_id in self.snapshot.tasks and node_id in self.up():
+            self.boxes[task_id].task = self.snapshot.tasks[task_id]
+        super().agent_sees(node_id, task_id)
+
+    def _advance(self, agent, task: types.Task, following) -> None:
+        box = self.boxes.get(task.id)
+        if following == types.TASK_STATE_READY:
+            spec, host = self.snapshot.revisions[task.revision_id].spec, self.hosts.get(agent.node_id)
+            self.boxes[task.id] = Container(task, spec, self.program_of(spec), host, self.server, self.noted)
+        elif following == types.TASK_STATE_STARTING and self._has_old_writer(box):
+            self._look_again(agent, task, 0.5)
+            return
+        elif following == types.TASK_STATE_RUNNING and not self._becomes_ready(agent, box):
+            return
+        super()._advance(agent, task, following)
+
+    def _look_again(self, agent, task: types.Task, seconds: float) -> None:
+        agent.busy.add(task.id)
+        self.after(seconds, lambda: self.agent_step(agent, task.id))
+
+    def _has_old_writer(self, box: Container) -> bool:
+        """An agent waits for the stopping tasks that its task replaces as a user of a volume."""
+        for old in (each for each in self.running() if each.host is box.host and each.program is box.program):
+            is_dropped = old.task.desired_state == types.TASK_STATE_REMOVE
+            is_replaced = old.task.desired_state > types.TASK_STATE_RUNNING and (
+                old.slot == box.slot or box.paths(Storage.SINGLE_WRITER)
+            )
+            volumes = (path for path, storage in box.program.paths.items() if storage not in BIND_MOUNTS)
+            if (is_dropped or is_replaced) and any(box.shares(path, old) for path in volumes):
+                return True
+        return False
+
+    def _becomes_ready(self, agent, box: Container) -> bool:
+        """Lets the program start. That of a bad image may exit or hang instead."""
+        task, fault = box.task, fault_of(box.spec)
+        if fault is Fault.EXITS:
+            self.container_ends(agent, task.id)
+            return False
+        for path in box.paths(Storage.ANONYMOUS) if box.program.fills else ():
+            if not box.read(path):
+                self._write_file(box, path, box.program.files_in(path)[-1], is_confirmed=False)
+        if fault is Fault.HANGS and box.awaits_port():
+            for path in box.program.paths:
+                self._write_file(box, path, self.rng.choice(box.program.files_in(path)), is_confirmed=False)
+            if not box.is_late(self.now):
+                self._look_again(agent, task, 5.0)
+                return False
+            if task.expected.has_deadline:
+                self._end(agent, task.id, types.TASK_STATE_FAILED, "its port is closed")
+                return False
+        box.has_opened = fault is not Fault.HANGS
+        if fault is Fault.CRASHES:
+            self.after(1.0, lambda: task.id in agent.running and self.write(task.id, agent.node_id))
+            self.after(2.0, lambda: self.container_ends(agent, task.id))
+        return True
+
     def _provide(self, agent, task: types.Task) -> None:
-        spec = self.snapshot.revisions[task.revision_id].spec
-        sources = {
-            each.target: each.source.replace("{{.Task.Slot}}", str(task.slot)) for each in spec.task.container.mounts
-        }
-        sources |= {each.target: each.name for each in task.inherited if belongs_to(task, each.name)}
-        box = Container(
-            task, program_of(spec), self.hosts[agent.node_id], sources, bool(spec.task.placement.constraints)
-        )
-        self._mount(agent, task, [sources[path] for path in box.paths(*NAMED, Storage.ANONYMOUS) if path in sources])
-        self.boxes[task.id] = box
+        box = self.boxes[task.id]
+        self._mount(agent, task, box.named_volumes())
+        if any(box.shares(path, old) for path in box.paths(Storage.SINGLE_WRITER) for old in self._on(box.host)):
+            raise FailedPrecondition("the volume allows a single writer")
+
+    def _on(self, host: Host) -> list[Container]:
+        return [each for each in self.running() if each.host is host]
 
     def starts(self, task: types.Task) -> None:
         box, service = self.boxes[task.id], self.snapshot.services.get(task.service_id)
-        self.tell(f"    {task.service_name}.{task.slot} starts on {box.host.name} ({task.id[:6]})")
+        self.tell(f"    {box} starts on {box.host.name}")
         self.start_count += 1
-        for other in map(self.boxes.get, self.containers()):
-            is_asked_for = box.is_constrained and other.host is box.host  # start-first, on its only node
-            is_rival = other.program is box.program and box.paths(*ON_SERVER) and not is_asked_for
-            assert not is_rival, f"two tasks write to the file server, on {box.host.name} and {other.host.name}"
+        box.start(self.now)
+        for other in self.running():
+            self._check_beside(box, other)
             other.is_replaced |= other.slot == box.slot
         if service is None or service.removing or self.snapshot.tasks[task.id].desired_state > types.TASK_STATE_RUNNING:
             box.is_replaced = True
             return
+        self.note_slots()
+        for ledger in self._lasting(box):
+            if table.is_cache_volume(box.program, ledger.path, has_opened=self._was_open(box)):
+                self.cached |= ledger.forget_unused()
+            ledger.take_back(box.slot, box.read(ledger.path), self.recreated[service.id])
         self._check(box)
         for ledger in self._lasting(box):
-            replicas = service.spec.mode.replicated.replicas
-            ledger.check_new(box.slot, self._read(box, ledger.path), replicas, may_be_apart=box.is_constrained)
+            replicas, must_share = service.spec.mode.replicated.replicas, self._must_share(box, ledger.path)
+            ledger.check_new(box.slot, box.read(ledger.path), replicas, must_share=must_share)
+
+    def _was_open(self, box: Container) -> bool:
+        """Whether a node had seen a port of its service when the task was created."""
+        return self.opened.get(box.task.service_id, inf) < seconds_of(box.task.meta.created_at)
+
+    def _check_beside(self, box: Container, other: Container) -> None:
+        """A database stops first, and its replicas have their own volumes. A single-writer volume has one writer."""
+        is_database = table.role(box.program, has_opened=self._was_open(box)) is Role.DATABASE
+        for path in table.paths_with_data(box.program):
+            storage = box.program.paths[path]
+            is_replica = other.slot != box.slot and storage is Storage.DIRECTORY
+            if box.shares(path, other) and (storage is Storage.SINGLE_WRITER or (is_database and not is_replica)):
+                raise AssertionError(f"two tasks write to one directory: {box} and {other}, at {path}")
+
+    def _must_share(self, box: Container, path: str) -> bool:
+        """Whether a new replica needs the directory of the others."""
+        if path not in table.common_volumes(box.program):
+            return False
+        role = table.role_of_replicas(box.program, has_opened=True)
+        created_at = seconds_of(box.task.meta.created_at)
+        others = (each for each in self.running() if each.task.service_id == box.task.service_id)
+        is_written = any(each.written.get(path, inf) < created_at for each in others)
+        return role is Role.APPLICATION or (role is Role.UNDECLARED and is_written)
 
     def _lasting(self, box: Container) -> list[Ledger]:
-        ledgers = (self.ledgers[box.program, path] for path in box.program.paths)
+        ledgers = filter(None, (self.ledgers.get((box.program, path)) for path in box.program.paths))
         return [each for each in ledgers if each.storage not in LOST_AT_RESTARTS]
 
     def _check(self, box: Container) -> None:
         self.note_slots()
         for ledger in self._lasting(box):
-            if ledger.check(box.slot, self._read(box, ledger.path)):
+            if ledger.check(box.slot, box.read(ledger.path)):
                 self.tell(f"    {ledger} has lost writes with its host")
                 is_announced = ledger.storage is not Storage.FAILS_OVER or box.sources[ledger.path] in self.announced
                 assert is_announced, f"status has not announced the failover of {ledger}"
 
     def note_slots(self) -> None:
         """Tells the ledgers which slots a user has removed, with their service or by scaling it."""
-        services = {service.id for service in self.snapshot.services if not service.removing}
+        services = {service.id: service for service in self.snapshot.services if not service.removing}
         tasks = (task for task in self.snapshot.tasks if task.desired_state != types.TASK_STATE_REMOVE)
         slots = {Slot(task.service_id, task.slot) for task in tasks if task.service_id in services}
         for ledger in self.ledgers.values():
+            if ledger.storage is Storage.ANONYMOUS:
+                ledger.keep_services(services)
             ledger.keep_slots(slots)
-            if ledger.storage is Storage.ANONYMOUS:  # no later service gets them
-                ledger.data[:] = [each for each in ledger.data if each.service_id in services]
-        self.last_written = {slot: write for slot, write in self.last_written.items() if slot.service_id in services}
-        for box in map(self.boxes.get, self.containers()):
+        for box in self.running():
             box.is_removed |= box.slot not in slots
-
-    def _place(self, box: Container, path: str) -> tuple[dict[str, Files], str]:
-        storage, disk = box.program.paths[path], box.host.disk
-        if path not in box.sources:
-            return box.own, path
-        on_host = disk.directories if storage is Storage.DIRECTORY else disk.volumes
-        return self.server if storage in ON_SERVER else on_host, box.sources[path]
-
-    def _read(self, box: Container, path: str) -> Files:
-        directories, name = self._place(box, path)
-        return directories.get(name, frozenset())
+            task = self.snapshot.tasks.get(box.task.id)
+            if not box.is_removed and task is not None and task.desired_state <= types.TASK_STATE_RUNNING:
+                replicas = services[box.task.service_id].spec.mode.replicated.replicas
+                box.is_one_of_several = table.are_interchangeable(box.program, replicas)
 
     def write(self, task_id: str, node_id: str) -> None:
         box, agent = self.boxes[task_id], self.hosts_ever[node_id]
         if not box.is_serving or self.rng.random() >= self.write_rate:
             return
-        is_confirmed = not (box.is_replaced or box.is_removed)
+        self.note_slots()
+        is_confirmed = box.has_opened and not (box.is_replaced or box.is_removed)
         if is_confirmed:
             self._check(box)
-        for path, storage in box.program.paths.items():
-            if storage is Storage.ANONYMOUS and path not in box.sources:
-                box.sources[path] = lasting_name(box.task, path)
-                box.host.provide(box.sources[path], self.now)
-                self.mounts[task_id][2].append(box.sources[path])
-            (directories, name), write = self._place(box, path), next(self.writes)
-            before, ledger = self._read(box, path), self.ledgers[box.program, path]
-            directories[name], self.written_at[write] = before | {write}, self.now
-            is_known = agent.reachable or storage in (*NAMED, *ON_SERVER) or ledger.of(box.slot)
-            if is_confirmed and is_known and storage not in LOST_AT_RESTARTS:
-                data, task = ledger.confirm(box.slot, write, before), self.snapshot.tasks.get(task_id)
-                data.may_be_lost &= not (agent.reachable and task and task.desired_state == types.TASK_STATE_RUNNING)
-        if not box.written and task_id in agent.tasks:
-            box.written.update(box.program.paths)
-            self.report(agent, task_id, agent.tasks[task_id])
-            self.report_volumes(node_id)
+        for path in box.program.paths:
+            self._write_file(box, path, self.rng.choice(box.program.files_in(path)), is_confirmed=is_confirmed)
+        if (status := agent.tasks.get(task_id)) is not None:
+            reported = status.SerializeToString()
+            box.add_to(status)
+            if status.SerializeToString() != reported:
+                self.report(agent, task_id, status)
+                self.report_volumes(node_id)
+
+    def _write_file(self, box: Container, path: str, file: str, *, is_confirmed: bool) -> None:
+        storage, before, write = box.program.paths[path], box.read(path), next(self.writes)
+        box.write(path, file, write, self.now)
+        self.mounts[box.task.id][2][:], self.written_at[write] = box.named_volumes(), self.now
+        if table.is_cache_volume(box.program, path):
+            self.cached.add(write)
+        if not table.is_data(box.program, path, file):
+            return
+        ledger, is_reachable = self.ledgers[box.program, path], box.task.node_id in self.up()
+        if storage in OF_IMAGE:
+            self.newest[box.slot, path] = {write, *(self.newest[box.slot, path] if box.is_replaced else ())}
+        if not is_confirmed or not (is_reachable or storage not in table.UNNAMED or ledger.of(box.slot)):
+            return
+        if is_reachable:
+            box.written.setdefault(path, self.now)
+        starts_empty = storage is Storage.ANONYMOUS and box.is_one_of_several and not ledger.among(before)
+        if storage not in LOST_AT_RESTARTS and not starts_empty:
+            data = ledger.confirm(box.slot, write, before)
+            data.may_be_lost &= not (is_reachable and box.task.desired_state == types.TASK_STATE_RUNNING)
 
     def report(self, agent, task_id: str, status: types.TaskStatus) -> None:
-        """Adds what the agent finds out about the task's files."""
-        task, box = self.snapshot.tasks.get(task_id), self.boxes.get(task_id)
-        if task is not None and box is None and status.state == types.TASK_STATE_READY:
-            program = program_of(self.snapshot.revisions[task.revision_id].spec)
-            self._note_anonymous(status, program, {each.target: each.name for each in task.inherited})
-        if box is not None:
-            self._note_anonymous(status, box.program, box.sources)
-            status.changed_directories[:] = [box.sources[path] for path in box.paths(Storage.DIRECTORY) if box.written]
-            status.network_directories[:] = [box.sources[path] for path in box.paths(Storage.NFS_DIRECTORY)]
-            status.project_files[:] = [f"{path}/file" for path in (task.project_paths if task else ()) if box.written]
-            box.is_serving |= agent.reachable and status.state == types.TASK_STATE_RUNNING
+        if (box := self.boxes.get(task_id)) is not None:
+            box.add_to(status)
+            if agent.reachable and status.state == types.TASK_STATE_RUNNING:
+                box.is_serving = True
+                if box.has_opened:
+                    self.opened.setdefault(box.task.service_id, self.now)
         super().report(agent, task_id, status)
-
-    def _note_anonymous(self, status: types.TaskStatus, program: Program, names: dict[str, str]) -> None:
-        del status.anonymous_volumes[:]
-        for path, storage in program.paths.items():
-            if storage is Storage.ANONYMOUS:
-                status.anonymous_volumes.add(target=path, name=names.get(path, ""))
 
     def _end(self, agent, task_id: str, state, error: str) -> None:
         box = self.boxes[task_id] if task_id in agent.running else None
         if box is not None and (state != types.TASK_STATE_SHUTDOWN or task_id in self.stopping):
-            self.tell(f"    {box.task.service_name}.{box.task.slot} ends on {box.host.name} ({task_id[:6]}) {error}")
+            self.tell(f"    {box} ends on {box.host.name} {error}")
             if state == types.TASK_STATE_SHUTDOWN:
                 self.write(task_id, agent.node_id)  # many programs save as they stop
             if error == HOST_RESTARTED:
                 self.at_boot[box.host].append(box)
             else:
-                self._clean_up(box)
+                box.set_aside(self.written_at, self.now)
         super()._end(agent, task_id, state, error)
-
-    def _clean_up(self, box: Container) -> None:
-        """The agent sets the volumes aside that began with the image's files."""
-        for path in box.paths(Storage.IMAGE_FILES):
-            if path in box.own and not box.is_removed:
-                at = self.written_at[max(box.own[path])]
-                while (name := set_aside_name(box.task, path, at)) in box.host.disk.volumes:
-                    at += 1
-                box.host.provide(name, self.now)
-                box.host.disk.volumes[name] = box.own[path]
-                self.last_written[box.slot] = max(self.last_written.get(box.slot, 0), *box.own[path])
 
     # --------------------------------------------------------------------------------------------------------- checks
 
     def check(self) -> None:
-        """Nodes of the swarm have all data, and `status` names what no task will get."""
+        """Nodes of the swarm have all data, hosts have what is set aside, and `status` names what no task will get."""
         self.note_slots()
-        disks = {id_: self.hosts[id_].disk for id_ in self.snapshot.nodes.ids()}
-        volumes = [(name, files) for disk in disks.values() for name, files in disk.volumes.items()]
-        directories = [*self.server.values(), *(each for disk in disks.values() for each in disk.directories.values())]
+        disks = [self.hosts[id_].disk for id_ in self.snapshot.nodes.ids()]
+        volumes = [(name, files) for disk in disks for name, files in disk.volumes.items()]
+        directories = [*self.server.values(), *(each for disk in disks for each in disk.directories.values())]
         directories += (files for _, files in volumes)
         named: list[list[str]] = []  # one name of each list
         for ledger in self.ledgers.values():
             if ledger.storage not in WITH_COPIES:  # a copy lets its node go
                 assert list(ledger.held_in(directories)) == ledger.data, f"no node has all writes to {ledger}"
             named += ([name for name, files in volumes if each.writes <= files] for each in ledger.data if each.is_left)
-        for write in self.last_written.values():
-            holders = [
-                id_ for id_, host in self.hosts.items() if any(write in each for each in host.disk.volumes.values())
-            ]
-            assert holders, "the last written volume with files of the image is gone"
-            if set(holders) <= set(self.up()):
-                named.append([name for name, files in volumes if write in files])
-        for box in map(self.boxes.get, self.containers()):
-            task = self.snapshot.tasks.get(box.task.id)
-            if box.written and task in self.serving(box.task.service_id) and task.node_id in self.up():
-                named += ([f"{path}/file"] for path in box.paths(Storage.PROJECT))
+        self._check_set_aside()
+        named += self._names_of_lost_files()
         said = self.status() if named else ""
         for names in named:
             is_counted = "-image." in names[0] and re.search(
                 r"-image\.\S+ on \w+ and \d+ more", said
             )  # a long list is cut
             assert is_counted or any(name in said for name in names), f"status does not name {' or '.join(names)}"
+
+    def _check_set_aside(self) -> None:
+        """The files that need not pass on are still on some host."""
+        unfinished = (*self.running(), *(box for boxes in self.at_boot.values() for box in boxes))
+        kept = set().union(
+            *(files for host in self.hosts.values() for files in host.disk.volumes.values()),
+            *(files for box in unfinished for files in box.own.values()),
+            *(files for box in self.boxes.values() if not box.started_at for files in box.own.values()),
+        )
+        assert self.cached <= kept, "files of a cache volume are gone"
+        for (slot, path), writes in self.newest.items():
+            assert writes & kept, f"the last written volume of slot {slot.number} at {path} is gone"
+        for ledger in self.ledgers.values():
+            assert all(each.writes <= kept for each in ledger.set_aside), f"{ledger} is gone with its service"
+
+    def _names_of_lost_files(self) -> Iterator[list[str]]:
+        """The files that `status` must name, because the next task gets those of its image."""
+        for (slot, _), writes in self.newest.items():
+            service = self.snapshot.services.get(slot.service_id)
+            volumes = (each for id_ in self.up() for each in self.hosts[id_].disk.volumes.items())
+            names = [name for name, files in volumes if writes & files and "-image." in name]
+            if names and service is not None and not service.removing:
+                yield names
+        for box in self.running():
+            task = self.snapshot.tasks.get(box.task.id)
+            if task in self.serving(box.task.service_id) and task.node_id in self.up():
+                yield from ([f"{path}/file"] for path in box.paths(Storage.PROJECT) if path in box.written)

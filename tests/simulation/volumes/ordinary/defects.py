@@ -1,0 +1,98 @@
+"""Faults that the product once had, or could have. They show that the simulation's rules can fail."""
+
+import re
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from unittest.mock import patch
+
+from swarm.v1 import types_pb2 as types
+
+
+def nothing(*_, **__) -> tuple:
+    return ()
+
+
+def all_set_aside(_snapshot, lists) -> set[tuple[str, str]]:
+    return {(node_id, each.volume.name) for node_id, entries in lists.items() for each in entries}
+
+
+def without_timeout(_settings, new: types.Task) -> types.Task:
+    new.expected.has_no_timeout = True
+    return new
+
+
+CORE, FEATURES, WRITERS = "orchestrator.core", "orchestrator.features", "swarm.specs.storage.writers"
+VOLUMES = f"{CORE}.volumes"
+DEFECTS = {  # what is replaced by what, in which stack, and what the simulation says
+    "a short wait for a silent host": ({f"{VOLUMES}.anonymous.SILENCE": 10.0}, "anonymous", "runs without"),
+    "no wait for a reboot": ({f"{VOLUMES}.anonymous.REBOOT": 60.0}, "anonymous", "runs without"),
+    "no finding of left files": (
+        {f"{FEATURES}.findings.storage.anonymous._left_on": nothing},
+        "anonymous",
+        "status does not name",
+    ),
+    "all that was set aside goes": ({f"{VOLUMES}.discarding.surplus": all_set_aside}, "image-files", "last written"),
+    "directories bind nothing": ({f"{VOLUMES}.directories.binds_slot": nothing}, "directory", "runs without"),
+    "replicas spread": ({f"{VOLUMES}.companions.wants_one_node": nothing}, "uploads", "does not see"),
+    "no wait for a silent writer": (
+        {f"{VOLUMES}.shared_storage.shared_storage_of": lambda *_: set()},
+        "nfs-volume",
+        "two tasks",
+    ),
+    "a short lease timer": ({"orchestrator.core.controllers.leases.TAKEOVER_DELAY": 1.0}, "nfs-directory", "two tasks"),
+    "no finding of project files": (
+        {f"{FEATURES}.findings.project_file_findings": nothing},
+        "project",
+        "status does not name",
+    ),
+    "an early failover": (
+        {f"{VOLUMES}.failover.TAKEOVER_DELAY": 1.0, f"{VOLUMES}.failover.failover_time": lambda *_: 0.0},
+        "failover",
+        "runs without",
+    ),
+    "any node may go": ({"orchestrator.api.nodes.changes.why_not_remove": nothing}, "database", "no node has all"),
+    "no question before an empty volume": (
+        {f"{FEATURES}.delivery.requests.deploying._check_nothing_emptied": nothing},
+        "database",
+        "without",
+    ),
+    "a database starts first": (
+        {f"{CORE}.services.{each}.always_stops_first": nothing for each in ("update_defaults", "sole_writers")},
+        "database",
+        "two tasks",
+    ),
+    "replicas of a database start empty": (
+        {f"{VOLUMES}.anonymous.is_of_database": nothing},
+        "anonymous",
+        "runs without",
+    ),
+    "a rollback takes nothing back": (
+        {f"{FEATURES}.delivery.releases.reverting.predecessor_of": lambda *_: ""},
+        "anonymous-files",
+        "does not take back",
+    ),
+    "undeclared replicas are accepted": (
+        {f"{CORE}.services.replica_checks._problems": nothing},
+        "undeclared",
+        "are accepted",
+    ),
+    "logs are data": (
+        {f"{WRITERS}._DISPOSABLE_FILE": re.compile(""), f"{WRITERS}._DISPOSABLE_DIRECTORIES": frozenset()},
+        "no-data",
+        "does not return",
+    ),
+    "caches are data": ({f"{CORE}.queries.roles.find_cache_user": lambda *_: None}, "no-data", "does not return"),
+    "no start timeout": (
+        {f"{CORE}.services.upgrades.DataSettings.applied_to": without_timeout},
+        "no-data",
+        "does not end",
+    ),
+}
+
+
+@contextmanager
+def planted(defect: str) -> Iterator[None]:
+    with ExitStack() as stack:
+        for target, replacement in DEFECTS[defect][0].items():
+            stack.enter_context(patch(target, replacement))
+        yield
