@@ -28,6 +28,7 @@ from tests.simulation.volumes.ordinary.programs import (
     FAILOVER,
     NAMED,
     ON_SERVER,
+    OTHER,
     WITH_COPIES,
     Fault,
     Program,
@@ -315,6 +316,18 @@ class Operator:
         if entry.program in running and set(entry.program.paths.values()) <= set(NAMED):
             self._deploy_with(entry, volume=f"volume{self.version}")
 
+    def forget_file(self) -> None:
+        """Deploys the stack with a second file, and then only that file, which prunes the others. Then it rolls back."""
+        entries, second = self.entries, Entry(OTHER, OTHER.name, 1)
+        try:
+            self.deploy([*entries, second])
+            self.world.run(30)
+            self.deploy([second])
+        finally:
+            self.entries = entries
+        self.world.run(self.rng.choice((20, 45)))
+        self.roll_back_stack()
+
     def roll_back_stack(self) -> None:
         world = self.world
         world.tell("stack rollback")
@@ -445,9 +458,11 @@ class Operator:
         raise AssertionError(f"a service does not run although all hosts are back:\n{world.status()}")
 
     def replace_bad_images(self) -> None:
-        """Also continues a paused update."""
+        """Also continues a paused update, and removes what a failed rollback has left."""
         for service in self._services():
-            if fault_of(service.spec) or is_paused(service):
+            if self.world.program_of(service.spec) is OTHER:
+                self._write(services.remove_service(self.world.snapshot, service))
+            elif fault_of(service.spec) or is_paused(service):
                 self._update(service, "update --image", self._renew)
 
     def _all_run(self) -> bool:

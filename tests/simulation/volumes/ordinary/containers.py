@@ -39,13 +39,16 @@ class Container:
     volumes: dict[str, AnonymousVolume] = field(default_factory=dict)  # by path
     own: dict[str, Files] = field(default_factory=dict)  # by path: the files that only this container has
     changed: set[str] = field(default_factory=set)  # the paths at which its node has seen data
+    without_data: set[str] = field(default_factory=set)  # those with files that count only for a database
     started_at: float = 0.0
     last_write: float = 0.0  # of data
     has_opened: bool = False
     # The world keeps the following fields for its checks.
-    written: dict[str, float] = field(default_factory=dict)  # by path: when it first wrote data there
+    with_data: set[str] = field(default_factory=set)  # the paths at which it has written data
+    written: dict[str, float] = field(default_factory=dict)  # by path: when its node could first report that
     is_serving: bool = False
     is_replaced: bool = False  # a later task of its slot has started
+    successor: Container | None = None  # that task
     is_removed: bool = False  # with its slot
     is_one_of_several: bool = False
 
@@ -96,12 +99,25 @@ class Container:
     def write(self, path: str, file: str, write: int, now: float) -> None:
         directories, name = self.place(path)
         directories[name] = self.read(path) | {write}
-        if is_data_file(f"{path}/{file}"):
+        is_watched = path in self.volumes or path in self.paths(*NAMED) or path in self._directories(is_database=True)
+        if is_watched and is_data_file(f"{path}/{file}"):
             self.last_write = now
         if is_data_file(f"{path}/{file}", is_database=self._is_database) or path in self.paths(*NAMED):
-            self.changed.add(path)
-            if path in self.volumes and not self.volumes[path].has_image_files:
-                self._keep(self.volumes[path], now)
+            self._note_data(path, now)
+        elif is_data_file(f"{path}/{file}", is_database=True):
+            self.without_data.add(path)
+
+    def open_port(self, now: float) -> None:
+        """If the port shows that it is a database, its earlier writes count too."""
+        if runs_database(self.task, self.spec, [self.program.port]):
+            for path in sorted(self.without_data):
+                self._note_data(path, now)
+        self.has_opened = True
+
+    def _note_data(self, path: str, now: float) -> None:
+        self.changed.add(path)
+        if path in self.volumes and not self.volumes[path].has_image_files:
+            self._keep(self.volumes[path], now)
 
     def _keep(self, volume: AnonymousVolume, now: float) -> None:
         """Gives an anonymous volume its lasting name, and notes when its data was written."""
@@ -164,6 +180,9 @@ class Container:
     def _is_database(self) -> bool:
         return runs_database(self.task, self.spec, (*self._open_ports, *self._exposed_ports, *self.task.expected.ports))
 
+    def _directories(self, *, is_database: bool) -> set[str]:
+        return {each.target for each in data_directories(self.spec.task.container, is_database=is_database)}
+
     def add_to(self, status: types.TaskStatus) -> None:
         """Adds what the node has found out about the task's ports and files."""
         status.open_ports[:], status.exposed_ports[:] = self._open_ports, self._exposed_ports
@@ -171,14 +190,12 @@ class Container:
         status.anonymous_volumes.extend(self.volumes.values())
         if not self.started_at:
             return
-        watched = {each.target for each in data_directories(self.spec.task.container, is_database=self._is_database)}
 
         def sources(storage: Storage, among: set[str]) -> list[str]:
             return [self.sources[path] for path in self.paths(storage) if path in among]
 
-        writable = {each.target for each in data_directories(self.spec.task.container, is_database=True)}
-        status.changed_directories[:] = sources(Storage.DIRECTORY, writable & self.changed)
-        status.network_directories[:] = sources(Storage.NFS_DIRECTORY, watched)
+        status.changed_directories[:] = sources(Storage.DIRECTORY, self._directories(is_database=True) & self.changed)
+        status.network_directories[:] = sources(Storage.NFS_DIRECTORY, self._directories(is_database=self._is_database))
         is_watched = not (self._is_database or self.task.is_application)
         status.written_volumes[:] = sources(Storage.VOLUME, self.changed) if is_watched else ()
         status.project_files[:] = [f"{path}/file" for path in self.task.project_paths if path in self.changed]

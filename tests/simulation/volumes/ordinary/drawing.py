@@ -88,6 +88,8 @@ def _with_mounts(rng: Random, program: Program) -> Program:
         path = rng.choice([each for each in rng.choice(places) if each not in paths])
         paths[path] = storage
         files[path] = (*rng.sample(OTHER_FILES, rng.randint(1, 3)), *rng.sample(DATA_FILES, rng.choice((0, 3))))
+        if is_further and storage in NAMED:  # a numbered journal would prolong its start timeout
+            files[path] = tuple(rng.sample(OTHER_FILES, 2))
         if storage in BIND_MOUNTS:
             parents[path] = rng.choice((*PARENTS, *SYSTEM_PARENTS))
     return replace(program, paths=paths, files=files, parents=parents)

@@ -16,6 +16,7 @@ from tests.simulation.volumes.ordinary.world import StorageWorld
 
 RETURNS_WITHIN = 30  # seconds; less than any wait for data
 ENDS_WITHIN = 90  # seconds for each replica: the start timeout, a stop, and the rollback
+ATTEMPTS = 6  # with the failure action `continue`, so many tasks of a slot may use their start timeout
 _BUSY_SERVICE = (types.UPDATE_STATE_UPDATING, types.UPDATE_STATE_ROLLBACK_STARTED)
 _BUSY_RELEASE = (stacks.RELEASE_STATE_PENDING, stacks.RELEASE_STATE_UPDATING)
 
@@ -53,7 +54,8 @@ def _check_bad_release(operator: Operator) -> None:
     service = world.rng.choice(_services(world))
     operator.release_bad_image(service, world.rng.choice(list(Fault)))
     spec = world.snapshot.services[service.id].spec
-    assert _comes_true(world, ENDS_WITHIN * spec.mode.replicated.replicas, lambda: _has_ended(world)), (
+    attempts = ATTEMPTS if spec.update.failure_action == types.FAILURE_ACTION_CONTINUE else 1
+    assert _comes_true(world, attempts * ENDS_WITHIN * spec.mode.replicated.replicas, lambda: _has_ended(world)), (
         f"a bad release of a service without data does not end:\n{world.status()}"
     )
     is_default = not spec.update.failure_action and not spec.docker_defaults

@@ -6,7 +6,7 @@ from tests.simulation.control_plane.leader import stop_leaders
 from tests.simulation.volumes.ordinary.commands import Operator
 from tests.simulation.volumes.ordinary.drawing import draw
 from tests.simulation.volumes.ordinary.healing import check_healing
-from tests.simulation.volumes.ordinary.programs import IDLE, STACKS
+from tests.simulation.volumes.ordinary.programs import IDLE, OTHER, STACKS
 from tests.simulation.volumes.ordinary.world import StorageWorld
 
 STEPS = 24
@@ -16,7 +16,7 @@ WEIGHTS = {
     **dict.fromkeys(("constrain", "scale", "drain", "activate", "silence", "power_cut"), 3),
     **dict.fromkeys(("update", "move_service", "move_volume", "remove_node", "retire", "reboot", "deploy"), 2),
     **dict.fromkeys(("start_first", "roll_back", "stop", "remove", "demote", "elect", "release_bad_image"), 1),
-    **dict.fromkeys(("rename_service", "rename_volume", "roll_back_stack"), 1),
+    **dict.fromkeys(("rename_service", "rename_volume", "roll_back_stack", "forget_file"), 1),
 }
 
 
@@ -24,7 +24,7 @@ def play(seed: int, stack: str = "") -> StorageWorld:
     """One history. A failure has the story as its note."""
     stack, rng = stack or sorted(STACKS)[seed % len(STACKS)], Random(f"programs of {seed}")
     programs = [draw(rng, each) for each in STACKS[stack]]
-    world = StorageWorld(seed, [*programs, IDLE])
+    world = StorageWorld(seed, [*programs, IDLE, OTHER])
     world.tell(f"the stack {stack}")
     for program in programs:
         world.tell(str(program))

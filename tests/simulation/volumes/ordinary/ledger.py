@@ -22,6 +22,8 @@ These are all exceptions, each with the words of the manual that allow it:
     and then its node has given it up.
 11. The volume of a new service is a cache by its path until a node has seen the database's port: "A port counts if it is
     published, open, or in the image's `EXPOSE`" (data.md). The earlier files must stay.
+12. A successor that starts first has its own anonymous volume. If it fails and the old task stays, the slot continues with the
+    old volume: "If a task runs without its earlier files, `status` names the volume that has them" (volumes.md).
 """
 
 from collections.abc import Collection, Iterable, Iterator

@@ -136,6 +136,7 @@ STACKS = {
     "no-data-pair": [Program("site", {}, 2), Program("worker", {})],
 }
 IDLE = Program("notebook", {"/home": Storage.VOLUME})  # its volume is idle until the end
+OTHER = Program("docs", {})  # the only service of a second file
 PROGRAMS = {program.name: program for programs in (*STACKS.values(), [IDLE]) for program in programs}
 
 

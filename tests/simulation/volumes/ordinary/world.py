@@ -84,13 +84,19 @@ class StorageWorld(ManyVolumes, LeasingWorld):
         return self.core.decide(self.snapshot, self.now, self.leader_clock())
 
     def _note_withdrawals(self) -> None:
-        """If the managers stop a successor and keep the task before it, clients reach only that one again."""
-        boxes = [self.boxes[id_] for id_ in self.containers() if id_ in self.snapshot.tasks]
-        kept = [box for box in boxes if self.snapshot.tasks[box.task.id].desired_state == types.TASK_STATE_RUNNING]
-        for old in (box for box in kept if box.is_replaced):
-            for new in boxes:
-                if new.slot == old.slot and new not in kept and not new.is_replaced:
-                    old.is_replaced, new.is_replaced = False, True
+        """If a successor that started first stops, and the managers keep the task before it, clients reach only that one."""
+
+        def is_kept(box: Container) -> bool:
+            task = self.snapshot.tasks.get(box.task.id)
+            return task is not None and task.desired_state == types.TASK_STATE_RUNNING and box in running
+
+        running = self.running()
+        for old in running:
+            if (new := old.successor) is not None and is_kept(old) and not is_kept(new):
+                old.successor, old.is_replaced, new.is_replaced = None, False, True
+                for ledger in self._lasting(new):
+                    if ledger.storage is Storage.ANONYMOUS and (data := ledger.among(new.read(ledger.path))):
+                        data.may_be_lost |= not new.shares(ledger.path, old)
 
     def _note_services(self) -> None:
         for service in self.snapshot.services:
@@ -240,7 +246,9 @@ class StorageWorld(ManyVolumes, LeasingWorld):
             if task.expected.has_deadline:
                 self._end(agent, task.id, types.TASK_STATE_FAILED, "its port is closed")
                 return False
-        box.has_opened = fault is not Fault.HANGS
+        if fault is not Fault.HANGS:
+            box.open_port(self.now)
+            self.mounts[task.id][2][:] = box.named_volumes()
         if fault is Fault.CRASHES:
             self.after(1.0, lambda: task.id in agent.running and self.write(task.id, agent.node_id))
             self.after(2.0, lambda: self.container_ends(agent, task.id))
@@ -262,11 +270,15 @@ class StorageWorld(ManyVolumes, LeasingWorld):
         box.start(self.now)
         for other in self.running():
             self._check_beside(box, other)
-            other.is_replaced |= other.slot == box.slot
+            if other.slot == box.slot:
+                other.is_replaced, other.successor = True, box
         if service is None or service.removing or self.snapshot.tasks[task.id].desired_state > types.TASK_STATE_RUNNING:
             box.is_replaced = True
             return
         self.note_slots()
+        for (slot, path), writes in list(self.newest.items()):
+            if slot.service_id != service.id and path in box.program.paths and writes & box.read(path):
+                self.newest[box.slot, path] = self.newest.pop((slot, path))  # a rollback has taken it back
         for ledger in self._lasting(box):
             if table.is_cache_volume(box.program, ledger.path, has_opened=self._was_open(box)):
                 self.cached |= ledger.forget_unused()
@@ -295,9 +307,10 @@ class StorageWorld(ManyVolumes, LeasingWorld):
             return False
         role = table.role_of_replicas(box.program, has_opened=True)
         created_at = seconds_of(box.task.meta.created_at)
-        others = (each for each in self.running() if each.task.service_id == box.task.service_id)
+        others = [each for each in self.running() if each.task.service_id == box.task.service_id]
         is_written = any(each.written.get(path, inf) < created_at for each in others)
-        return role is Role.APPLICATION or (role is Role.UNDECLARED and is_written)
+        is_together = len({each.host for each in others}) == 1
+        return role is Role.APPLICATION or (role is Role.UNDECLARED and is_written and is_together)
 
     def _lasting(self, box: Container) -> list[Ledger]:
         ledgers = filter(None, (self.ledgers.get((box.program, path)) for path in box.program.paths))
@@ -350,11 +363,13 @@ class StorageWorld(ManyVolumes, LeasingWorld):
         self.mounts[box.task.id][2][:], self.written_at[write] = box.named_volumes(), self.now
         if table.is_cache_volume(box.program, path):
             self.cached.add(write)
-        if not table.is_data(box.program, path, file):
+        if is_data := table.is_data(box.program, path, file):
+            box.with_data.add(path)
+        if storage in OF_IMAGE and path in box.with_data:
+            self.newest[box.slot, path] = {write, *(self.newest[box.slot, path] if box.is_replaced else ())}
+        if not is_data:
             return
         ledger, is_reachable = self.ledgers[box.program, path], box.task.node_id in self.up()
-        if storage in OF_IMAGE:
-            self.newest[box.slot, path] = {write, *(self.newest[box.slot, path] if box.is_replaced else ())}
         if not is_confirmed or not (is_reachable or storage not in table.UNNAMED or ledger.of(box.slot)):
             return
         if is_reachable:
