@@ -119,6 +119,7 @@ def swarm(
 
 def mounting(name: str, volume: str) -> types.ServiceSpec:
     spec = web(name)
+    spec.labels["swarm.database"] = "false"
     spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=volume, target="/data")
     return spec
 
@@ -514,7 +515,9 @@ def test_a_volume_with_a_single_writer_refuses_a_second_one_and_others_warn(swar
     assert 'but service "db" writes to it' in create("second", "rows").errors
     assert "allows a single writer" in swarm.run("service", "scale", "-d", "db=2").errors
     assert swarm.run("volume", "update", "--no-single-writer", "rows").code == 0
-    assert swarm.run("service", "scale", "-d", "db=2").code == 0
+    assert (
+        swarm.run("service", "update", "-d", "--label-add", "swarm.database=false", "--replicas", "2", "db").code == 0
+    )
     assert "cannot have a single writer" in swarm.run("volume", "update", "--single-writer", "rows").errors
     warned = create("shop", "carts", "--update-order", "start-first")
     assert warned.code == 0 and "two tasks may write to the volume carts at once" in warned.errors

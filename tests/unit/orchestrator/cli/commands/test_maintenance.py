@@ -96,7 +96,10 @@ def test_the_data_of_an_unfit_node_is_not_given_up(managers: ServedApi, run: Run
 
 
 def test_a_service_that_is_broken_anyway_delays_no_repetition(managers: ServedApi, run: Run) -> None:
-    assert run("service", "scale", "--detach", "web=2")[0] == 0  # no agent starts the second task
+    shared = ("--label-add", "swarm.database=false", "--no-resolve-image")
+    assert (
+        run("service", "update", "--detach", *shared, "--replicas", "2", "web")[0] == 0
+    )  # no agent starts the second task
     new = copy_of(managers.api.snapshot.nodes["id-w2"])
     new.spec.labels[replacement.OLD_NAME] = "w0"
     managers.commit([Update(new)])
