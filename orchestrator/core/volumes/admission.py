@@ -28,7 +28,8 @@ def why_refused(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> W
     """The status of a task that must not start with the data of this node. None if it may."""
     if is_on_standby(snapshot.cluster) and (target := _written_on_server(snapshot, spec)):
         return Waiting(f"the original may use the file server of {target}, and {ON_STANDBY}")
-    if apart := next((each for each in directories_of(snapshot, task) if each.data.node_id != node.id), None):
+    directories = list(directories_of(snapshot, task))
+    if apart := next((each for each in directories if each.data.node_id != node.id), None):
         return waits_for(snapshot, apart.data, f"it cannot leave for {node_name(node)}")
     if taken := why_taken(snapshot, task, node):
         return taken
@@ -38,7 +39,7 @@ def why_refused(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> W
         name = in_slot(source, task.service_name, task.slot)
         if conflict := conflict_on(snapshot, name, node):
             return waits_for_choice(snapshot, name, conflict)
-        is_new = name not in known and service is not None and has_single_slot(service, name)
+        is_new = name not in known and service is not None and (has_single_slot(service, name) or bool(directories))
         volume = snapshot.volumes.in_slot(name, task.service_name, task.slot) or volume_named(snapshot, name)
         if has_primary(volume) or not (is_new or known.get(name, "") not in ("", node.id)):
             continue  # thousands of nodes may have a volume of this name, so do not list them
@@ -52,7 +53,8 @@ def _node_with_contents(
 ) -> str:
     """The id of another node that has the slot's contents of the volume `source`, or an empty string.
 
-    `known_id` is the node where the slot last had them. `is_new`: the service's only slot has not used the volume yet."""
+    `known_id` is the node where the slot last had them. `is_new`: the slot has not used the volume yet, and is the
+    service's only one, or has a directory on `node`."""
     found = candidates(snapshot, in_slot(source, task.service_name, task.slot))
     own = on_node(found, node.id, own=True)
     if own is not None and not own.is_empty and (is_new or own.is_standalone):

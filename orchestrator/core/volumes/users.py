@@ -15,7 +15,8 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live, is_wanted
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import nodes_with
-from orchestrator.core.volumes.slots import Primary, primary_of, volumes_of
+from orchestrator.core.volumes.directories import directories_of_service
+from orchestrator.core.volumes.slots import Primary, has_no_files, is_taken, primary_of, volumes_of
 
 RELEASED = "released"  # in place of a node, for a slot that has given up its volume and is about to get a new one
 type Owner = tuple[str, int]  # the id of a service and a slot; a sidecar has those of its pod
@@ -147,6 +148,15 @@ class Users:
         if not last:
             yield User(service, 1, self._owner(service, 1), "", is_live=False, is_kept=False)
 
+    def _moved_away(self, task: Task, service: Service, name: str, primary: Primary) -> str:
+        """The id of the node to which a drain has taken the volume of a slot with a directory, while no service had it.
+
+        Empty unless that is certain: the directory's node lacks the volume, and only one node has it without a directory."""
+        holders = {node.id for node in nodes_with(self._snapshot, name) if not has_no_files(self._snapshot, node, name)}
+        bound = {each.data.node_id for each in directories_of_service(self._snapshot, service)}
+        free = [node_id for node_id in holders - bound if not is_taken(self._snapshot, task, name, node_id)]
+        return free[0] if len(free) == 1 and primary.node_id not in holders and not task.node_id else ""
+
     def _node_of(self, task: Task, service: Service, name: str) -> str:
         volume = self._snapshot.volumes.in_slot(name, service.spec.name, task.slot)
         if volume is not None and volume.home.node_id:
@@ -158,7 +168,8 @@ class Users:
             return data.nodes[name]
         primary = data.primary
         if primary is None or not primary.volume:
-            return task.node_id if is_live(task) and not task.status.cause else ""
+            stray = self._moved_away(task, service, name, primary) if primary and primary.directory else ""
+            return stray or (task.node_id if is_live(task) and not task.status.cause else "")
         if primary.volume != name and len(holders := nodes_with(self._snapshot, name)) == 1:
             return holders[0].id  # a new slot finds each of its volumes where it was left
         return primary.node_id

@@ -74,3 +74,18 @@ def test_a_rollback_that_never_starts_does_not_displace_the_newest_volume_that_i
     operator.remove()
     world.run(45)
     world.check()
+
+
+def test_the_volume_of_one_of_several_replicas_returns_to_its_directory_after_a_drain_without_the_service() -> None:
+    world, operator = running(Program("store", {"/rows": Storage.VOLUME, "/files": Storage.DIRECTORY}, 2, label=True))
+    operator.entries[0].replicas = 2
+    operator.deploy()
+    world.run(45)
+    before = set(world.containers().values())
+    operator.take("remove")
+    world.set_availability("n2", types.AVAILABILITY_DRAIN)
+    world.run(45)
+    operator.activate()
+    operator.take("create")
+    world.run(45)
+    assert set(world.containers().values()) == before
