@@ -243,7 +243,8 @@ class Rules:
         ]
         is_shutdown = any(world.snapshot.nodes[other.node_id].description.shutting_down for other in others)
         may_overlap = effective_update(world.snapshot, service).order == UPDATE_ORDER_START_FIRST or (
-            (service.spec.rebalance == REBALANCE_AUTO or is_shutdown) and not service.spec.update.order
+            (service.spec.rebalance == REBALANCE_AUTO or is_shutdown or task.id in world.moved)
+            and not service.spec.update.order
         )
         allowed = 1 if may_overlap else 0
         assert len(others) <= allowed, (

@@ -130,6 +130,7 @@ class World:
         self.sequence = 0
         self.entries = 0
         self.rules = Rules()
+        self.moved: set[str] = set()  # the ids of the tasks that `service move` has created
         self.deliveries = Deliveries(self.store)
         _, self.watch = self.store.watch(loop=cast("Any", NoLoop()))
         self.job_seconds = (0.1, 10.0)  # how long a task of a job takes

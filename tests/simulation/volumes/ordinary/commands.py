@@ -156,8 +156,9 @@ class Operator:
                 self.world.snapshot.services.by_name(spec.name) or types.Service(),
             )
             is_more = spec.mode.replicated.replicas > max(1, old.spec.mode.replicated.replicas)
-            if is_more and table.common_volumes(program) and not by_docker:
-                roles.add(table.role_of_replicas(program, has_opened=old.id in self.world.opened))
+            has_opened = old.id in self.world.opened
+            if is_more and table.common_volumes(program, has_opened=has_opened) and not by_docker:
+                roles.add(table.role_of_replicas(program, has_opened=has_opened))
         try:
             yield
         except FailedPrecondition as error:
@@ -267,7 +268,9 @@ class Operator:
         slot = self.rng.choice(("", "", ".1", ".2")[: 2 + 2 * (service.spec.mode.replicated.replicas > 1)])
         request = control.MoveServiceRequest(reference=service.spec.name + slot, node=self._any_node())
         world.tell(f"service move {request.reference} {request.node}")
-        self._write(moves.move(world.snapshot, request, world.now, ids=world.new_id)[0])
+        changes = moves.move(world.snapshot, request, world.now, ids=world.new_id)[0]
+        world.moved.update(each.object.id for each in changes if isinstance(each, Create))
+        self._write(changes)
 
     def move_volume(self) -> None:
         world = self.world

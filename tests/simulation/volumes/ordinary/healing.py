@@ -55,7 +55,8 @@ def _check_bad_release(operator: Operator) -> None:
     operator.release_bad_image(service, world.rng.choice(list(Fault)))
     spec = world.snapshot.services[service.id].spec
     attempts = ATTEMPTS if spec.update.failure_action == types.FAILURE_ACTION_CONTINUE else 1
-    assert _comes_true(world, attempts * ENDS_WITHIN * spec.mode.replicated.replicas, lambda: _has_ended(world)), (
+    replicas = sum(each.spec.mode.replicated.replicas for each in _services(world))  # a release rolls them all back
+    assert _comes_true(world, attempts * ENDS_WITHIN * replicas, lambda: _has_ended(world)), (
         f"a bad release of a service without data does not end:\n{world.status()}"
     )
     is_default = not spec.update.failure_action and not spec.docker_defaults

@@ -71,9 +71,10 @@ def are_interchangeable(program: Program, replicas: int) -> bool:
     return replicas > 1 and not program.names_slot and role(program) is not Role.DATABASE
 
 
-def common_volumes(program: Program) -> list[str]:
+def common_volumes(program: Program, *, has_opened: bool = True) -> list[str]:
     """The paths of the local volumes with data that have one name for all replicas."""
-    return [path for path in program.paths_of(Storage.VOLUME, *WITH_COPIES) if not is_cache_volume(program, path)]
+    paths = program.paths_of(Storage.VOLUME, *WITH_COPIES)
+    return [path for path in paths if not is_cache_volume(program, path, has_opened=has_opened)]
 
 
 def role_of_replicas(program: Program, *, has_opened: bool) -> Role:
