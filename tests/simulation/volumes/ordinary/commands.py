@@ -458,6 +458,7 @@ class Operator:
                 return
             self.take("start")  # a release may have rolled back
             self.take("replace_bad_images")
+            self.take("give_up_surplus_replicas")
         raise AssertionError(f"a service does not run although all hosts are back:\n{world.status()}")
 
     def replace_bad_images(self) -> None:
@@ -467,6 +468,16 @@ class Operator:
                 self._write(services.remove_service(self.world.snapshot, service))
             elif fault_of(service.spec) or is_paused(service):
                 self._update(service, "update --image", self._renew)
+
+    def give_up_surplus_replicas(self) -> None:
+        """A database's volume that has a primary node serves only one replica. Docker's clients may have asked for more."""
+        for service in self._services():
+            volumes = filter(
+                None, (self.world.snapshot.volumes.by_name(each.source) for each in service.spec.task.container.mounts)
+            )
+            is_database = table.role(self.world.program_of(service.spec)) is Role.DATABASE
+            if is_database and service.spec.mode.replicated.replicas > 1 and any(each.home.node_id for each in volumes):
+                self._scale(service, 1)
 
     def _all_run(self) -> bool:
         found = self._services()
