@@ -14,16 +14,14 @@ from contextlib import suppress
 from copy import deepcopy
 from dataclasses import replace
 from functools import partial
-from math import inf
 from typing import Protocol
 
-from swarm.basics.clock import seconds_of
 from swarm.basics.errors import FailedPrecondition, InternalError, SwarmError
 from swarm.basics.names import AWAITS_CLIENT, STACK_LABEL, task_name
 from swarm.concurrency.cancellation import cancel_and_wait, run_shielded
 from swarm.rules.task_causes import cause_of
 from swarm.specs.containers import stopping
-from swarm.specs.containers.health import has_check, start_timeout
+from swarm.specs.containers.health import has_check
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import exposed_ports
 from swarm.specs.storage.roles import DATABASE_PORTS, has_no_start_timeout, runs_database
@@ -42,7 +40,7 @@ from agent.runtime.observation import KILLED
 from agent.session.mirror import Mirror
 from agent.tasks import events, failures, sidecars, views
 from agent.tasks.anonymous import AnonymousVolumes, TaskFacts
-from agent.tasks.closed_ports import ExpectedPorts
+from agent.tasks.checks import TaskChecks, TaskNetwork
 from agent.tasks.data import DataUpgrade, examining
 from agent.tasks.events import Command, Event, folded
 from agent.tasks.host import ServiceKey, TaskHost
@@ -50,14 +48,11 @@ from agent.tasks.launch import TaskLaunch
 from agent.tasks.machine import TaskMachine, is_final, is_stop
 from agent.tasks.one_off import AwaitedClient
 from agent.tasks.pods import PodReadiness, sidecar_problem
-from agent.tasks.ports import AwaitedPorts
 from agent.tasks.pre_start import PREPARED, StepLaunch, Steps, step_spec, wait_for_turn
 from agent.tasks.pre_stop import drain_connections, run_pre_stop
 from agent.tasks.project_files import project_files
-from agent.tasks.readiness import Readiness, is_late
 from agent.tasks.records import TaskRecord, differs, next_status, with_memory_kills
 from agent.tasks.restarts import InPlaceRestarts
-from agent.tasks.route_checks import RouteChecks
 from agent.tasks.snapshots import ReleaseSnapshots
 from agent.tasks.writes import TaskWrites
 from agent.volumes import guard
@@ -70,12 +65,8 @@ SIDECAR_MARGIN = 5.0  # seconds that a stopped task keeps its network after the 
 _PAST_DRAINING = (events.Phase.STOPPING, events.Phase.CLEANING, events.Phase.DONE, events.Phase.FORGOTTEN)
 
 
-class OtherTasks(Protocol):
+class OtherTasks(TaskNetwork, Protocol):
     """What a worker must know of the node's other containers and of its assignments."""
-
-    def ports_of(self, task: types.Task) -> ExpectedPorts: ...
-
-    def old_address(self, task: types.Task, revision_id: str) -> str: ...
 
     def partner(self, sidecar: types.Task, name: str) -> sidecars.Partner | None: ...
 
@@ -122,10 +113,10 @@ class TaskWorker:
         self._grace_left: float | None = None  # known when the pre-stop hook has run
         self._stop_index = 0  # the index at which the managers decided to stop the task
         self._host, self._backends, self._others, self._rng = host, host.backends, others, rng
-        self._route_checks = RouteChecks(host.ask_route, lambda revision_id: others.old_address(self.task, revision_id))
+        self._checks = TaskChecks(self, host, others, lambda: self._writes.last_write)
         self._events: asyncio.Queue[Event] = asyncio.Queue()
         self._jobs: set[asyncio.Task[None]] = set()
-        self._assigned_at = self._started_at = host.backends.clock.monotonic()
+        self._assigned_at = host.backends.clock.monotonic()
 
     # ------------------------------------------------------------------------------------------------- assignments
 
@@ -181,7 +172,9 @@ class TaskWorker:
         desired = self.task.desired_state or types.TASK_STATE_REMOVE
         phase = found.phase if found is not None else None
         has_health, is_probing = self.record.health is not None, self.status.health == types.HEALTH_STATE_STARTING
-        self._post(events.Recovered(self.status.state, desired, phase, has_health, self._has_readiness, is_probing))
+        self._post(
+            events.Recovered(self.status.state, desired, phase, has_health, self._checks.has_readiness, is_probing)
+        )
 
     def _post(self, event: Event) -> None:
         self._events.put_nowait(event)
@@ -262,7 +255,7 @@ class TaskWorker:
                 self._spawn(self._watch_anonymous_volumes, failures.unhealthy)
                 self._spawn(self._note_readiness, failures.unhealthy)
             case events.WatchReadiness():
-                self._spawn(partial(self._watch_readiness, command.was_running), failures.unhealthy)
+                self._spawn(partial(self._checks.watch_readiness, was_running=command.was_running), failures.unhealthy)
             case events.WatchHealth():
                 self._spawn(partial(self._watch_health, command.known_healthy), failures.unhealthy)
             case events.Drain():
@@ -304,7 +297,7 @@ class TaskWorker:
         if self._upgrade is not None:
             status = self._upgrade.added_to(status)
         if begins_to_run:
-            status.start_seconds = self._seconds_since_start()
+            status.start_seconds = self._checks.seconds_since_start()
             self._host.counters.starts.observe(self._backends.clock.monotonic() - self._assigned_at)
         self.record = replace(self.record, status=status)
         if not is_final(status.state) and (not before.state or status.container.pid):  # no steps of the start
@@ -324,7 +317,7 @@ class TaskWorker:
             raise InternalError("the managers did not send the task's spec")
 
         if self.task.desired_state == types.TASK_STATE_READY:  # the old task stops when this one is prepared
-            await self._route_checks.ask_old(self.task.expected.route_checks)
+            await self._checks.routes.ask_old(self.task.expected.route_checks)
         task, find_partner = self.task, partial(self._others.partner, self.task)
         launch = TaskLaunch(task, self.spec, self._host, self._post, find_partner)
         specs = [step_spec(task.id, self.spec, step) for step in self.spec.task.pre_start]
@@ -349,7 +342,7 @@ class TaskWorker:
         if launch.anonymous.labels or task.inherited:
             await self._anonymous.look()  # the managers must know them before it has run
         self.record = replace(self.record, stop_signal=settings.stop_signal(container, image.config), health=check)
-        self._post(events.Prepared(image.digest, check is not None, launch.notices, self._has_readiness))
+        self._post(events.Prepared(image.digest, check is not None, launch.notices, self._checks.has_readiness))
 
     def _note_exposed_ports(self, image: ImageConfig) -> None:
         """The next report carries them."""
@@ -386,14 +379,15 @@ class TaskWorker:
             await self._host.leases.admit_task(self.task_id)
         async with self._host.starts:
             self._post(events.Started(await self.container.start()))
-            self._started_at = self._backends.clock.monotonic()
+            self._checks.note_start()
 
     async def _restart(self, outcome: events.Report) -> None:
         assert self.spec is not None
         exited = self._view(next_status(self.status, outcome, self._backends.clock.wall(), self.task_id))
         self._writes.restart()
-        pid = await self._restarts.run(self.task, self.spec, self.status, exited, self._started_at)
-        self._started_at, self._grace_left = self._backends.clock.monotonic(), None
+        pid = await self._restarts.run(self.task, self.spec, self.status, exited, self._checks.started_at)
+        self._checks.note_start()
+        self._grace_left = None
         self._post(events.Started(pid) if pid else events.NotRestarted())
 
     async def _watch_exit(self) -> None:
@@ -423,114 +417,21 @@ class TaskWorker:
             return ""
 
     async def _watch_health(self, known_healthy: bool) -> None:
-        """Probes until the container is unhealthy."""
         assert self.record.health is not None
-        monitor = self.container.health_monitor(self.record.health, known_healthy=known_healthy)
-        while True:
-            before, result = monitor.state, await monitor.next_probe()
-            if monitor.failures:
-                self._host.counters.failed_probes[self.service] += 1
-                if self.task.upgrade.listens and self._is_converting() and not await self._readiness().has_open_port():
-                    monitor = self.container.health_monitor(self.record.health, known_healthy=False)
-                    continue  # failures count once it listens
-            if monitor.state == types.HEALTH_STATE_UNHEALTHY:
-                self._post(events.BecameUnhealthy(result.summary))
-                return
-            if monitor.state != before:
-                self._post(events.BecameHealthy())
-                await self._wait_for_delay(self._container_spec.health)
-
-    async def _wait_for_delay(self, check: types.HealthConfig) -> None:
-        if (left := self._started_at + seconds_of(check.delay) - self._backends.clock.monotonic()) > 0:
-            await self._backends.sleep(left)
-
-    @property
-    def _start_timeout(self) -> float:
-        timeout = start_timeout(self.spec or types.ServiceSpec())
-        return timeout and max(timeout, self.task.expected.least_timeout)
-
-    @property
-    def _may_convert(self) -> bool:
-        is_starting = has_no_start_timeout(self.task) and self.status.state < types.TASK_STATE_RUNNING
-        return is_starting and not self._container_spec.HasField("start_timeout")
-
-    def _is_converting(self) -> bool:
-        """Whether a new version may still be working on its files, so that its health check cannot pass yet."""
-        now = self._backends.clock.monotonic()
-        has_time = not is_late(self._start_timeout, now - self._started_at, now - self._writes.last_write)
-        is_writing = has_time and self._writes.last_write > -inf and self.status.state < types.TASK_STATE_RUNNING
-        return self._may_convert or is_writing
-
-    @property
-    def _has_readiness(self) -> bool:
-        if self.spec is None:
-            return False
-        is_awaited = bool(self.task.sidecars or self._awaited_ports() or self._first_ports())
-        return is_awaited or has_check(self.spec.task.container.readiness)
-
-    def _awaited_ports(self) -> AwaitedPorts:
-        return AwaitedPorts.of(self.task, self.spec or types.ServiceSpec(), self._others.ports_of(self.task))
-
-    def _first_ports(self) -> AwaitedPorts:
-        return AwaitedPorts.at_first(self.task, self.spec or types.ServiceSpec(), self._others.ports_of(self.task))
-
-    async def _route_problem(self) -> str:
-        awaited = self._awaited_ports()
-        return (
-            await self._route_checks.problem(self.task.expected.route_checks, awaited.address)
-            if awaited.is_routed
-            else ""
-        )
-
-    def _readiness(self) -> Readiness:
-        async def read() -> list[types.Listener] | None:
-            state = await self._backends.runtime.state(self.task_id)
-            return await self._host.listeners(state.pid) if state is not None and state.pid else None
-
-        listeners = partial(self.container.retry, "its ports cannot be read", read)
-        return Readiness(
-            self._backends,
-            listeners,
-            self._awaited_ports,
-            self._first_ports,
-            self._route_problem,
-            self.pod.post,
-            self._start_timeout,
-            self.task.expected.has_deadline,
-            self._may_convert,
-            lambda: self._writes.last_write,
-        )
-
-    async def _watch_readiness(self, was_running: bool) -> None:
-        assert self.spec is not None
-        check = settings.readiness_check(self.spec.task.container)
-        if not was_running:
-            await self.pod.wait_for_sidecars()
-        if not was_running and (delay := seconds_of(self._container_spec.readiness.delay)):
-            self.pod.post(events.NotReady(f"its readiness check begins {delay:g} s after the start"))
-            await self._wait_for_delay(self._container_spec.readiness)
-        monitor = self.container.health_monitor(check, known_healthy=False) if check else None
-        if not was_running:
-            await self._readiness().watch(monitor)
-        else:  # the managers may have missed the last status
-            was_opening = types.TASK_CAUSE_OPENING_PORTS in (self.status.cause, self.task.status.cause)
-            await self._readiness().resume(monitor, was_opening=was_opening)
+        await self._checks.watch_health(self.record.health, self._post, known_healthy=known_healthy)
 
     async def _record_ports(self) -> None:
         if not self.task.attachments:
             return
         await self._until_running()
-        async for ports in self._readiness().survey():
+        async for ports in self._checks.readiness().survey():
             if self.machine.phase is events.Phase.RUNNING:
                 status = deepcopy(self.status)
                 if not status.open_ports:
-                    status.start_seconds = self._seconds_since_start()
+                    status.start_seconds = self._checks.seconds_since_start()
                 status.open_ports[:] = ports
                 await self._note(status)
                 self._writes.review()
-
-    def _seconds_since_start(self) -> int:
-        return round(self._backends.clock.monotonic() - self._started_at)
 
     async def _until_running(self) -> None:
         await self.container.until(lambda: self.status.state >= types.TASK_STATE_RUNNING)
@@ -566,7 +467,7 @@ class TaskWorker:
             return self.status.health == types.HEALTH_STATE_HEALTHY or (is_running and self._facts().has_check)
 
         if self._anonymous.awaits_readiness:
-            is_ready = await self._readiness().wait_for_first_sign(has_passed_check)
+            is_ready = await self._checks.readiness().wait_for_first_sign(has_passed_check)
             if is_ready is not None:
                 self._anonymous.note_readiness(is_ready=is_ready)
 

@@ -1,0 +1,160 @@
+"""Watches the health and the readiness of one task, and says how long its start may take. `readiness` does the waiting."""
+
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import Protocol
+
+from swarm.basics.clock import seconds_of
+from swarm.specs.containers.health import has_check, start_timeout
+from swarm.specs.storage.roles import has_no_start_timeout
+from swarm.v1 import types_pb2 as types
+
+from agent.containers import settings
+from agent.containers.container import Container
+from agent.tasks import events
+from agent.tasks.closed_ports import ExpectedPorts
+from agent.tasks.host import ServiceKey, TaskHost
+from agent.tasks.pods import PodReadiness
+from agent.tasks.ports import AwaitedPorts
+from agent.tasks.readiness import Readiness, is_late
+from agent.tasks.route_checks import RouteChecks
+
+
+class CheckedTask(Protocol):
+    """What the checks read of their worker."""
+
+    task: types.Task
+    spec: types.ServiceSpec | None
+    container: Container
+    pod: PodReadiness
+
+    @property
+    def status(self) -> types.TaskStatus: ...
+
+    @property
+    def service(self) -> ServiceKey: ...
+
+
+class TaskNetwork(Protocol):
+    """What the checks must know of the node's assignments."""
+
+    def ports_of(self, task: types.Task) -> ExpectedPorts: ...
+
+    def old_address(self, task: types.Task, revision_id: str) -> str: ...
+
+
+class TaskChecks:
+    """`last_write` says when the task last wrote data. It and `started_at` go by the monotonic clock."""
+
+    def __init__(
+        self, worker: CheckedTask, host: TaskHost, network: TaskNetwork, last_write: Callable[[], float]
+    ) -> None:
+        self._worker, self._host, self._network, self._last_write = worker, host, network, last_write
+        self._backends, self._clock = host.backends, host.backends.clock
+        self.routes = RouteChecks(host.ask_route, lambda revision_id: network.old_address(worker.task, revision_id))
+        self.started_at = self._clock.monotonic()
+
+    def note_start(self) -> None:
+        self.started_at = self._clock.monotonic()
+
+    def seconds_since_start(self) -> int:
+        return round(self._clock.monotonic() - self.started_at)
+
+    @property
+    def has_readiness(self) -> bool:
+        is_awaited = bool(self._worker.task.sidecars or self._awaited_ports() or self._first_ports())
+        return self._worker.spec is not None and (is_awaited or has_check(self._spec.task.container.readiness))
+
+    async def watch_health(
+        self, check: settings.HealthCheck, post: Callable[[events.Event], None], *, known_healthy: bool
+    ) -> None:
+        """Probes until the container is unhealthy."""
+        worker = self._worker
+        monitor = worker.container.health_monitor(check, known_healthy=known_healthy)
+        while True:
+            before, result = monitor.state, await monitor.next_probe()
+            if monitor.failures:
+                self._host.counters.failed_probes[worker.service] += 1
+                if worker.task.upgrade.listens and self._is_converting() and not await self.readiness().has_open_port():
+                    monitor = worker.container.health_monitor(check, known_healthy=False)
+                    continue  # failures count once it listens
+            if monitor.state == types.HEALTH_STATE_UNHEALTHY:
+                post(events.BecameUnhealthy(result.summary))
+                return
+            if monitor.state != before:
+                post(events.BecameHealthy())
+                await self._wait_for_delay(self._spec.task.container.health)
+
+    async def watch_readiness(self, *, was_running: bool) -> None:
+        worker, container = self._worker, self._spec.task.container
+        check = settings.readiness_check(container)
+        if not was_running:
+            await worker.pod.wait_for_sidecars()
+        if not was_running and (delay := seconds_of(container.readiness.delay)):
+            worker.pod.post(events.NotReady(f"its readiness check begins {delay:g} s after the start"))
+            await self._wait_for_delay(container.readiness)
+        monitor = worker.container.health_monitor(check, known_healthy=False) if check else None
+        if not was_running:
+            await self.readiness().watch(monitor)
+        else:  # the managers may have missed the last status
+            was_opening = types.TASK_CAUSE_OPENING_PORTS in (worker.status.cause, worker.task.status.cause)
+            await self.readiness().resume(monitor, was_opening=was_opening)
+
+    def readiness(self) -> Readiness:
+        worker = self._worker
+
+        async def read() -> list[types.Listener] | None:
+            state = await self._backends.runtime.state(worker.container.id)
+            return await self._host.listeners(state.pid) if state is not None and state.pid else None
+
+        return Readiness(
+            self._backends,
+            partial(worker.container.retry, "its ports cannot be read", read),
+            self._awaited_ports,
+            self._first_ports,
+            self._route_problem,
+            worker.pod.post,
+            self._start_timeout,
+            worker.task.expected.has_deadline,
+            self._may_convert,
+            self._last_write,
+        )
+
+    @property
+    def _spec(self) -> types.ServiceSpec:
+        return self._worker.spec or types.ServiceSpec()
+
+    @property
+    def _start_timeout(self) -> float:
+        timeout = start_timeout(self._spec)
+        return timeout and max(timeout, self._worker.task.expected.least_timeout)
+
+    @property
+    def _is_starting(self) -> bool:
+        return self._worker.status.state < types.TASK_STATE_RUNNING
+
+    @property
+    def _may_convert(self) -> bool:
+        is_set = self._spec.task.container.HasField("start_timeout")
+        return self._is_starting and has_no_start_timeout(self._worker.task) and not is_set
+
+    def _is_converting(self) -> bool:
+        """Whether a new version may still be working on its files, so that its health check cannot pass yet."""
+        now, written_at = self._clock.monotonic(), self._last_write()
+        has_time = not is_late(self._start_timeout, now - self.started_at, now - written_at)
+        return self._may_convert or (self._is_starting and written_at > -inf and has_time)
+
+    async def _wait_for_delay(self, check: types.HealthConfig) -> None:
+        if (left := self.started_at + seconds_of(check.delay) - self._clock.monotonic()) > 0:
+            await self._backends.sleep(left)
+
+    def _awaited_ports(self) -> AwaitedPorts:
+        return AwaitedPorts.of(self._worker.task, self._spec, self._network.ports_of(self._worker.task))
+
+    def _first_ports(self) -> AwaitedPorts:
+        return AwaitedPorts.at_first(self._worker.task, self._spec, self._network.ports_of(self._worker.task))
+
+    async def _route_problem(self) -> str:
+        awaited, checks = self._awaited_ports(), self._worker.task.expected.route_checks
+        return await self.routes.problem(checks, awaited.address) if awaited.is_routed else ""
