@@ -470,13 +470,17 @@ class Operator:
                 self._update(service, "update --image", self._renew)
 
     def give_up_surplus_replicas(self) -> None:
-        """A database's volume that has a primary node serves only one replica. Docker's clients may have asked for more."""
+        """A database's replica waits for good if another one has its volume.
+
+        That happens if the volume has a primary node, or if they shared it before a node saw the database's port."""
         for service in self._services():
-            volumes = filter(
-                None, (self.world.snapshot.volumes.by_name(each.source) for each in service.spec.task.container.mounts)
+            program, mounts = self.world.program_of(service.spec), service.spec.task.container.mounts
+            volumes = filter(None, (self.world.snapshot.volumes.by_name(each.source) for each in mounts))
+            was_unknown = table.role(program, has_opened=False) is not Role.DATABASE
+            may_wait = table.role(program) is Role.DATABASE and (
+                was_unknown or any(each.home.node_id for each in volumes)
             )
-            is_database = table.role(self.world.program_of(service.spec)) is Role.DATABASE
-            if is_database and service.spec.mode.replicated.replicas > 1 and any(each.home.node_id for each in volumes):
+            if may_wait and service.spec.mode.replicated.replicas > 1:
                 self._scale(service, 1)
 
     def _all_run(self) -> bool:

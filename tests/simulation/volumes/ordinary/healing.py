@@ -51,8 +51,8 @@ def _check_return(operator: Operator, node_id: str) -> None:
 
 def _check_bad_release(operator: Operator) -> None:
     world = operator.world
-    service = world.rng.choice(_services(world))
-    operator.release_bad_image(service, world.rng.choice(list(Fault)))
+    service, fault = world.rng.choice(_services(world)), world.rng.choice(list(Fault))
+    operator.release_bad_image(service, fault)
     spec = world.snapshot.services[service.id].spec
     attempts = ATTEMPTS if spec.update.failure_action == types.FAILURE_ACTION_CONTINUE else 1
     replicas = sum(each.spec.mode.replicated.replicas for each in _services(world))  # a release rolls them all back
@@ -60,7 +60,7 @@ def _check_bad_release(operator: Operator) -> None:
         f"a bad release of a service without data does not end:\n{world.status()}"
     )
     is_default = not spec.update.failure_action and not spec.docker_defaults
-    is_noticed = fault_of(spec) is not Fault.HANGS  # nothing says that it must open a port
+    is_noticed = fault is not Fault.HANGS  # nothing says that it must open a port
     if is_noticed and (is_default or spec.update.failure_action == types.FAILURE_ACTION_ROLLBACK):
         assert _comes_true(world, RETURNS_WITHIN, lambda: _all_serve(world)), (
             f"a bad release of a service without data is not rolled back:\n{world.status()}"
