@@ -23,6 +23,7 @@ from swarm.basics.errors import ResourceExhausted, SwarmError
 from swarm.basics.names import SNAPSHOT_LABEL, superseded_volume
 from swarm.host.paths import exists, is_dir
 from swarm.specs.networking.networks import partner_of
+from swarm.specs.storage.volumes import is_cache_path
 from swarm.specs.storage.writers import data_directories, written_volumes
 from swarm.specs.templates import in_slot
 from swarm.v1 import types_pb2 as types
@@ -126,10 +127,10 @@ class DataUpgrade:
         from agent.volumes.upgrades import fingerprint  # most hosts never need it
 
         binds = data_directories(container, is_database=not self._is_undeclared)
-        # Whatever its mount is called, a volume that is named or inherited holds data.
-        places = {self._store.path(name): "/volume" for name in names} | {
-            Path(each.source): each.target for each in binds
-        }
+        # Unless it is a cache, a volume holds data wherever it is mounted.
+        caches = {each.source: each.target for each in container.mounts if is_cache_path(each.target)}
+        places = {self._store.path(name): caches.get(name, "/volume") for name in names}
+        places |= {Path(each.source): each.target for each in binds}
         if self._is_undeclared:
             self._earlier = {place: await take_inventory(*place) for place in places.items()}
         new = map(self._store.path, self._store.anonymous_of(self._task.id))

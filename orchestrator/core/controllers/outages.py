@@ -111,7 +111,7 @@ def dropped_at(state: ServiceState, successor: Task, old: Task) -> float | None:
     is_same = successor.revision_id == old.revision_id if state.is_dirty(successor) else not state.is_dirty(old)
     if not is_same or state.node_condition(old) is not NodeCondition.OK or not _may_stay(state, old):
         return None
-    if not successor.node_id and successor.desired_state == TASK_STATE_READY:
+    if not successor.node_id:
         return 0.0  # also after a drain that has left the old task running
     if seconds_of(successor.meta.created_at) > (back_at := _since(state, old)):
         return None  # it has another cause, such as rebalancing

@@ -94,10 +94,8 @@ def is_cache_mount(snapshot: Snapshot, mount: types.Mount) -> bool:
 
 def may_keep_data(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the service is no job, and has a writable mount or a `VOLUME` outside the system's paths."""
-    if is_job(service.spec):
-        return False
-    tasks = snapshot.tasks.of_service(service.id)
-    return has_writable_mount(service.spec) or any(task.status.anonymous_volumes for task in tasks)
+    has_mount = has_writable_mount(service.spec) or snapshot.tasks.any_with_anonymous(service.id)
+    return has_mount and not is_job(service.spec)
 
 
 def has_data(snapshot: Snapshot, service: types.Service) -> bool:
@@ -105,7 +103,7 @@ def has_data(snapshot: Snapshot, service: types.Service) -> bool:
 
     A database's directory of the host counts even before a node has seen a write."""
     spec = service.spec
-    if is_job(spec):
+    if not may_keep_data(snapshot, service):
         return False
     if not all(is_cache_volume(snapshot, name) for name in written_data(spec) & written_volumes(spec)):
         return True

@@ -18,7 +18,7 @@ from orchestrator.core.queries.restarts import exited_by_itself, running_seconds
 from orchestrator.core.queries.roles import has_data, role_of
 from orchestrator.core.services.update_defaults import monitor_period
 from orchestrator.core.store import Snapshot
-from orchestrator.core.store.states import has_run, is_confirmed_stopped, is_live
+from orchestrator.core.store.states import has_run, is_confirmed_stopped, is_ended, is_live
 
 
 def may_be_database(spec: types.ServiceSpec) -> bool:
@@ -49,14 +49,15 @@ def opened_revision(snapshot: Snapshot, service: types.Service) -> types.Service
 def _opened_by(snapshot: Snapshot, service: types.Service, slot: Sequence[types.Task]) -> types.ServiceRevision | None:
     """The revision that may have written last in this slot, or None.
 
-    Among the revisions of one version, it prefers one that became ready. A task that has only added files is left out,
-    unless it has served and was replaced since."""
+    Among the revisions of one version, it prefers one that became ready. A version that was given up does not count if it
+    only added files and never became ready, or if an older task has outlasted it."""
     last = None
     for task in reversed(slot):
         revision = snapshot.revisions.get(task.revision_id)
         if revision is None or not may_have_written(task):
             continue
-        if task.status.has_only_added and (revision.id == service.revision_id or not was_ready(task, revision.spec)):
+        is_harmless = task.status.has_only_added and not was_ready(task, revision.spec)
+        if is_harmless or (revision.id != service.revision_id and was_outlasted(task, slot)):
             continue
         if last is not None and is_other_version(last.spec, revision.spec):
             break
@@ -76,6 +77,29 @@ def may_have_written(task: types.Task) -> bool:
         return may_start or status.state >= types.TASK_STATE_STARTING
     was_lost = status.state == types.TASK_STATE_SHUTDOWN and cause_of(status) == types.TASK_CAUSE_HOST_RESTARTED
     return has_run(task) or bool(status.health) or was_lost or cause_of(status) == types.TASK_CAUSE_STEP_FAILED
+
+
+def was_outlasted(task: types.Task, slot: Sequence[types.Task]) -> bool:
+    """Whether the task started first and ended, while an older task of its slot kept running and writing."""
+    ended_at = seconds_of(task.status.recorded_at)
+    older = (each for each in slot[: slot.index(task)] if each.status.HasField("running_since"))
+    return is_ended(task) and any(
+        is_live(each)
+        or (each.status.state != types.TASK_STATE_ORPHANED and seconds_of(each.status.recorded_at) > ended_at)
+        for each in older
+    )
+
+
+def has_only_added_since(snapshot: Snapshot, service: types.Service, earlier: types.ServiceSpec) -> bool:
+    """Whether in each slot, all tasks since the last one of this version have only added files."""
+    for _, slot in snapshot.tasks.slots(service.id):
+        for task in filter(may_have_written, reversed(slot)):
+            revision = snapshot.revisions.get(task.revision_id)
+            if revision is not None and not is_other_version(revision.spec, earlier):
+                break
+            if not task.status.has_only_added:
+                return False
+    return True
 
 
 def has_been_ready(snapshot: Snapshot, service: types.Service) -> bool:
@@ -126,6 +150,7 @@ def endangers_data(snapshot: Snapshot, service: types.Service, earlier: types.Se
         is_other_version(service.spec, earlier)
         and may_convert_data(snapshot, service)
         and has_opened_data(snapshot, service)
+        and not has_only_added_since(snapshot, service, earlier)
     )
 
 

@@ -6,7 +6,13 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.roles import role_of
 from orchestrator.core.queries.update_status import set_status
-from orchestrator.core.services.databases import endangers_data, is_other_version, may_convert_data, opened_revision
+from orchestrator.core.services.databases import (
+    endangers_data,
+    has_only_added_since,
+    is_other_version,
+    may_convert_data,
+    opened_revision,
+)
 from orchestrator.core.services.edits import after_first_change
 from orchestrator.core.services.gate import Proposal, admit, check_transaction
 from orchestrator.core.services.rollbacks import restored_spec
@@ -75,10 +81,10 @@ def rollback_target(snapshot: Snapshot, service: types.Service) -> types.Service
     """The previous revision, unless a later version of a database opened its data just as this update replaced it."""
     previous = snapshot.revisions.get(service.previous_revision_id)
     opened = opened_revision(snapshot, service) if may_convert_data(snapshot, service) else None
-    is_between = (
-        previous and opened and opened.id != service.revision_id and is_other_version(opened.spec, previous.spec)
-    )
-    return opened if is_between else previous
+    if previous is None or opened is None or opened.id == service.revision_id:
+        return previous
+    is_between = is_other_version(opened.spec, previous.spec)
+    return opened if is_between and not has_only_added_since(snapshot, service, previous.spec) else previous
 
 
 def _insists_on_rollback(snapshot: Snapshot, service: types.Service) -> bool:

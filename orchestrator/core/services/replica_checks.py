@@ -81,7 +81,8 @@ def _problems(before: Snapshot, after: Snapshot, new: Service) -> Iterator[str]:
     else:
         yield (
             f'service "{spec.name}" would have {count} that write to the volume {names[0]}, but each node has its own; '
-            f"to share the files on one node, add the label {DATABASE_LABEL}=false; for separate files, {in_slots}"
+            f"if they may all write the same files, add the label {DATABASE_LABEL}=false; "
+            f"for a new, empty volume each, {in_slots}"
         )
 
 

@@ -7,6 +7,7 @@
 import re
 from collections.abc import Iterator, Sequence
 
+from swarm.basics.clock import seconds_of
 from swarm.basics.names import SNAPSHOT_LABEL, STACK_LABEL, some_of
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.scheduling.declarations import label_of, quorum_of
@@ -45,7 +46,7 @@ class DataSettings:
         if service.keeps_hostnames and written_volumes(spec) and not partner_of(spec.task):
             key = spec.name.removeprefix(f"{spec.labels.get(STACK_LABEL, '')}_")  # so a clone has the same
             new.hostname = f"{re.sub('[^a-z0-9]', '-', key.lower())[:40]}-slot{new.slot or new.node_id[:8]}"
-        slot = snapshot.tasks.in_slot(service.id, slot_key(new))
+        slot = _history(service, new, snapshot.tasks.in_slot(service.id, slot_key(new)))
         ready = next((task for task in reversed(slot) if databases.was_ready(task, _spec_of(snapshot, task))), None)
         if self._has_data and role.is_database and not role.is_recorded:
             new.expected.has_no_timeout = True
@@ -60,9 +61,9 @@ class DataSettings:
         """Prepares the first task of another version. `attempts` are the slot's tasks since the last `ready` one."""
         snapshot, service = self._snapshot, self._service
         may_restore = role.is_database or (role.is_undeclared and not _shares_volume(snapshot, service))
-        if may_restore:
+        if self._has_data and may_restore:
             new.upgrade.CopyFrom(_upgrade(snapshot, service, new, attempts))
-        elif _gets_release_snapshot(snapshot, service, new, attempts):
+        elif self._has_data and _gets_release_snapshot(snapshot, service, new, attempts):
             # No snapshot of a database has this name.
             new.snapshot_at.seconds = _released_at(snapshot, service, new) - 1
         if role.is_application:
@@ -72,6 +73,15 @@ class DataSettings:
         if ready and not new.expected.ports and self._has_data:
             new.expected.ports.extend(ready.status.open_ports)  # it gets no clients while it converts
             new.expected.has_deadline = True
+
+
+def _history(service: types.Service, new: types.Task, slot: Sequence[types.Task]) -> list[types.Task]:
+    """The tasks that tell how the slot's data is. An attempt that the old task has outlasted counts only for its retries."""
+    began = seconds_of(service.update_status.started_at)
+    retried = {
+        task.id for task in slot if task.revision_id == new.revision_id and seconds_of(task.meta.created_at) >= began
+    }
+    return [task for task in slot if task.id in retried or not databases.was_outlasted(task, slot)]
 
 
 def _shares_volume(snapshot: Snapshot, service: types.Service) -> bool:

@@ -25,7 +25,7 @@ from orchestrator.core.queries.closed_ports import has_closed_port
 from orchestrator.core.queries.restarts import exited_by_itself, failures_up_to, restart_at, running_seconds
 from orchestrator.core.queries.servers import is_server
 from orchestrator.core.queries.update_status import is_paused, is_rollback
-from orchestrator.core.services.databases import has_opened_data, may_convert_data
+from orchestrator.core.services.databases import has_opened_data, may_convert_data, may_have_written
 from orchestrator.core.services.revisions import KEPT_REVISIONS
 from orchestrator.core.services.update_defaults import config_of, monitor_period
 from orchestrator.core.store import Snapshot
@@ -213,9 +213,15 @@ def crashing_release(snapshot: Snapshot, service: types.Service) -> Release | No
 
 
 def _has_served(snapshot: Snapshot, service: types.Service) -> bool:
-    if may_convert_data(snapshot, service) and has_opened_data(snapshot, service):
+    if may_convert_data(snapshot, service) and has_opened_data(snapshot, service) and not _only_adds(snapshot, service):
         return True  # so that no earlier version gets its data by accident
     return crashing_release(snapshot, service) is None and _has_taken_over(snapshot, service)
+
+
+def _only_adds(snapshot: Snapshot, service: types.Service) -> bool:
+    """Whether the tasks of the current revision have only added files."""
+    own = (task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id)
+    return all(task.status.has_only_added for task in own if may_have_written(task))
 
 
 def _has_taken_over(snapshot: Snapshot, service: types.Service) -> bool:

@@ -45,8 +45,7 @@ def _entries(task: Task) -> list[_Entry]:
     status, id_, node_id, revision_id = task.status, task.id, task.node_id, task.revision_id
     state, wanted = status.state, is_wanted(task)
     entries: list[_Entry] = [("revision", revision_id, id_)]
-    if status.open_ports:
-        entries.append(("listening", "", revision_id))
+    entries += _reported(task)
     if node_id:
         entries.append(("node", node_id, id_))
     healthy = state == TASK_STATE_RUNNING and is_healthy(task)
@@ -68,6 +67,13 @@ def _entries(task: Task) -> list[_Entry]:
         entries.append(("exited", f"{node_id}/{revision_id}/{needs_more}", id_))
         entries.append(("exited on", task.service_id, node_id))
     return entries
+
+
+def _reported(task: Task) -> Iterator[_Entry]:
+    if task.status.open_ports:
+        yield "listening", "", task.revision_id
+    if task.status.anonymous_volumes:
+        yield "anonymous", "", task.service_id
 
 
 def _has_reason(task: Task) -> bool:
@@ -180,6 +186,10 @@ class TaskTable(Table[Task]):
     def any_listening(self, revision_id: str) -> bool:
         """Whether a task of the revision has reported an open port."""
         return revision_id in self._tally("listening")
+
+    def any_with_anonymous(self, service_id: str) -> bool:
+        """Whether a task of the service has reported an anonymous volume."""
+        return service_id in self._tally("anonymous")
 
     def running(self, service_id: str) -> tuple[int, int]:
         """The number of live running tasks of a service, and how many of these are healthy."""

@@ -72,9 +72,12 @@ def test_a_rule_binds_both_services_and_says_so() -> None:
     world.settle()
     assert len(set(world.nodes(web))) == 1 and len(world.nodes(db)) == 1
     assert not plan_moves(world.snapshot, world.snapshot.services, world.now).begin
-    world.set_availability(world.nodes(web)[0], AVAILABILITY_DRAIN)
+    before = world.nodes(web)
+    world.set_availability(before[0], AVAILABILITY_DRAIN)
     world.settle()
-    assert not world.nodes(web) and all("(db)" in problem for problem in world.problems(web))
+    assert (
+        world.nodes(web) == before and world.problems(web) and all("(db)" in problem for problem in world.problems(web))
+    )
     world.change(web, avoid_rm=["db"])
     world.settle()
     assert world.nodes(web) == world.nodes(db) * 3

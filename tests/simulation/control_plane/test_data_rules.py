@@ -130,6 +130,31 @@ def test_a_failed_release_takes_an_undeclared_service_back_if_it_has_only_added_
     assert list(world.releases[-1].kept) == ([] if goes_back else ["shop_store"])
 
 
+def test_a_failed_release_leaves_an_untouched_service_that_has_only_added_files() -> None:
+    world = running("undeclared", service("shop", "web", "good"))
+    served = store("undeclared")
+    served.task.container.args.append("--served")
+    assert has_served(world.release_of(only(served, service("shop", "web", "good"))))
+    before = world.task_ids("store")
+    world.release_of(only(served, service("shop", "web", "crashing")))
+    assert world.task_ids("store") == before and not world.releases[-1].kept
+
+
+@pytest.mark.parametrize("first", ["db:1-adding", "db:1-brief"])
+def test_a_failed_attempt_beside_the_old_task_costs_the_next_release_no_snapshot(first: str) -> None:
+    def beside(image: str) -> types.ServiceSpec:
+        spec = store("undeclared", image, order=types.UPDATE_ORDER_START_FIRST)
+        spec.task.container.env.append("SHARED=1")
+        return spec
+
+    world = running("undeclared", order=types.UPDATE_ORDER_START_FIRST)
+    assert not has_served(world.release_of(only(beside(first))))
+    earlier = newest(world).upgrade.snapshot_at.seconds
+    world.release_of(only(beside("db:0")))
+    assert newest(world).upgrade.takes_snapshot and newest(world).upgrade.snapshot_at.seconds > earlier
+    assert world.service("store").spec.task.container.image == "db:1"
+
+
 def test_a_version_that_only_added_files_and_has_served_stays_the_way_back() -> None:
     world = running("undeclared")
     served = store("undeclared")

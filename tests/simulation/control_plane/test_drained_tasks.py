@@ -43,8 +43,9 @@ def test_a_task_stays_and_is_named_until_a_node_has_room(order: types.UpdateOrde
     assert sorted(world.containers().values()) == ["n2", "n3"] and not held(world)
 
 
-def test_the_end_of_the_drain_restarts_nothing() -> None:
-    world, _ = without_room()
+@pytest.mark.parametrize("order", [types.UPDATE_ORDER_STOP_FIRST, types.UPDATE_ORDER_START_FIRST])
+def test_the_end_of_the_drain_restarts_nothing(order: types.UpdateOrder.ValueType) -> None:
+    world, _ = without_room(order)
     before = world.containers()
     drain(world)
     world.set_availability("n1", types.AVAILABILITY_ACTIVE)

@@ -129,7 +129,9 @@ def test_a_rollback_hides_no_later_outage_from_the_webhook() -> None:
     world.update_service(web, lambda spec: setattr(spec.task.container, "image", "bad"))
     wait()
     for node_id in world.agents:
-        world.set_availability(node_id, types.AVAILABILITY_DRAIN)
+        world.set_availability(node_id, types.AVAILABILITY_PAUSE)
+    (task,) = world.serving(web)
+    world.container_ends(world.agents[task.node_id], task.id)
     wait()
     assert receiver.heard["web"] == ["rolled-back", "lacks-tasks"]
 

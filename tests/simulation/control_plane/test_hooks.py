@@ -3,11 +3,10 @@
 from typing import Any
 
 import pytest
-from swarm.basics.names import DATABASE_LABEL, HOOK_LABEL, HOOK_WEIGHT_LABEL
+from swarm.basics.names import HOOK_LABEL, HOOK_WEIGHT_LABEL
 from swarm.specs.manifests import clear_later_settings
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.queries.roles import is_database
 from orchestrator.features.delivery.releases.contents import current_objects
 from orchestrator.stacks.hooks import keep_order
 from orchestrator.stacks.model import Stack
@@ -142,17 +141,3 @@ def test_what_earlier_versions_left_out_of_the_same_files_replaces_no_task() -> 
     world.starts(translated(earlier=False))
     assert world.starts(translated(earlier=False, variable="NEW_SERVICE_HOST=new")) == []
     assert {"db", "web"} <= set(world.starts(translated(earlier=False, hook="other")))
-
-
-@pytest.mark.slow
-def test_waiting_for_hooks_does_not_hide_a_database() -> None:
-    world, stack = HookWorld(1), chart("A")
-    stack.services[1].task.container.env.append("URL=http://shop_db/")
-    world.starts(stack)
-    (task,) = world.serving(world.service("db").id)
-    agent = world.agents[task.node_id]
-    agent.tasks[task.id].open_ports[:] = [7777]
-    world.report(agent, task.id, agent.tasks[task.id])
-    world.run(5)
-    assert world.service("db").spec.depends_on and DATABASE_LABEL not in world.service("db").spec.labels
-    assert is_database(world.snapshot, world.service("db"))

@@ -17,6 +17,7 @@ from orchestrator.core.services.databases import (
     downgrade_warning,
     endangers_data,
     has_been_ready,
+    has_only_added_since,
     is_other_version,
     may_be_database,
     may_convert_data,
@@ -175,10 +176,17 @@ def downgrade_warnings(snapshot: Snapshot, stack: Stack) -> list[str]:
 
 def _downgrades(snapshot: Snapshot, stack: Stack) -> Iterator[tuple[types.ServiceSpec, types.ServiceSpec]]:
     """The specs of `stack` that would get the data of a database, each with the other version that has opened it."""
-    running = filter(None, (last_opened(snapshot, service) for service in services_of(snapshot, stack.name)))
+    running = ((last_opened(snapshot, service), service) for service in services_of(snapshot, stack.name))
+    removed = ((opened, None) for opened in removed_databases(snapshot, stack.name))
     seen: set[str] = set()
-    for opened in (*running, *removed_databases(snapshot, stack.name)):
-        if (heir := _heir(snapshot, stack, opened)) and heir.name not in seen:
+    for opened, service in (*running, *removed):
+        if opened and (heir := _heir(snapshot, stack, opened)) and heir.name not in seen:
             seen.add(heir.name)
-            if is_other_version(heir, opened):
+            if is_other_version(heir, opened) and not (service and _has_only_added(snapshot, service, heir)):
                 yield heir, opened
+
+
+def _has_only_added(snapshot: Snapshot, service: types.Service, earlier: types.ServiceSpec) -> bool:
+    """Without a task that has run, nothing shows what happened to the data."""
+    has_run = any(map(may_have_written, snapshot.tasks.of_service(service.id)))
+    return has_run and role_of(snapshot, service).is_undeclared and has_only_added_since(snapshot, service, earlier)

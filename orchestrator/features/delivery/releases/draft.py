@@ -32,6 +32,7 @@ from orchestrator.core.services.verdicts import is_held_back, last_served
 from orchestrator.core.store import Change, Create, Key, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.core.store.changes import key_of_change, to_action
 from orchestrator.core.store.hidden import values_at
+from orchestrator.core.volumes.anonymous import written_path
 from orchestrator.features.delivery.releases.contents import current_objects, service_named
 from orchestrator.features.delivery.releases.data import former_writer, last_opened
 from orchestrator.features.delivery.releases.history import TRANSACTION_BYTES, TRANSACTION_CHANGES
@@ -159,6 +160,11 @@ class Draft:
         if step.kind == "service":
             service = self.snapshot.services[step.stored.id]
             opened = last_opened(self.snapshot, service)
+            if path := written_path(self.snapshot, service):
+                back = swarmctl("stack rollback {}", self.release.stack)
+                self._warn(
+                    [f"the data of {service.spec.name} at {path} is deleted in seven days; to get it back: {back}"]
+                )
             self._add(services.remove_service(self.snapshot, service))
             if opened is not None:
                 self.release.opened.append(opened)

@@ -7,6 +7,7 @@ from swarm.basics.clock import seconds_of
 from swarm.basics.errors import Conflict, InternalError, SwarmError
 from swarm.basics.ids import IdSource
 from swarm.specs.scheduling.modes import is_job
+from swarm.specs.storage.writers import has_writable_mount
 from swarm.text.advice import swarmctl
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
@@ -14,7 +15,7 @@ from swarm.v1.stacks_pb2 import Release
 from orchestrator.core.objects.snapshots import ask_for_snapshots
 from orchestrator.core.queries.clones import is_filled, stack_named
 from orchestrator.core.queries.isolated_nodes import is_from_original
-from orchestrator.core.queries.roles import may_keep_data, role_of
+from orchestrator.core.queries.roles import role_of
 from orchestrator.core.store import Change, Snapshot, copy_of
 from orchestrator.features.delivery.releases.contents import by_name, captured, current_objects
 from orchestrator.features.delivery.releases.crashes import is_watched, reassess
@@ -146,9 +147,14 @@ def _is_overtaken(history: ReleaseHistory, release: Release, stack: Stack) -> bo
 
 
 def _note_roles(release: Release, after: Snapshot) -> None:
-    """Records the roles of the services that can have data, for the command to show."""
+    """Records the roles of the services with writable mounts, for the command to show."""
     for service in release.services:
-        if service.decides and (stored := after.services.get(service.id)) and may_keep_data(after, stored):
+        if (
+            service.decides
+            and (stored := after.services.get(service.id))
+            and has_writable_mount(stored.spec)
+            and not is_job(stored.spec)
+        ):
             service.role = str(role_of(after, stored))
 
 

@@ -7,8 +7,9 @@ from swarm.specs.storage.writers import written_volumes
 from swarm.specs.templates import in_slot
 from swarm.text.advice import swarmctl
 from swarm.v1.stacks_pb2 import Release
-from swarm.v1.types_pb2 import Node, Service
+from swarm.v1.types_pb2 import DATA_OUTCOME_RESTORED, DATA_OUTCOME_UNCHANGED, Node, Service, Task
 
+from orchestrator.core.queries.update_status import is_rollback
 from orchestrator.core.services.databases import endangers_data
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.contents import nodes_with
@@ -23,6 +24,9 @@ def way_back(snapshot: Snapshot, service: Service) -> str:
     name, served = service.spec.name, service.served_revisions
     if (release := snapshot.releases.last_of(service)) and (commands := return_to_snapshots(snapshot, release)):
         return f", or return to the snapshots, which lack all later writes: {commands}"
+    if is_rollback(service) and (restores := _restores_after_rollback(snapshot, service)):
+        commands = " && ".join((swarmctl("service stop {}", name), *restores, swarmctl("service start {}", name)))
+        return f", or, if its files were converted, return to the snapshot, which lacks all later writes: {commands}"
     revisions = (each for each in snapshot.revisions.of_service(service.id) if each.number in served)
     number = max((each.number for each in revisions if endangers_data(snapshot, service, each.spec)), default=0)
     if not number:
@@ -66,16 +70,33 @@ def _restore(kept: str, volume: str) -> str:
     return f"{swarmctl('volume backup {}', kept)} | {swarmctl('volume restore {}', volume)}"
 
 
+def _restores_after_rollback(snapshot: Snapshot, service: Service) -> list[str]:
+    """The commands that restore the snapshots from before the last task of another revision."""
+    undone = [task for task in snapshot.tasks.of_service(service.id) if task.revision_id != service.revision_id]
+    last = max(undone, key=lambda task: task.meta.created_index, default=None)
+    if last is None or last.status.data in (DATA_OUTCOME_UNCHANGED, DATA_OUTCOME_RESTORED):
+        return []
+    return _commands_for(snapshot, service, [last])
+
+
 def _restore_commands(snapshot: Snapshot, service: Service, after: int) -> list[str]:
     """The commands that restore the remaining snapshots of the upgrades after this revision."""
+    later = {each.id for each in snapshot.revisions.of_service(service.id) if each.number > after}
+    return _commands_for(
+        snapshot, service, [each for each in snapshot.tasks.of_service(service.id) if each.revision_id in later]
+    )
+
+
+def _commands_for(snapshot: Snapshot, service: Service, tasks: list[Task]) -> list[str]:
+    """For each volume, the command that restores the last remaining snapshot of these tasks."""
     commands = {}
-    for task in sorted(snapshot.tasks.of_service(service.id), key=lambda task: task.meta.created_index):
+    for task in sorted(tasks, key=lambda task: task.meta.created_index):
         revision, node = snapshot.revisions.get(task.revision_id), snapshot.nodes.get(task.node_id) or Node()
-        if revision is None or revision.number <= after:
+        if revision is None:
             continue
         named = (in_slot(template, service.spec.name, task.slot) for template in written_volumes(revision.spec))
         for volume in (*named, *(each.name for each in task.inherited)):
-            kept = superseded_volume(volume, task.upgrade.snapshot_at.seconds)
+            kept = superseded_volume(volume, task.upgrade.snapshot_at.seconds or task.snapshot_at.seconds)
             if any(used.name == kept for used in node.description.used_volumes):
                 commands[volume] = _restore(kept, volume)
     return sorted(commands.values())

@@ -219,7 +219,7 @@ async def test_a_drain_has_the_warnings_of_its_dry_run(swarm: Swarm, sites: tupl
     site, _ = sites
     earlier = await ask(site, "drain", "host1")
     run(swarm, WEB)
-    warning = "service web does not return by itself"
+    warning = "service web keeps serving"
     assert warning in swarm.run("node drain --dry-run host1") and warning in await ask(site, "drain", "host1")
     assert f"It would now say: {warning}" in text(await answer(site, earlier))
     assert "Drain" not in swarm.run("node ls")

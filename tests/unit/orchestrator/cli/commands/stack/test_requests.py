@@ -87,7 +87,9 @@ def test_a_rollback_undoes_nothing_after_a_deployment_that_was_not_accepted(
 def test_a_rollback_undoes_nothing_after_the_same_files_failed_for_lack_of_a_node(swarm: Swarm) -> None:
     swarm.deploy(COMPOSE)
     swarm.deploy(SECOND)
-    swarm.run("node update --availability drain m1")
+    swarm.run("node update --availability pause m1")
+    for command in ("stop", "start --detach"):
+        swarm.run(f"service {command} {swarm.run('service ls -q')}")
     eventually(lambda: not swarm.images())
     swarm.deploy(SECOND, "-q --wait-timeout 1s", 7)
     assert "stays on release 2" in swarm.run("stack rollback --detach s")
