@@ -3,6 +3,7 @@ services:
     image: ${IMAGE:-examples}
     entrypoint: sh -c 'echo "started on $$NODE" > /diary/$$TASK; cat /diary/*; sleep infinity'
     init: true
+    labels: {swarm.database: "true"}  # so that two of its tasks never write at once
     environment:
       NODE: "{{.Node.Hostname}}"
       TASK: "{{.Task.ID}}"

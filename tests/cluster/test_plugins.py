@@ -45,6 +45,7 @@ def create_writer(lab: TestLab, data: Path) -> None:
     data.mkdir()
     lab.swarmctl("volume", "create", "-d", "rclone", "-o", f"remote={data}", "data")
     flags = ("--name", "writer", "--mount", "type=volume,source=data,target=/data", "-e", "ID={{.Task.ID}}")
+    flags += ("--label", "swarm.database=true")
     lab.swarmctl("service", "create", *QUICK, *flags, "box", "sh", "-c", "echo $ID >/data/$ID; sleep 9999")
 
 

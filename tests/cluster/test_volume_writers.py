@@ -21,7 +21,20 @@ def test_a_lease_stops_the_old_writer_and_without_one_the_successor_waits(
         provide_web_image(lab)
         lab.swarmctl("volume", "create", "-o", "type=none", "-o", "o=bind", "-o", f"device={tmp_path}", "rows")
         flags = "--constraint", "node.role==worker", "--env", "NODE={{.Node.Hostname}}", "--mount", "src=rows,dst=/data"
-        lab.swarmctl("service", "create", "--name", "db", *flags, "--entrypoint", "sh", "web", "-c", WRITER)
+        lab.swarmctl(
+            "service",
+            "create",
+            "--name",
+            "db",
+            "--label",
+            "swarm.database=true",
+            *flags,
+            "--entrypoint",
+            "sh",
+            "web",
+            "-c",
+            WRITER,
+        )
         (first,) = lab.wait_running("db", 1)
         lab.cut(first.node)
         eventually(lambda: sum(each != first.node for each in writes()) > 3, timeout=90)

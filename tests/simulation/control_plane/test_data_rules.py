@@ -5,6 +5,7 @@ from swarm.basics.names import DATABASE_LABEL
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Update, copy_of
+from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.stacks.states import has_served
 from tests.simulation.control_plane.databases import DataWorld, only, service
 
@@ -65,6 +66,16 @@ def test_only_a_database_has_no_start_timeout_and_others_get_twice_the_last_star
     world.release_of(only(store(role, version="A")))
     expected = newest(world).expected
     assert (expected.has_no_timeout, expected.least_timeout) == ((True, 0) if role == "database" else (False, 90))
+
+
+def test_status_advises_a_database_that_never_opens_its_port(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = running("database")
+    advance = world._advance
+    monkeypatch.setattr(world, "_advance", lambda *each: each[2] == types.TASK_STATE_RUNNING or advance(*each))
+    world.deploy(only(store("database", "db:2")))
+    world.run(200)
+    (found,) = service_findings(world.snapshot, world.now)
+    assert "If it is not converting its data" in found.advice and "swarmctl service rollback" in found.advice
 
 
 @pytest.mark.parametrize(

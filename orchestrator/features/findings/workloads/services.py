@@ -12,6 +12,7 @@ from swarm.specs.https.closed import is_closed, open_routes, opening_command
 from swarm.specs.https.routes import route_name
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.scheduling.modes import is_job, most_replicas
+from swarm.specs.storage.roles import has_no_start_timeout
 from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
@@ -136,6 +137,10 @@ def _progress(
     reason = stall_reason(snapshot, service, now) if missing or _is_updating(service) else ""
     lacks_node = bool(unplaced or (reason and kept_nodes(snapshot, service)))
     advice = swarmctl("service explain {}", name) if lacks_node else swarmctl("service ps {}", name)
+    starting = (task for task in tasks if task.status.state == types.TASK_STATE_STARTING and is_live(task))
+    if service.update_status.state == types.UPDATE_STATE_UPDATING and any(map(has_no_start_timeout, starting)):
+        logs = swarmctl("service logs {}", name)
+        advice = f"{logs}. If it is not converting its data, {paused_advice(snapshot, service, now)}"
     since = _oldest(unplaced)
     if reason and (lacks_node or _is_stalled(service, tasks, now)):
         verb = "cannot continue its update" if _is_updating(service) else "does not start"
