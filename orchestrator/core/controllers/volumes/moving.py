@@ -90,7 +90,8 @@ def continue_move(snapshot: Snapshot, volume: Volume, node: Node, now: float, wa
         set_primary(snapshot, volume, target.id, now, Timestamp())
         return None
     if not primary.HasField("leaving_since"):
-        together = [other for other in siblings(snapshot, volume) if other.home.next_node_id == target.id]
+        route = node.id, target.id
+        together = [each for each in siblings(snapshot, volume) if (each.home.node_id, each.home.next_node_id) == route]
         if not all(
             _has_arrived(node, target, each, now) and not _awaits_comparison(node, target, each)
             for each in (volume, *together)

@@ -21,6 +21,12 @@ def test_a_history_of_each_main_kind_of_storage_loses_nothing() -> None:
 
 
 @pytest.mark.slow
+def test_the_volumes_of_a_slot_move_from_two_nodes_to_a_third() -> None:
+    story = "\n".join(play(13300148).story)
+    assert "node.hostname==n3'] s_forge" in story and "forge:1) starts on n3" in story
+
+
+@pytest.mark.slow
 def test_a_seed_replays() -> None:
     assert play(3).story == play(3).story
 

@@ -388,6 +388,11 @@ class StorageWorld(ManyVolumes, LeasingWorld):
                     self.opened.setdefault(box.task.service_id, self.now)
         super().report(agent, task_id, status)
 
+    def agent_step(self, agent, task_id: str) -> None:
+        if task_id in agent.running and task_id not in self.snapshot.tasks:  # a real agent stops it as any other
+            self.boxes[task_id].set_aside(self.written_at, self.now)
+        super().agent_step(agent, task_id)
+
     def _end(self, agent, task_id: str, state, error: str) -> None:
         box = self.boxes[task_id] if task_id in agent.running else None
         if box is not None and (state != types.TASK_STATE_SHUTDOWN or task_id in self.stopping):
