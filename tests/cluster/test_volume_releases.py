@@ -20,6 +20,7 @@ services:
     entrypoint: [sh, -c, "{script}"]
     ports: ["{port}:80"]
     volumes: ["{volume}:/data"]
+    labels: {{swarm.database: "false"}}
     deploy: {{update_config: {{order: start-first, monitor: 1s}}, rollback_config: {{monitor: 1s}}}}
 volumes: {{{volume}: }}
 """
