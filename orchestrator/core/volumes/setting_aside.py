@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from copy import deepcopy
 from functools import cached_property
+from itertools import takewhile
 from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of, timestamp
@@ -106,7 +107,7 @@ class _ServiceVolumes:
             holder = anonymous.holder_of(tasks) if service.removing else None
             for task in sorted(tasks, key=lambda each: each is holder):
                 # A task that was only prepared does not make its volumes newer.
-                index = task.meta.created_index if anonymous.has_used_volumes(task) else 0
+                index = _rank(task, tasks) if anonymous.has_used_volumes(task) else 0
                 for volume in _left_by(task):
                     if not index and volume.name in last:
                         continue
@@ -121,6 +122,12 @@ class _ServiceVolumes:
         for name, (node_id, entry) in last.items():
             found[node_id][name] = entry
         return found
+
+
+def _rank(task: Task, slot: Sequence[Task]) -> int:
+    """The index at which the task was created. If it has outlasted successors, it ranks above them, because it wrote last."""
+    outlasted = () if task.passed_over else takewhile(lambda each: each.passed_over, slot[slot.index(task) + 1 :])
+    return max((each.meta.created_index + 1 for each in outlasted), default=task.meta.created_index)
 
 
 def _left_by(task: Task) -> Iterator[AnonymousVolume]:

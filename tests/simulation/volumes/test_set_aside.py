@@ -132,6 +132,22 @@ def test_a_slot_keeps_only_its_largest_and_its_newest_volume_and_only_for_a_week
     assert not world.stored() and not any(node.set_aside for node in world.snapshot.nodes)
 
 
+def test_a_task_that_outlasts_a_failed_successor_has_the_newest_volume() -> None:
+    world = AnonymousWorld(replicas=2, change=start_first)
+    world.write("the largest of all")
+    world.release("v2", 90)
+    survivor = world.task()
+    world.release("v3", 3)
+    failed = max(world.snapshot.tasks.in_slot(world.cache, 1), key=lambda task: task.meta.created_index)
+    world.write("failed", failed)
+    world.container_ends(world.agents[failed.node_id], failed.id)
+    world.run(60)
+    world.write("last", survivor)
+    world.remove_service(world.cache)
+    world.run(60)
+    assert failed.id != survivor.id and world.set_aside() == [{"last"}, {"the largest of all"}]
+
+
 def test_what_a_single_replica_has_written_passes_on_after_scaling_up() -> None:
     world = AnonymousWorld()
     world.write("alone")
