@@ -158,6 +158,7 @@ def test_the_lease_continues_if_no_copy_could_take_over() -> None:
 @pytest.mark.parametrize("is_bind", [False, True])
 def test_shared_storage_gets_no_second_writer(is_bind: bool) -> None:
     world, spec = World(1, nodes=3), service_spec(1)
+    spec.labels["swarm.database"] = "true"
     mount = spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="shared", target="/data")
     mount.volume.spec.options.update(type="nfs", device=":/data", o="addr=192.0.2.1")
     if is_bind:

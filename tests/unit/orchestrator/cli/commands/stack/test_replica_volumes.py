@@ -16,6 +16,7 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.core.store import Update, copy_of
 from orchestrator.manager.migration.roles import migrate_roles
+from tests.support.waiting import until
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.cli.commands.stack.test_releases import SilentAgent, Swarm
 from tests.unit.orchestrator.docker_api.support import SwarmClient
@@ -147,6 +148,7 @@ async def test_the_clients_of_docker_are_not_refused_and_what_they_made_may_stay
     task = {"ContainerSpec": {"Image": "web:1", "Mounts": mounts}}
     body = {"Name": "web", "TaskTemplate": task, "Mode": {"Replicated": {"Replicas": 2}}}
     assert (await client.ask("POST", "/services/create", body)).status == 201
+    await until(lambda: len(swarm.served.api.snapshot.tasks) == 2)  # the same round gives the service its address
     found = (await client.ask("GET", "/services/web")).json
     found["Spec"]["Mode"]["Replicated"]["Replicas"] = 3
     scaled = await client.ask("POST", "/services/web/update", found["Spec"], version=str(found["Version"]["Index"]))
