@@ -75,7 +75,7 @@ def test_status_advises_a_database_that_never_opens_its_port(monkeypatch: pytest
     world.deploy(only(store("database", "db:2")))
     world.run(200)
     (found,) = service_findings(world.snapshot, world.now)
-    assert "If it is not converting its data" in found.advice and "swarmctl service rollback" in found.advice
+    assert "if it is not converting its data" in found.advice and "swarmctl service rollback" in found.advice
 
 
 @pytest.mark.parametrize(

@@ -140,7 +140,7 @@ def _progress(
     starting = (task for task in tasks if task.status.state == types.TASK_STATE_STARTING and is_live(task))
     if service.update_status.state == types.UPDATE_STATE_UPDATING and any(map(has_no_start_timeout, starting)):
         logs = swarmctl("service logs {}", name)
-        advice = f"{logs}. If it is not converting its data, {paused_advice(snapshot, service, now)}"
+        advice = f"{logs}; if it is not converting its data, {paused_advice(snapshot, service, now)}"
     since = _oldest(unplaced)
     if reason and (lacks_node or _is_stalled(service, tasks, now)):
         verb = "cannot continue its update" if _is_updating(service) else "does not start"
