@@ -1,4 +1,4 @@
-"""Reads the TCP ports that a service's image exposes, where the managers need them before a node has run it.
+"""Reads the TCP ports that a service's image exposes, if the managers need them before a node has run the image.
 
 A route that names no port gets the only one. The port of a database says what a service with a writable mount is, from its
 first task on. Other services do not read the image's configuration.

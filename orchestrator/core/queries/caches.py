@@ -1,7 +1,7 @@
 """Finds the named volumes that their paths mark as caches. Pure.
 
-Tasks do not wait for such a volume, so they spread and fail over. Nodes know nothing of this, and keep its files like those of
-any other volume. `roles.is_cache_volume` has the whole rule, because the volume of a database is no cache.
+Tasks do not wait for a cache, so they spread and fail over. Only the managers know this rule, so nodes keep the files of a
+cache. `roles.is_cache_volume` has the whole rule, because the volume of a database is no cache.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""Where the data of a slot is, and whether its next task must wait for that node."""
+"""`locate` finds the node with a slot's data, and says whether the next task must wait for it."""
 
 from math import inf
 

@@ -47,7 +47,7 @@ def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
     """Move all tasks and volumes away from a node, and wait for that.
 
     A task keeps running there until its successor can start. The command names what stays, and exits with 10 if that is data
-    or a task. To stop such a task anyway, stop its service, or shut the host down.
+    or a task. If the task must stop now, stop its service, or shut the host down.
     `swarmctl node update --availability active NODE` ends the drain.
     """
     managers, seconds = session(context).control(), wait_seconds(options)
