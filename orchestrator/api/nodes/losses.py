@@ -9,12 +9,12 @@ from swarm.v1.control_pb2 import STAY_CAUSE_GLOBAL
 from swarm.v1.types_pb2 import Node
 
 from orchestrator.core.images.catalog import kept_only_on
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.failover import successor_copy
 from orchestrator.core.volumes.members import quorum_using, why_needed
 from orchestrator.core.volumes.node_data import NodeData, data_of_node, listed
-from orchestrator.core.volumes.remedies import volume_named
 
 _WAYS = "`swarmctl status` names the ways out"
 _TO_REPLACE_MEMBER = "`swarmctl status` says how to replace that member"

@@ -16,6 +16,7 @@ from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.queries.restores import is_half_restored
 from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.backups.sets import volumes_with_backups
@@ -23,7 +24,6 @@ from orchestrator.core.volumes.contents import awaited_node
 from orchestrator.core.volumes.copies import can_receive, can_run, demands_on, rank
 from orchestrator.core.volumes.homes import copies_of, is_lost, report_of, to_allow_users, users_of
 from orchestrator.core.volumes.members import MemberSlot, member_using, volumes_by_quorum
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.slots import has_single_slot
 from orchestrator.core.volumes.usage import holders_of, services_using
 from orchestrator.features.delivery.releases.contents import captured, drift, stack_of

@@ -19,9 +19,9 @@ from orchestrator.core.controllers.modes.stopped import starts_at, with_stopped
 from orchestrator.core.objects.backups import rewound
 from orchestrator.core.queries.restores import is_stopping, stopped_for
 from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, merge_changes
 from orchestrator.core.volumes.homes import copies_of
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.usage import services_using
 from orchestrator.features.delivery.releases.history import MAX_ERROR, Commits
 from orchestrator.features.delivery.releases.options import ReleaseOptions

@@ -4,6 +4,7 @@ from swarm.basics.errors import FailedPrecondition, InUse
 from swarm.specs.scheduling.modes import mode_name
 from swarm.v1 import types_pb2
 
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_wanted
 from orchestrator.core.store.tables import node_name
@@ -13,7 +14,6 @@ from orchestrator.core.volumes.contents import (
     on_node,
 )
 from orchestrator.core.volumes.homes import users_of
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.slots import primaries_of, primary_of
 from orchestrator.core.volumes.usage import mounts_volume
 from orchestrator.core.volumes.writers import volume_names

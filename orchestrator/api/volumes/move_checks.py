@@ -16,13 +16,13 @@ from orchestrator.core.queries.advice import reference
 from orchestrator.core.queries.node_filters import Refusals, explain_one, whole_demand
 from orchestrator.core.queries.roles import is_cache_volume
 from orchestrator.core.queries.tallies import tally
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import conflict_on, nodes_with, reported_by
 from orchestrator.core.volumes.directories import directories_on
 from orchestrator.core.volumes.groups import Group, GroupedVolume, is_superseded
 from orchestrator.core.volumes.homes import is_lost, to_allow, where_lost
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.room import Need, Rooms, needs_of
 from orchestrator.core.volumes.targets import Targets
 from orchestrator.core.volumes.users import Users

@@ -25,6 +25,7 @@ from orchestrator.core.queries.advice import reference
 from orchestrator.core.queries.lookup import find_node, find_service, find_task, name_of_task
 from orchestrator.core.queries.node_filters import Refusals, explain_one, whole_demand
 from orchestrator.core.queries.tallies import tally
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.states import is_ended, is_live, is_wanted
 from orchestrator.core.store.tables import node_name
@@ -39,7 +40,6 @@ from orchestrator.core.volumes.homes import (
     written,
 )
 from orchestrator.core.volumes.moves import give_up_moves, sent_to
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.room import Rooms, needs_of_tasks
 from orchestrator.core.volumes.slot_data import tasks_of_slot
 from orchestrator.core.volumes.slots import local_volumes, primaries_of

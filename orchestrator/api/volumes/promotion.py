@@ -18,6 +18,7 @@ from orchestrator.api.volumes.checks import check_not_global, check_ready
 from orchestrator.api.volumes.releasing import places_named, release
 from orchestrator.core.queries.advice import reference
 from orchestrator.core.queries.lookup import find, find_node
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.scheduler.empty_volumes import node_for_empty
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
@@ -36,7 +37,6 @@ from orchestrator.core.volumes.homes import (
     written,
 )
 from orchestrator.core.volumes.promotion import take_promoted
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.removal import check_idle
 from orchestrator.core.volumes.removed_nodes import forget_primary
 from orchestrator.core.volumes.sets import promoted_with

@@ -16,8 +16,8 @@ from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, Service, ServiceSpec
 
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.queries.replica_volumes import Sharing, common_volumes, sharing_of
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
-from orchestrator.core.volumes.remedies import volume_named
 
 
 def check_replica_volumes(before: Snapshot, after: Snapshot, names: Iterable[str]) -> None:

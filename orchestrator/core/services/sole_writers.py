@@ -17,10 +17,10 @@ from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, NODE_ROLE_WORKER, Service
 
 from orchestrator.core.queries.pods import pod_of
 from orchestrator.core.queries.roles import always_stops_first, is_database, role_of
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_confirmed_stopped
 from orchestrator.core.volumes.directories import directories_of
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.shared_storage import allowed_nodes, has_choice_of_nodes, shared_volumes
 from orchestrator.core.volumes.slot_data import in_place_of
 from orchestrator.core.volumes.slots import local_volumes

@@ -23,7 +23,6 @@ are, and `Service.slot_data` stores only what no task can show.
     why a task waits
         stranded                        the slots that cannot run where their data is
         waits, anonymous_waits          the status of their tasks
-        remedies                        the declaration of a volume, and the command that gives it copies
         members, dependents             whose data is at risk if a slot starts empty; `features.findings` words the advice
 
     how data leaves a node

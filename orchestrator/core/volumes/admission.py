@@ -8,12 +8,12 @@ from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import Node, Task, TaskSpec
 
 from orchestrator.core.queries.standby import ON_STANDBY, is_on_standby
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import candidates, conflict_on, on_node
 from orchestrator.core.volumes.directories import directories_of
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.replicas import why_taken
 from orchestrator.core.volumes.slots import (
     has_single_slot,

@@ -29,9 +29,9 @@ from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec, Task
 from orchestrator.core.queries.replica_volumes import exclusive_volumes
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.queries.team_rules import constraints_of
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.replicas import exclusive_places, nodes_in_use, nodes_with_files, wants_one_node
 from orchestrator.core.volumes.slots import local_volumes
 

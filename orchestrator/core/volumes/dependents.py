@@ -17,10 +17,10 @@ from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import Service
 
 from orchestrator.core.queries.roles import is_cache_mount
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.anonymous import has_anonymous_data
 from orchestrator.core.volumes.directories import directories_of_service
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.slot_data import slot_numbers
 
 _WITH_DATA: WeakKeyDictionary[Snapshot, list[Service]] = WeakKeyDictionary()  # the advice for each waiting service asks

@@ -17,11 +17,11 @@ from swarm.specs.templates import expanded, values_of
 from swarm.v1.types_pb2 import NODE_STATE_READY, GivenVolumes, Node, Task, Volume
 
 from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.changes import key_of_change
 from orchestrator.core.store.states import has_run
 from orchestrator.core.store.tables import reported_volumes
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.slots import local_volumes
 
 MAX_UNREPORTED = 64  # names in a record that the node does not report; the oldest go first

@@ -14,10 +14,10 @@ from swarm.rules import volume_versions as versions
 from swarm.specs.storage.volumes import DRIVER, has_primary
 from swarm.v1.types_pb2 import Node, RemovedHome, Service, SlotData, Volume, VolumeHome
 
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 from orchestrator.core.volumes.contents import Candidate, candidates, is_current, not_given, on_node
 from orchestrator.core.volumes.homes import set_primary, users_of
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.slot_data import data_of_service, released, with_data
 from orchestrator.core.volumes.slots import has_no_files, primaries_of
 from orchestrator.core.volumes.stranded import has_one_place

@@ -14,10 +14,10 @@ from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Mount, Rewind, Service, Volume
 
 from orchestrator.core.queries.roles import is_cache_mount
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.homes import others_in_set, report_of, slots_of
 from orchestrator.core.volumes.members import group_of, quorum_using
-from orchestrator.core.volumes.remedies import volume_named
 
 
 def _mounts(snapshot: Snapshot) -> Iterator[tuple[Service, int, str, Mount]]:

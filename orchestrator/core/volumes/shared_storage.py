@@ -24,11 +24,11 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.queries.node_filters import whole_demand
 from orchestrator.core.queries.pods import pod_of_task, sidecar_task, sidecars_of
 from orchestrator.core.queries.singletons import may_hold_lease
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.states import has_run, is_confirmed_stopped, is_wanted
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.slot_data import tasks_of_slot
 from orchestrator.core.volumes.waits import awaits_data
 

@@ -11,9 +11,9 @@ from swarm.specs.storage.volumes import binds, has_primary, is_single_writer, pl
 from swarm.specs.storage.writers import written_volumes
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.validation.services import check_sole_writer, starts_first, why_two_writers
 
 

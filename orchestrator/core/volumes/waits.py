@@ -25,6 +25,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.queries.advice import reference
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.tables import node_name
@@ -47,7 +48,6 @@ from orchestrator.core.volumes.homes import (
 )
 from orchestrator.core.volumes.locations import Location
 from orchestrator.core.volumes.members import quorum_using
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.slots import local_volumes, volumes_of
 
 REMOVED = "was removed from the swarm"

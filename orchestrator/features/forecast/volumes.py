@@ -12,6 +12,7 @@ from swarm.v1.overview_pb2 import Effect
 
 from orchestrator.core.images.catalog import kept_only_on
 from orchestrator.core.queries.advice import origin_of, reference
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.homes import (
     CompleteCopy,
@@ -23,9 +24,9 @@ from orchestrator.core.volumes.homes import (
 )
 from orchestrator.core.volumes.members import group_of
 from orchestrator.core.volumes.node_data import NodeData, data_of_node
-from orchestrator.core.volumes.remedies import to_set_copies, volume_named
 from orchestrator.core.volumes.sets import ahead_of
 from orchestrator.core.volumes.slots import primaries_of
+from orchestrator.features.findings.storage.remedies import to_set_copies
 from orchestrator.features.forecast.playing import Play
 
 MORE_MANAGERS = "add managers, so that a majority is left: " + swarmctl("node promote NODE")

@@ -12,9 +12,9 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import ForecastRequest
 
 from orchestrator.api.forecasts import Forecasts, scenarios
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Create, Decision, Update, copy_of
 from orchestrator.core.volumes.homes import report_of
-from orchestrator.core.volumes.remedies import volume_named
 from tests.simulation.control_plane.copying import CopyingWorld
 from tests.simulation.control_plane.forecasts import managers, predicted
 from tests.simulation.control_plane.leasing import LeasingWorld

@@ -17,9 +17,9 @@ from swarm.specs.storage.backup_sets import sets_in
 from swarm.v1.stacks_pb2 import StackRestore
 
 from orchestrator.core.queries.restores import is_running
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import kinds
 from orchestrator.core.volumes.backups.schedule import RETRY
-from orchestrator.core.volumes.remedies import volume_named
 from tests.simulation.swarm.faults import Faults, NoSuchCommit
 from tests.simulation.swarm.shop import DATABASE_IMAGE, WEB_PORT, Database, Disk, connected, database_of
 from tests.simulation.swarm.world import World

@@ -18,9 +18,9 @@ from orchestrator.api.nodes.losses import only_here, removal_warnings
 from orchestrator.api.volumes.promotion import promote
 from orchestrator.cli.formatting.forecasts import forecast_lines
 from orchestrator.core.dispatcher.leader.nodes import Down, NodeIntents
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.core.volumes.refusals import why_not_leave, why_not_replace
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.features.findings.teams import member_of
 from tests.simulation.advice.cases import change
 from tests.simulation.control_plane.forecasts import managers, predicted

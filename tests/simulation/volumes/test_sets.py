@@ -12,8 +12,8 @@ from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, Volume, VolumeCopy
 
 from orchestrator.api.forecasts import scenarios
 from orchestrator.api.volumes import moves, promotion
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Update, copy_of
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.features.findings.storage.volumes import MENTIONED_FOR, volume_findings
 from orchestrator.features.forecast.report import forecast, summary
 from tests.simulation.control_plane.forecasts import managers, predicted

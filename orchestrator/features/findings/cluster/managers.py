@@ -12,11 +12,11 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.queries.advice import reference, references
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.members import why_needed
 from orchestrator.core.volumes.node_data import data_of_node
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.features.findings.cluster.addresses import if_moved, to_find_managers, to_regain_address
 from orchestrator.features.findings.cluster.silence import advice_for
 from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, Observed, finding

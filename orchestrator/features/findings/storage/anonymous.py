@@ -9,13 +9,13 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node, Service, Task, Volume
 
 from orchestrator.core.queries.advice import origin_of, reference
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.services.update_defaults import would_start_first
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.store.tables import anonymous_volumes, node_name
 from orchestrator.core.volumes.anonymous import holder_of, not_passed_on, written_by, written_path
 from orchestrator.core.volumes.contents import best_first, candidates
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.usage import mounts_volume
 from orchestrator.features.findings.finding import NOTE, WARNING, finding
 

@@ -9,12 +9,12 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Volume
 
 from orchestrator.core.queries.advice import reference
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name, reported_volumes
 from orchestrator.core.volumes.contents import ignored_nodes, nodes_with, reported_by
 from orchestrator.core.volumes.homes import is_lost, users_of
 from orchestrator.core.volumes.members import group_of
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.features.findings.finding import NOTE, finding
 from orchestrator.features.findings.storage.remedies import MAY_REPLICATE
 

@@ -9,10 +9,10 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Service
 
 from orchestrator.core.queries.quorums import QuorumMember, all_quorums, has_majority, majority_of, members_of
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_live
 from orchestrator.core.volumes.members import volumes_of
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.finding import CRITICAL, WARNING, finding
 

@@ -1,4 +1,7 @@
-"""Gives a command for each way to continue with a lost or conflicting volume, and says what it loses."""
+"""Gives a command for each way to continue with a lost or conflicting volume, and says what it loses.
+
+It also has the command that gives a volume copies, which prevent the loss.
+"""
 
 from collections.abc import Iterable, Sequence
 
@@ -49,6 +52,14 @@ MAY_REPLICATE = (
     "older volume can destroy the data of the other members, so follow the program's manual first. "
 )
 _NAMES_ONE = ("node.hostname==", "node.id==")
+
+
+def to_set_copies(snapshot: Snapshot, volume: Volume, count: int, *, failover: str | None = None) -> str:
+    """The advice that gives a volume copies. It declares a blank one."""
+    if not volume.id:
+        return swarmctl("volume create --copies {} --failover {} {}", count, failover, volume.spec.name)
+    command = swarmctl("volume update --copies {} --failover {} {}", count, failover, volume.spec.name)
+    return origin_of(snapshot, volume.spec.labels).lasting(command)
 
 
 def caution(snapshot: Snapshot, service: Service) -> str:

@@ -11,11 +11,11 @@ from swarm.v1.types_pb2 import Node, Service
 
 from orchestrator.core.queries.advice import origin_of, reference
 from orchestrator.core.queries.replica_volumes import Sharing, common_volumes, sharing_of
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_live
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.homes import users_of
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.replicas import volumes_written_by
 from orchestrator.features.findings.finding import finding
 

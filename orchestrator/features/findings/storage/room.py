@@ -9,11 +9,11 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Volume, VolumeRoom, VolumeSpec
 
 from orchestrator.core.queries.advice import reference
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import nodes_with
 from orchestrator.core.volumes.homes import copies_of, users_of
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.features.findings.finding import NOTE, finding
 
 

@@ -18,6 +18,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.queries.advice import origin_of, reference, references
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.tables import node_name
@@ -40,7 +41,6 @@ from orchestrator.core.volumes.homes import (
 )
 from orchestrator.core.volumes.leftovers import leftovers_of
 from orchestrator.core.volumes.members import quorum_using
-from orchestrator.core.volumes.remedies import to_set_copies, volume_named
 from orchestrator.core.volumes.sets import ahead_of, failover_time
 from orchestrator.core.volumes.waits import undecided
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, finding
@@ -50,7 +50,7 @@ from orchestrator.features.findings.storage.data import return_to_snapshots
 from orchestrator.features.findings.storage.ignored import ignored_contents
 from orchestrator.features.findings.storage.leftovers import leftover_findings
 from orchestrator.features.findings.storage.majorities import with_majority
-from orchestrator.features.findings.storage.remedies import remedy_commands, runs_despite_backup
+from orchestrator.features.findings.storage.remedies import remedy_commands, runs_despite_backup, to_set_copies
 from orchestrator.features.findings.storage.room import lack_of_room
 
 LATE = 600.0  # seconds, or five periods of the volume, after which a copy should have been made

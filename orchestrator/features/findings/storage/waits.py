@@ -29,6 +29,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.queries.advice import origin_of, reference
 from orchestrator.core.queries.pods import planned_pod
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.dependents import warn_of_dependents
 from orchestrator.core.volumes.directories import Directory, directories_of, directories_of_service
@@ -38,7 +39,6 @@ from orchestrator.core.volumes.homes import (
     users_of,
 )
 from orchestrator.core.volumes.members import may_be_member, quorum_using
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.slots import volumes_of
 from orchestrator.core.volumes.stranded import DataPlace, has_one_place, is_stranded, places_of_service, stranded_on
 from orchestrator.core.volumes.waits import remedy_of

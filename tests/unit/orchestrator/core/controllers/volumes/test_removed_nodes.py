@@ -4,8 +4,8 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.volumes.primaries import decide_primary
+from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Remove, Snapshot, copy_of, kinds
-from orchestrator.core.volumes.remedies import volume_named
 from orchestrator.core.volumes.removed_nodes import remember_data
 from tests.unit.orchestrator.api.volumes.test_moves import node, service, task, volume, world
 
