@@ -30,7 +30,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.queries.node_filters import demand_of
-from orchestrator.core.queries.replica_volumes import exclusive_volumes
+from orchestrator.core.queries.replica_volumes import Sharing, sharing_of
 from orchestrator.core.queries.roles import is_cache_mount
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import has_run, is_confirmed_stopped
@@ -133,8 +133,9 @@ def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) ->
         )
 
     ranked = sorted(holders, key=rank, reverse=True)
-    # The ranks may have changed since another replica of a database took its volume.
-    others = ranked if service is not None and exclusive_volumes(snapshot, service) else ()
+    # Another replica of a database may have taken the volume of this rank, also one that the service no longer has.
+    has_siblings = any(slot != task.slot for slot, _ in snapshot.tasks.slots(task.service_id))
+    others = ranked if service and has_siblings and sharing_of(snapshot, service) is Sharing.EXCLUSIVE else ()
     free = (node for node in (ranked[place], *others) if not is_taken(snapshot, task, source, node.id))
     return next((Primary(node.id, name) for node in free), None)
 

@@ -27,6 +27,12 @@ def test_the_volumes_of_a_slot_move_from_two_nodes_to_a_third() -> None:
 
 
 @pytest.mark.slow
+def test_the_last_replica_of_a_database_finds_the_volume_that_no_other_replica_has_taken() -> None:
+    story = "\n".join(play(13500134).story)
+    assert "scale to 1 s_mongo3" in story and "mongo:4) starts on n4" in story
+
+
+@pytest.mark.slow
 def test_a_seed_replays() -> None:
     assert play(3).story == play(3).story
 
