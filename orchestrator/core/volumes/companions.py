@@ -27,6 +27,7 @@ from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING
 from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec, Task
 
 from orchestrator.core.queries.replica_volumes import exclusive_volumes
+from orchestrator.core.queries.roles import earlier_role_of
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.queries.team_rules import constraints_of
 from orchestrator.core.queries.volumes import volume_named
@@ -113,8 +114,13 @@ class _Facts:
 
     @cached_property
     def is_copied(self) -> bool:
-        """Whether the service's volumes have copies. False for the members of a quorum, which stay apart."""
-        return self.has_copies and not quorum_of(self.service.spec)
+        """Whether the service's volumes have copies. False for the members of a cluster, which stay apart."""
+        return self.has_copies and not self.is_member
+
+    @property
+    def is_member(self) -> bool:
+        """Whether the service declares a quorum, or an upgrade has recorded its cluster."""
+        return bool(quorum_of(self.service.spec) or earlier_role_of(self.snapshot, self.service).cluster)
 
     @cached_property
     def constraints(self) -> list[Constraint]:
@@ -317,7 +323,7 @@ def _companions(snapshot: Snapshot, revision: ServiceRevision, sharing: _Sharing
     linked = sharing.linked_to(own)  # not the revision, because scaling does not change that
     together = linked.located() if len(linked.services) > 1 else _replicas(snapshot, own, linked)
     stack = own.spec.labels.get(STACK_LABEL)
-    is_copied = linked.has_copies and not quorum_of(own.spec)
+    is_copied = linked.has_copies and not sharing.of(own).is_member
     copied = sharing.copied_beside(stack, linked) if stack and is_copied else (Services(), frozenset[Constraint]())
     taken = frozenset(node_id for _, node_id in exclusive_places(snapshot, own))
     return Companions(direct, together, linked.constraints() if together.ids else frozenset(), *copied, taken)

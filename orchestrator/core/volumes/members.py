@@ -17,6 +17,7 @@ from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import Service, ServiceSpec, Volume
 
 from orchestrator.core.queries.quorums import all_quorums, has_majority, members_of, peers_of, services_of
+from orchestrator.core.queries.roles import earlier_role_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.homes import slots_of, users_of
 
@@ -63,8 +64,10 @@ def volumes_by_quorum(snapshot: Snapshot) -> dict[Quorum, set[str]]:
 
 
 def member_using(snapshot: Snapshot, volume: Volume) -> MemberSlot | None:
-    """The slot that writes to the volume, if it should stay apart from its peers (`queries.quorums.peers_of`)."""
+    """The slot that writes to the volume, if it should stay apart from its peers or its recorded cluster."""
     for service, slot in _writers(snapshot, volume):
+        if cluster := earlier_role_of(snapshot, service).cluster:
+            return MemberSlot(cluster, service.spec.name, slot)
         if peers := peers_of(snapshot, service):
             return MemberSlot(peers[0].spec.name, service.spec.name, slot)
     return None

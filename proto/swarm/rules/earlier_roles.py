@@ -16,6 +16,7 @@ from swarm.specs.manifests import is_hook
 from swarm.specs.scheduling.declarations import label_of
 from swarm.specs.scheduling.modes import is_job, most_replicas
 from swarm.specs.storage.replicas import asks_for_own_volumes, names_slot
+from swarm.specs.storage.replication import by_host_name, lookalikes
 from swarm.specs.storage.roles import database_port, record_in_force
 from swarm.specs.storage.volumes import binds, has_primary, is_cache, is_cache_path, volume_mounts
 from swarm.specs.storage.writers import source_of
@@ -61,6 +62,9 @@ class EarlierSwarm:
                 yield service, stored
                 continue
             record = self._examine(service)
+            record.cluster = self._cluster_of(spec)
+            if (label := label_of(spec, DATABASE_LABEL)) is not None and describe_record(record):
+                record.label = label
             if describe_record(record_in_force(stored, spec)):
                 record.MergeFrom(stored)
             record.examined_spec = digest_of(spec)
@@ -88,9 +92,16 @@ class EarlierSwarm:
         )
         if local and spec.mode.HasField("replicated") and not asks_for_own_volumes(spec):
             record.replicas = self._replicas(spec, record.role, local)
-        if label is not None and describe_record(record):
-            record.label = label
         return record
+
+    def _cluster_of(self, spec: types.ServiceSpec) -> str:
+        """The first of the services that looked like one cluster. That placed only volumes with copies or backups."""
+        if not any(has_primary(self._declared(spec, mount)) for mount in volume_mounts(spec.task)):
+            return ""
+        stack = spec.labels.get(STACK_LABEL, "")
+        beside = (each.spec for each in self._services.values() if each.spec.labels.get(STACK_LABEL, "") == stack)
+        members = lookalikes(spec, by_host_name(beside))
+        return members[0].name if len(members) > 1 else ""
 
     def _signs_of_application(
         self, spec: types.ServiceSpec, ports: set[int], tasks: Sequence[types.Task]
@@ -163,6 +174,8 @@ def describe_record(record: types.EarlierRole) -> str:
         kept.append("its replicas share their volume" if is_shared else "its replicas have a volume on each node")
     if record.keeps_caches:
         kept.append("its cache volume counts as data")
+    if record.cluster:
+        kept.append(f"its volumes stay apart from those of the other members of the cluster {record.cluster}")
     until = f"its label {DATABASE_LABEL} changes" if record.HasField("label") else f"it has the label {DATABASE_LABEL}"
     return f"{' and '.join(kept)}, until {until}" if kept else ""
 

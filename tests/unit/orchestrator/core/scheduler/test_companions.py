@@ -4,11 +4,13 @@ from itertools import permutations
 
 import pytest
 from swarm.basics.names import DATABASE_LABEL, QUORUM_LABEL, STACK_LABEL
+from swarm.rules.feature_levels import OLDEST, SUPPORTED
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING, Release
 
 from orchestrator.core.services.splits import split_warnings
 from orchestrator.core.store import Create
+from orchestrator.manager.migration.roles import migrate_roles
 from tests.unit.orchestrator.core.scheduler.test_scheduler import (
     GIB,
     message,
@@ -194,13 +196,21 @@ def test_a_new_volume_with_copies_joins_that_of_a_stopped_service() -> None:
     assert places(run(snapshot(*NODES, *others, rows, files, task(2, web)))[0]) == {2: "n2"}
 
 
-def test_services_that_only_look_like_a_cluster_are_placed_like_any_others() -> None:
+@pytest.mark.parametrize(("created_by_level", "nodes"), [(SUPPORTED, 1), (OLDEST, 2)])
+def test_services_that_look_like_a_cluster_stay_apart_only_if_they_did_before_the_upgrade(
+    created_by_level: int, nodes: int
+) -> None:
     web, worker = mounting("web", "files"), mounting("worker", "results")
     for each in (web, worker):
         each.spec.task.container.image = "app"
         each.spec.task.container.env.append("PROCESS_TYPES=web,worker")
-    state = snapshot(*NODES, *in_stack_with_copies(web, worker), task(1, web), task(2, worker))
-    assert len(set(places(run(state)[0]).values())) == 1
+    objects = in_stack_with_copies(web, worker)
+    for each in objects:
+        if isinstance(each, types.Service):
+            each.created_by_level = created_by_level
+    state = snapshot(*NODES, *objects, task(1, web), task(2, worker))
+    state = state.with_changes(migrate_roles(state))
+    assert len(set(places(run(state)[0]).values())) == nodes
 
 
 @pytest.mark.parametrize("why", ["no room", "quorum", "avoidance"])
