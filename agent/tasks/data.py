@@ -33,7 +33,7 @@ from agent.containers.container import Container
 from agent.containers.launch import Launch
 from agent.containers.traffic import count_traffic, has_sent_data
 from agent.tasks.events import Report
-from agent.tasks.snapshots import inherited_volumes
+from agent.tasks.inheritance import inherited_volumes
 from agent.volumes import guard
 lazy from agent.volumes.additions import Inventory, take_inventory
 

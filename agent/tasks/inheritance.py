@@ -60,7 +60,7 @@ def choose(
 ) -> AnonymousChoice:
     """Decides which volumes the container continues with. Steps and restarts of a task get the same ones. Reads files."""
     choice = AnonymousChoice()
-    inherited = {target: each.name for target, each in inherited_by(task).items() if belongs_to(task, each.name)}
+    inherited = _of_slot(task)
     for volume in may_last(task.id, volumes):
         target = normpath(volume.target)
         content = None if volume.options.no_copy else host_files.within(rootfs, volume.target)
@@ -88,6 +88,16 @@ def inherited_by(task: types.Task) -> dict[str, types.AnonymousVolume]:
     return {
         each.target: each for each in task.inherited if belongs_to(task, each.name) or each.taken_by == task.service_id
     }
+
+
+def inherited_volumes(task: types.Task, store: VolumeStore) -> list[str]:
+    """The anonymous volumes on this node that the task may continue with, without those of its sidecars."""
+    return [name for name in _of_slot(task).values() if exists(store.path(name))]
+
+
+def _of_slot(task: types.Task) -> dict[str, str]:
+    """The names of the inherited volumes, by target. It leaves out those that `take_back` must rename."""
+    return {target: each.name for target, each in inherited_by(task).items() if belongs_to(task, each.name)}
 
 
 def may_last(task_id: str, volumes: Iterable[settings.VolumeMount]) -> Iterator[settings.VolumeMount]:

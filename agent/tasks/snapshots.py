@@ -14,23 +14,17 @@ from copy import deepcopy
 from swarm.basics.errors import SwarmError
 from swarm.basics.names import superseded_volume
 from swarm.host.paths import exists
-from swarm.specs.storage.anonymous import belongs_to
 from swarm.specs.storage.volumes import is_cache
 from swarm.specs.storage.writers import written_data, written_volumes
 from swarm.v1 import types_pb2 as types
 
 from agent.containers.backends import Backends
-from agent.volumes.store import VolumeStore
+from agent.tasks.inheritance import inherited_volumes
 
 log = logging.getLogger(__name__)
 
 TIMEOUT = 60.0  # seconds by which a snapshot may delay an application, before and again after its turn has come
 type Turn = Callable[[], Awaitable[None]]
-
-
-def inherited_volumes(task: types.Task, store: VolumeStore) -> list[str]:
-    """The anonymous volumes on this node that the task may continue with, without those of its sidecars."""
-    return [each.name for each in task.inherited if belongs_to(task, each.name) and exists(store.path(each.name))]
 
 
 class ReleaseSnapshots:
