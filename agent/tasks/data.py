@@ -13,7 +13,7 @@ so the node looks at the files again and again while the task runs.
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager, nullcontext, suppress
 from copy import deepcopy
 from pathlib import Path
@@ -42,6 +42,7 @@ log = logging.getLogger(__name__)
 EARLY = 60.0  # seconds; the exit of a task that ran longer is reported without a look at its files
 ADDITIONS_WATCH = 600.0  # seconds in which a running task can show that it has only added files
 MIN_PAUSE = 2.0  # seconds between two looks at that
+type _Place = tuple[Path, str]  # a path of the host, and the target by which its files are judged
 
 
 class DataUpgrade:
@@ -54,9 +55,7 @@ class DataUpgrade:
         self._before: dict[Path, str] = {}  # fingerprints; empty if there is nothing to compare
         self._snapshots: dict[str, str] = {}  # by volume
         self._namespace: Path | None = None  # set if all clients must come through it
-        self._earlier: dict[tuple[Path, str], Inventory] | None = (
-            None  # by path and target, while it may only have added files
-        )
+        self._earlier: dict[_Place, Inventory] | None = None  # set while it may only have added files
         self._has_only_added = False
         self._snapshot_problem = ""
 
@@ -124,17 +123,16 @@ class DataUpgrade:
 
     async def _record_files(self, names: Iterable[str], container: types.ContainerSpec) -> None:
         """Notes how the files are before the task starts. Raises OSError, SwarmError."""
-        from agent.volumes.upgrades import fingerprint  # most hosts never need it
-
         binds = data_directories(container, is_database=not self._is_undeclared)
         # Unless it is a cache, a volume holds data wherever it is mounted.
         caches = {each.source: each.target for each in container.mounts if is_cache_path(each.target)}
         places = {self._store.path(name): caches.get(name, "/volume") for name in names}
         places |= {Path(each.source): each.target for each in binds}
+        known: dict[Path, str] = {}
         if self._is_undeclared:
-            self._earlier = {place: await take_inventory(*place) for place in places.items()}
+            known, self._earlier = await _survey(places.items())
         new = map(self._store.path, self._store.anonymous_of(self._task.id))
-        self._before = {path: await fingerprint(path) for path in (*places, *(() if places else new))}
+        self._before = await _fingerprints(places or new, known)
         if self._namespace is not None:
             await count_traffic(self._namespace)
 
@@ -176,6 +174,9 @@ class DataUpgrade:
         if earlier is not None:
             with suppress(OSError, SwarmError):
                 has_only_added = all([(await take_inventory(*place)).only_adds_to(earlier[place]) for place in earlier])
+        self._note_additions(has_only_added=has_only_added)
+
+    def _note_additions(self, *, has_only_added: bool) -> None:
         if not has_only_added:
             self._earlier = None
         self._has_only_added = self._earlier is not None
@@ -211,12 +212,15 @@ class DataUpgrade:
             self._earlier, self._has_only_added = None, False
             return self._outcome
         before, self._before, self._has_only_added = self._before, {}, False
-        from agent.volumes.upgrades import fingerprint, restore
+        from agent.volumes.upgrades import restore
 
         try:
             await self._backends.runtime.delete(self._task.id)  # a step may still run
-            await self.look_for_additions()
-            changed = {path for path, known in before.items() if await fingerprint(path) != known}
+            earlier = self._earlier or {}
+            known, inventories = await _survey(earlier)
+            self._note_additions(has_only_added=all(inventories[each].only_adds_to(earlier[each]) for each in earlier))
+            after = await _fingerprints(before, known)
+            changed = {path for path in before if after[path] != before[path]}
             is_covered = changed <= set(map(self._store.path, self._snapshots))
             if before and not changed:
                 self._outcome = types.DATA_OUTCOME_UNCHANGED
@@ -243,6 +247,22 @@ class DataUpgrade:
             store.sole_users.get(name) == own and {*store.users(name)} <= {own} for name in self._snapshots
         )
         return is_sole_user and not self._container.was_entered
+
+
+async def _survey(places: Iterable[_Place]) -> tuple[dict[Path, str], dict[_Place, Inventory]]:
+    """The fingerprints and the inventories. It lists each place only once, because the service is down meanwhile."""
+    from agent.volumes.upgrades import fingerprint_and_inventory  # most hosts never need it
+
+    fingerprints, inventories = {}, {}
+    for path, target in places:
+        fingerprints[path], inventories[path, target] = await fingerprint_and_inventory(path, target)
+    return fingerprints, inventories
+
+
+async def _fingerprints(paths: Iterable[Path], known: Mapping[Path, str]) -> dict[Path, str]:
+    from agent.volumes.upgrades import fingerprint
+
+    return {path: known.get(path) or await fingerprint(path) for path in paths}
 
 
 def examining(status: types.TaskStatus) -> Report:

@@ -4,19 +4,15 @@ Logs, lock files and the like do not count. A new journal does: a store such as 
 and leaves its other files as they are.
 """
 
-import asyncio
-import math
 import os
 import re
-import tempfile
 from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
 from swarm.specs.storage.writers import is_data_file
 
-from agent.volumes import listing
-from agent.volumes.file_lists import write_list
+from agent.volumes.file_lists import read_files
 
 _JOURNAL = re.compile(r"(^|[/._-])(wal|journal)([/._-]?\d*$|/)|(^|/)\d+\.log$", re.IGNORECASE)
 
@@ -33,18 +29,14 @@ class Inventory(NamedTuple):
 
 async def take_inventory(path: Path, target: str) -> Inventory:
     """`target` is the path by which its files are judged. Raises OSError, SwarmError."""
-    if not await asyncio.to_thread(path.is_dir):
-        status = await asyncio.to_thread(path.stat)
-        return _inventory([listing.record(b"", status, listing.Settled(math.inf))], target)
-    with tempfile.TemporaryFile() as listed:
-        await write_list(path, listing.Settled(math.inf), listed)
-        return await asyncio.to_thread(_inventory, listing.records(listed.fileno()), target)
+    return await read_files(path, lambda records: inventory_of(records(), target))
 
 
-def _inventory(records: Iterable[bytes], target: str) -> Inventory:
+def inventory_of(records: Iterable[bytes], target: str) -> Inventory:
+    """The inventory of a list of files (`listing`)."""
     files, journals = set[int](), set[int]()
     for record in records:
-        version, time, name = os.fsdecode(record).removesuffix("\0").split(" ", 2)
+        version, time, name = os.fsdecode(record).split(" ", 2)
         if time != "d" and is_data_file(f"{target}/{name}"):
             files.add(identity := hash((name, version.partition(":")[0], time)))
             if _JOURNAL.search(name):

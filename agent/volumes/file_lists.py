@@ -10,10 +10,12 @@ The lists are files, because a volume can have millions of entries.
 
 import asyncio
 import heapq
+import math
 import os
 import stat
+import tempfile
 import zlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -25,6 +27,7 @@ from swarm.host.python import python
 
 from agent.host.disk import remove_tree
 from agent.volumes.listing import GONE, Settled, records
+from agent.volumes.listing import record as record_of
 
 TIMEOUT = 3600.0
 MAX_SHARES = 8
@@ -45,6 +48,19 @@ async def write_list(source: Path, settled: Settled, listing: IO[bytes]) -> None
     done = await run(words, timeout=TIMEOUT, check=False, pass_fds=[listing.fileno()])
     if done.exit_code != 0:
         raise InternalError(f"the files of {source} cannot be listed: {done.complaint}")
+
+
+async def read_files[T](path: Path, read: Callable[[Callable[[], Iterable[bytes]]], T]) -> T:
+    """Lists a directory or a single file once, and returns what `read` makes of that. Raises OSError, SwarmError.
+
+    `read` gets a function that returns the records, so that it can go through them several times."""
+    settled = Settled(math.inf)
+    if not await asyncio.to_thread(path.is_dir):
+        only = record_of(b"", await asyncio.to_thread(path.stat), settled).removesuffix(b"\0")
+        return read(lambda: [only])
+    with tempfile.TemporaryFile() as listed:
+        await write_list(path, settled, listed)
+        return await asyncio.to_thread(read, partial(records, listed.fileno()))
 
 
 async def largest_files(source: Path, min_bytes: int, count: int) -> list[bytes]:

@@ -4,11 +4,8 @@ A snapshot is an ordinary volume, `NAME.before-TIME`. It returns as a copy and n
 it whole. Its label has a fingerprint of its files: a snapshot to which a user has written is never pruned.
 """
 
-import asyncio
 import hashlib
-import math
-import tempfile
-from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from pathlib import Path
 
@@ -18,8 +15,8 @@ from swarm.host import durable
 from swarm.host.paths import exists
 
 from agent.host.disk import check_room, within_room
-from agent.volumes import listing
-from agent.volumes.file_lists import write_list
+from agent.volumes.additions import Inventory, inventory_of
+from agent.volumes.file_lists import read_files
 from agent.volumes.replication.capture import Limits, Quiesce, capture_together, has_reflinks
 from agent.volumes.replication.generations import superseded_name
 from agent.volumes.replication.snapshots import CONTENT
@@ -41,16 +38,18 @@ async def fingerprint(path: Path) -> str:
     """A digest that changes with any file below `path`.
 
     A lock file that came and went does not count. Raises OSError, SwarmError."""
-    if not await asyncio.to_thread(path.is_dir):
-        return listing.version(await asyncio.to_thread(path.stat)).decode()
-    with tempfile.TemporaryFile() as listed:
-        await write_list(path, listing.Settled(math.inf), listed)
-        return await asyncio.to_thread(_digest, listed.fileno())
+    return await read_files(path, lambda records: _digest(records()))
 
 
-def _digest(descriptor: int) -> str:
+async def fingerprint_and_inventory(path: Path, target: str) -> tuple[str, Inventory]:
+    """The results of `fingerprint` and `take_inventory`, from one list of the files. Raises OSError, SwarmError."""
+    return await read_files(path, lambda records: (_digest(records()), inventory_of(records(), target)))
+
+
+def _digest(records: Iterable[bytes]) -> str:
+    """The labels of snapshots store this digest, so it must stay the same in all releases."""
     combined = 0
-    for record in listing.records(descriptor):  # in any order
+    for record in records:  # in any order
         _, kind, name = record.split(b" ", 2)
         combined ^= int.from_bytes(hashlib.sha256(name if kind == b"d" else record).digest())
     return f"{combined:064x}"

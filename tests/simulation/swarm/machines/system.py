@@ -34,7 +34,7 @@ from agent.host import disk
 from agent.logs import last_line
 from agent.node import description
 from agent.tasks import route_checks
-from agent.volumes import guard, leases, upgrades
+from agent.volumes import additions, guard, leases, upgrades
 from agent.volumes.replication import capture
 from agent.volumes.store import VolumeStore
 from orchestrator.cli.commands.stack import submitting
@@ -225,6 +225,9 @@ def _files(world):
     async def fingerprint(path):
         return hashlib.sha256(repr(files_in(path)).encode()).hexdigest()
 
+    async def fingerprint_and_inventory(path, target):
+        return await fingerprint(path), await additions.take_inventory(path, target)
+
     async def tree_sizes(paths, **options):
         return [sum(map(len, files_in(path).values())) for path in paths]
 
@@ -239,6 +242,7 @@ def _files(world):
 
     yield host_files.check_source, check_source
     yield upgrades.fingerprint, fingerprint
+    yield upgrades.fingerprint_and_inventory, fingerprint_and_inventory
     yield disk.tree_sizes, tree_sizes
     yield capture.capture_together, capture_together
     yield restic.Restic, partial(storage.Restic, world.storage)

@@ -3,6 +3,7 @@
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
+from typing import IO
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -13,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.session.mirror import Mirror
 from agent.tasks import data
-from agent.volumes import upgrades
+from agent.volumes import file_lists, upgrades
 from agent.volumes.listing import Settled
 from agent.volumes.replication import capture
 from tests.support.waiting import until
@@ -200,6 +201,29 @@ async def test_an_undeclared_service_starts_without_room_and_its_node_tells_addi
     status = agents.host.sink.last("t1")
     assert status.has_only_added == has_only_added
     assert status.snapshot_problem == "no snapshot of data was taken: the disk is full"
+
+
+async def test_a_volume_is_listed_once_before_the_start_and_once_after_the_exit(
+    agents: Agents, rows: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(file_lists, "write_list", write_list := AsyncMock(wraps=file_lists.write_list))
+    await agents.start()
+    await started(agents, is_undeclared=True)
+    assert await outcome(agents) == types.DATA_OUTCOME_UNCHANGED and agents.host.sink.last("t1").has_only_added
+    assert [call.args[0] for call in write_list.call_args_list].count(rows.parent) == 2
+
+
+async def test_a_fingerprint_is_the_one_that_earlier_releases_stored(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def write_list(_source: Path, _settled: Settled, listed: IO[bytes]) -> None:
+        listed.write(b"1:5.0 d \0" + b"2:6.0 d deep\0" + b"3:7.0 7.0 deep/my rows\0")
+        listed.flush()
+
+    monkeypatch.setattr(file_lists, "write_list", write_list)
+    stored = "f12c858610238453bdebc5d4a5fcbb1f728ad53b8ddf5e6e6d0784ea58146d79"
+    assert await upgrades.fingerprint(tmp_path) == stored
+    assert (await upgrades.fingerprint_and_inventory(tmp_path, "/data"))[0] == stored
 
 
 @pytest.mark.parametrize("ending", ["change", "time", "new agent", "stop"])
