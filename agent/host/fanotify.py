@@ -5,7 +5,7 @@ for any number of files. It sees no removal or renaming of a file, and a write t
 But many programs write a temporary file, and then rename it. So the last written files stay open, and are reported again if
 their paths change.
 
-All marks share one group, because a host allows only 128 of those by default.
+All marks share one group, because a host allows only 128 of those by default. The listeners of one mount share its mark.
 """
 
 import asyncio
@@ -24,14 +24,15 @@ from swarm.host.linux import checked, libc
 
 # from linux/fanotify.h
 _CLOEXEC, _NONBLOCK = 0x1, 0x2
-_MODIFY, _CLOSE_WRITE, _OVERFLOW = 0x2, 0x8, 0x4000
+_MODIFY, _CLOSE_WRITE, _OPEN, _OVERFLOW = 0x2, 0x8, 0x20, 0x4000
 _ADD, _REMOVE, _MOUNT = 0x1, 0x2, 0x10
 _EVENT = struct.Struct("=IBBHQii")  # struct fanotify_event_metadata
 _AT_FDCWD = -100
 
 EVENTS_PER_READ = 64  # each opens a descriptor
 MAX_READS = 512  # enough for the kernel's whole queue
-# After so many closes without a write, a mount's closes are no longer reported. Some programs open all files for writing.
+# Some programs open all files for writing. A mount's closes are no longer reported once each of its listeners has had so many
+# without a write.
 MAX_IDLE_CLOSES = 1000
 PAUSE = 0.2  # seconds between two reads. Meanwhile the kernel merges the events of a busy log.
 MAX_FOLLOWED, FOLLOWED_FOR = 16, 300.0  # files of each listener, and seconds
@@ -75,7 +76,7 @@ class MountWatcher:
 
     def __init__(self) -> None:
         self._group = -1
-        self._marks: dict[int, _Mark] = {}  # by the id of the mount
+        self._marks: dict[int, dict[WriteListener, _Mark]] = {}  # by the id of the mount
         self._timer: asyncio.TimerHandle | None = None
 
     def add(self, descriptor: int, target: Path, listener: WriteListener) -> None:
@@ -84,12 +85,17 @@ class MountWatcher:
             group = libc.fanotify_init(_CLOEXEC | _NONBLOCK, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
             self._group = checked(group, "fanotify_init")
             self._listen()
-        self._marks[_mount_id(descriptor)] = _Mark(listener, target, Path(_link(descriptor)))
+        mount, mark = _mount_id(descriptor), _Mark(listener, target, Path(_link(descriptor)))
+        # The kernel reuses the id of a mount that is gone. That mount's listeners must not get the writes of this one.
+        others = self._marks.get(mount, {}) if self._is_marked(descriptor) else {}
+        self._marks[mount] = others | {listener: mark}
         self._mark(_ADD, _MODIFY | _CLOSE_WRITE, descriptor)
 
     def remove(self, listener: WriteListener) -> None:
         """Removes the listener. Its marks go with their mounts, or at their next event."""
-        self._marks = {mount: each for mount, each in self._marks.items() if each.listener is not listener}
+        for marks in self._marks.values():
+            marks.pop(listener, None)
+        self._marks = {mount: marks for mount, marks in self._marks.items() if marks}
         while listener.followed:
             os.close(listener.followed.popitem()[1].descriptor)
         if not self._marks and self._group >= 0:
@@ -106,7 +112,7 @@ class MountWatcher:
 
     @property
     def _listeners(self) -> set[WriteListener]:
-        return {each.listener for each in self._marks.values()}
+        return {listener for marks in self._marks.values() for listener in marks}
 
     def _listen(self) -> None:
         loop = asyncio.get_running_loop()
@@ -149,21 +155,18 @@ class MountWatcher:
         return len(events) // _EVENT.size
 
     def _deliver(self, mask: int, descriptor: int) -> None:
-        mark, file = self._marks.get(_mount_id(descriptor)), os.fstat(descriptor)
-        if mark is None:
+        marks, file = list(self._marks.get(_mount_id(descriptor), {}).values()), os.fstat(descriptor)
+        is_idle = True
+        for mark in marks:
+            if stat.S_ISREG(file.st_mode) and (mask & _MODIFY or mark.listener.is_changed(file)):
+                _note_write(mark, descriptor, file)
+                is_idle = False
+            else:
+                mark.listener.idle_closes += 1
+        if not marks:
             self._unmark(_MODIFY | _CLOSE_WRITE, descriptor)
-        elif stat.S_ISREG(file.st_mode) and (mask & _MODIFY or mark.listener.is_changed(file)):
-            key, listener = (file.st_dev, file.st_ino), mark.listener
-            _forget(listener, key)
-            listener.followed[key] = _WrittenFile(mark, os.dup(descriptor), time.monotonic())
-            _follow(listener, key)
-            if len(listener.followed) > MAX_FOLLOWED:
-                _follow(listener, oldest := next(iter(listener.followed)))
-                _forget(listener, oldest)
-        else:
-            mark.listener.idle_closes += 1
-            if mark.listener.idle_closes >= MAX_IDLE_CLOSES:
-                self._unmark(_CLOSE_WRITE, descriptor)
+        elif is_idle and all(each.listener.idle_closes >= MAX_IDLE_CLOSES for each in marks):
+            self._unmark(_CLOSE_WRITE, descriptor)
 
     def _follow_all(self) -> None:
         for listener in self._listeners:
@@ -174,6 +177,14 @@ class MountWatcher:
         for listener in self._listeners:
             listener.on_overflow()
 
+    def _is_marked(self, descriptor: int) -> bool:
+        """Asks the kernel to remove an event that no mark has. That fails if the mount has no mark."""
+        try:
+            self._mark(_REMOVE, _OPEN, descriptor)
+        except OSError:
+            return False
+        return True
+
     def _unmark(self, mask: int, descriptor: int) -> None:
         with suppress(OSError):  # an earlier event has removed the mark, or closed the group
             self._mark(_REMOVE, mask, descriptor)
@@ -182,6 +193,17 @@ class MountWatcher:
         path = f"/proc/self/fd/{descriptor}".encode()  # the call refuses a descriptor with O_PATH
         result = libc.fanotify_mark(self._group, action | _MOUNT, ctypes.c_uint64(mask), _AT_FDCWD, path)
         checked(result, "fanotify_mark")
+
+
+def _note_write(mark: _Mark, descriptor: int, file: os.stat_result) -> None:
+    """Reports a written file, and begins to follow it. That may remove the listener."""
+    key, listener = (file.st_dev, file.st_ino), mark.listener
+    _forget(listener, key)
+    listener.followed[key] = _WrittenFile(mark, os.dup(descriptor), time.monotonic())
+    _follow(listener, key)
+    if len(listener.followed) > MAX_FOLLOWED:
+        _follow(listener, oldest := next(iter(listener.followed)))
+        _forget(listener, oldest)
 
 
 def _follow(listener: WriteListener, key: tuple[int, int]) -> None:

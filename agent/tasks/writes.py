@@ -33,7 +33,6 @@ from agent.containers.container import Container
 from agent.containers.host_paths import ExpectedPaths
 from agent.containers.launch import Launch
 from agent.containers.writes import WatchedMount, WriteWatch
-from agent.host.fanotify import MountWatcher
 from agent.host.file_systems import Storage, storage_of
 from agent.images.interface import ImageConfig
 from agent.tasks.anonymous import AnonymousVolumes, TaskFacts
@@ -119,7 +118,7 @@ class TaskWrites:
 
         with suppress(TimeoutError):
             return await asyncio.wait_for(until_ready(), QUICK_START)
-        watch = WriteWatch(MountWatcher(), None, note)  # the node's watcher has only one listener for each mount
+        watch = WriteWatch(self._backends.mount_watcher, None, note)
         try:
             with suppress(SwarmError, OSError):  # then the timeout counts from the start
                 image, pid = settings.image_config(await self._container.inspect()), await self._current_pid()

@@ -156,6 +156,36 @@ async def test_a_reader_that_opens_files_for_writing_soon_causes_no_events(
 
 
 @pytest.mark.root
+async def test_each_watch_of_a_mount_gets_its_writes_also_after_another_has_ended(box: Box) -> None:
+    seen: list[bool] = []
+    second = WriteWatch(box.kernel, None, lambda _, is_data: bool(seen.append(is_data)))
+    await box.add()
+    await second.add(WatchedMount(str(box.target), storage_of(box.source)), box.shell.pid)
+    box.run("echo a >new")
+    box.kernel.flush()
+    assert box.changed and seen
+    seen.clear()
+    box.run("echo a >more")
+    second.close()
+    assert seen and len(box.changed) == 1
+
+
+@pytest.mark.root
+async def test_a_watch_gets_no_writes_of_a_later_mount_with_the_same_id(
+    box: Box, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fanotify, "_mount_id", lambda _: 1)
+    await box.add()
+    later = Box(tmp_path / "later")
+    later.watch = WriteWatch(box.kernel, None, later.note)
+    await later.add()
+    later.run("echo a >new")
+    await later.watch.settle()
+    later.shell.communicate()
+    assert later.changed and not box.changed
+
+
+@pytest.mark.root
 @pytest.mark.parametrize("is_written", [False, True])
 async def test_the_next_process_searches_only_the_time_that_nothing_watched(box: Box, is_written: bool) -> None:
     await box.add()
