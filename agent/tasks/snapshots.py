@@ -1,8 +1,11 @@
 """Keeps a snapshot of volumes that other tasks may use too, before a new version starts.
 
-An application gets it if that is cheap, and an undeclared service if there is room. Unlike that of a database (`data`), it
-never fails the task, and is never restored automatically. All tasks of one release get the same time for it, so the first one
-takes it for all.
+An application gets it if that is cheap. An undeclared service gets it if there is room, and only if it shares a volume.
+It never fails the task, and is never restored automatically. All tasks of one release get the same time for it, so the first
+one takes it for all.
+
+`data` takes the snapshots that may be restored: those of databases, and of undeclared services that share no volume.
+The managers ask a task for at most one of the two kinds.
 """
 
 import asyncio
