@@ -13,6 +13,7 @@ Begin with `machine`, which has the lifecycle of one task. Then read `worker`, w
 * `pods`: a task and its sidecars as one unit: their readiness, and how long their shared volumes last.
 * `pre_start` runs a task's steps before its start. `pre_stop` runs its hook and drains its connections before the stop signal.
 * `one_off` holds back the start of a one-off task until its client has attached.
+* `data_reports` puts what `writes`, `snapshots`, `data` and `anonymous` find out into a task's status.
 * `data` finds out what the new version of a database does to its data.
 * `anonymous` keeps what a task writes to anonymous volumes, and `inheritance` gives them to the next task of its slot.
 * `team_limits` keeps the size limits of teams on their volumes, and reports which limits their services have met.

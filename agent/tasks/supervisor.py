@@ -218,7 +218,7 @@ class TaskSupervisor:
                 log.info("removing the leftovers of task %s", task_id)
                 try:
                     if worker is not None:  # its final report may still be under way
-                        await worker.keep_anonymous_data()
+                        await worker.data.keep_anonymous_data()
                     await self._engine.remove_leftover(task_id, ContainerOwner.TASK)
                 except (SwarmError, OSError) as error:
                     log.warning("the leftovers of task %s stay for now: %s", task_id, error)

@@ -24,7 +24,7 @@ from swarm.specs.containers import stopping
 from swarm.specs.containers.health import has_check
 from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import exposed_ports
-from swarm.specs.storage.roles import DATABASE_PORTS, has_no_start_timeout, runs_database
+from swarm.specs.storage.roles import DATABASE_PORTS
 from swarm.specs.templates import Values, values_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
@@ -39,9 +39,8 @@ from agent.runtime.masks import Masks
 from agent.runtime.observation import KILLED
 from agent.session.mirror import Mirror
 from agent.tasks import events, failures, sidecars, views
-from agent.tasks.anonymous import AnonymousVolumes, TaskFacts
 from agent.tasks.checks import TaskChecks, TaskNetwork
-from agent.tasks.data import DataUpgrade, examining
+from agent.tasks.data_reports import DataReports
 from agent.tasks.events import Command, Event, folded
 from agent.tasks.host import ServiceKey, TaskHost
 from agent.tasks.launch import TaskLaunch
@@ -53,8 +52,6 @@ from agent.tasks.pre_stop import drain_connections, run_pre_stop
 from agent.tasks.project_files import project_files
 from agent.tasks.records import TaskRecord, differs, next_status, with_memory_kills
 from agent.tasks.restarts import InPlaceRestarts
-from agent.tasks.snapshots import ReleaseSnapshots
-from agent.tasks.writes import TaskWrites
 from agent.volumes import guard
 
 log = logging.getLogger(__name__)
@@ -100,10 +97,6 @@ class TaskWorker:
         self.drained = asyncio.Event()  # it has no connections left, or has exited
         self.pod = PodReadiness(self._sidecar_problem, self._post)
         self._networks: dict[str, types.Network] = {}
-        self._upgrade: DataUpgrade | None = None
-        self._anonymous = AnonymousVolumes(self.container, host.backends, self._facts)
-        self._writes = TaskWrites(self.container, host.backends, self._anonymous, self._facts)
-        self._snapshots = ReleaseSnapshots(host.backends)
         self._restarts = InPlaceRestarts(host, self.container)
         self._may_start = asyncio.Event()
         self._has_short_grace = asyncio.Event()
@@ -113,7 +106,8 @@ class TaskWorker:
         self._grace_left: float | None = None  # known when the pre-stop hook has run
         self._stop_index = 0  # the index at which the managers decided to stop the task
         self._host, self._backends, self._others, self._rng = host, host.backends, others, rng
-        self._checks = TaskChecks(self, host, others, lambda: self._writes.last_write)
+        self._checks = TaskChecks(self, host, others, lambda: self.data.last_write)
+        self.data: DataReports = DataReports(self, host, self._post, self._checks.readiness)
         self._events: asyncio.Queue[Event] = asyncio.Queue()
         self._jobs: set[asyncio.Task[None]] = set()
         self._assigned_at = host.backends.clock.monotonic()
@@ -125,8 +119,7 @@ class TaskWorker:
         desired_before = self.task.desired_state
         if is_stop(task.desired_state) and not is_stop(desired_before):
             self._stop_index = min(task.meta.version or mirror.index, mirror.index)
-        if task.is_interchangeable != self.task.is_interchangeable:
-            self._anonymous.wake()
+        self.data.note_assignment(task)
         self.task, self.spec = task, mirror.spec_of(task) or self.spec
         if task.desired_state == types.TASK_STATE_RUNNING:
             self._may_start.set()
@@ -154,18 +147,12 @@ class TaskWorker:
 
     def begin(self, found: ContainerState | None) -> None:
         """Posts the first event: the task is new, or an earlier agent process recorded it and left `found`."""
-        for status in (self.status, self.task.status):  # a power cut may have left an older record
-            self._writes.recall(status)
-            self._anonymous.recall(status)
-        if self.task.HasField("upgrade") and not is_final(self.status.state):
-            self._upgrade = DataUpgrade(self.task, self.container, self._backends)
-            if self.status.state:
-                self._upgrade.resume(self.spec, self.status)
+        self.data.begin()
         if not self.status.state:
             self._post(events.Assigned(self.task.desired_state))
             return
         if (
-            self._upgrade or (self.spec and self.spec.task.pre_start)
+            self.data.has_upgrade or (self.spec and self.spec.task.pre_start)
         ) and self.status.state < types.TASK_STATE_STARTING:
             found = None  # it may be a step, or lack its snapshot
         self.container.adopt(self._view(), found)
@@ -205,13 +192,6 @@ class TaskWorker:
         views.locate_volumes(view, self._placeholders, self._backends.volumes.path)
         return view
 
-    def _facts(self) -> TaskFacts:
-        task, spec, status = self.task, self.spec, self.status
-        ports = (*status.open_ports, *status.exposed_ports, *task.status.open_ports, *task.expected.ports)
-        is_checked = self.record.health is not None or has_check(self._container_spec.readiness)
-        is_database = spec is not None and runs_database(task, spec, ports)
-        return TaskFacts(task, spec, is_database, status.state >= types.TASK_STATE_STARTING, is_checked)
-
     def _placeholders(self) -> Values:
         return values_of(self.task, self.spec or types.ServiceSpec(), self._host.node())
 
@@ -227,7 +207,7 @@ class TaskWorker:
                     self.finished.set()
         finally:
             await cancel_and_wait(*self._jobs)
-            self._writes.close()
+            self.data.close()
             await self.container.close()
 
     # ---------------------------------------------------------------------------------------------------- commands
@@ -244,16 +224,7 @@ class TaskWorker:
                 await cancel_and_wait(*self._jobs)
                 self._spawn(partial(self._restart, command.outcome), failures.not_started)
             case events.WatchExit():
-                self._spawn(self._watch_exit, failures.lost)
-                self._spawn(self._watch_partner, failures.unhealthy)
-                self._spawn(self._limit_grace, failures.lost)
-                self._spawn(self._record_ports, failures.unhealthy)
-                self._spawn(self._record_project_files, failures.unhealthy)
-                self._spawn(self._record_writes, failures.unhealthy)
-                self._spawn(self._record_additions, failures.unhealthy)
-                self._spawn(self._watch_start, failures.unhealthy)
-                self._spawn(self._watch_anonymous_volumes, failures.unhealthy)
-                self._spawn(self._note_readiness, failures.unhealthy)
+                self._watch_run()
             case events.WatchReadiness():
                 self._spawn(partial(self._checks.watch_readiness, was_running=command.was_running), failures.unhealthy)
             case events.WatchHealth():
@@ -272,30 +243,29 @@ class TaskWorker:
                 await self._others.remove_shared_volumes()
                 await self._forget()
 
-    async def _report(self, reports: tuple[events.Report, ...]) -> None:  # noqa: C901
+    def _watch_run(self) -> None:
+        """Starts the jobs that accompany one run of the container."""
+        self._spawn(self._watch_exit, failures.lost)
+        self._spawn(self._watch_partner, failures.unhealthy)
+        self._spawn(self._limit_grace, failures.lost)
+        for job in (self._record_ports, self._record_project_files, *self.data.jobs()):
+            self._spawn(job, failures.unhealthy)
+
+    async def _report(self, reports: tuple[events.Report, ...]) -> None:
         """Records the status after all these reports, then sends it to the managers."""
         begins_to_run = not self.status.HasField("running_since") and any(
             report.state == types.TASK_STATE_RUNNING for report in reports
         )
-        if begins_to_run and self._upgrade is not None:
-            await self._upgrade.look_for_additions()  # a release may decide as soon as the task runs
+        if begins_to_run:
+            await self.data.look_for_additions()
         before = status = self.status
         for report in reports:
             status = next_status(status, report, self._backends.clock.wall(), self.task_id)
         if self._stops_with_host and status.state == types.TASK_STATE_SHUTDOWN:
             status.cause = types.TASK_CAUSE_HOST_RESTARTED
-        if self._upgrade is not None and is_final(status.state):
-            if self._upgrade.looks_at_files(status):  # meanwhile it must not outlive its monitor period
-                await self._note(next_status(before, examining(before), self._backends.clock.wall(), self.task_id))
-            status.data = await self._upgrade.conclude(status)
         if is_final(status.state):
-            await self._settle_writes()
-            with suppress(OSError, SwarmError):  # `_release` tries again, and removes nothing if that fails
-                await self.keep_anonymous_data()
-        status = self._anonymous.added_to(self._writes.added_to(status))
-        status = self._snapshots.added_to(status)
-        if self._upgrade is not None:
-            status = self._upgrade.added_to(status)
+            await self.data.settle(status)
+        status = self.data.added_to(status)
         if begins_to_run:
             status.start_seconds = self._checks.seconds_since_start()
             self._host.counters.starts.observe(self._backends.clock.monotonic() - self._assigned_at)
@@ -331,16 +301,15 @@ class TaskWorker:
             await steps.run(launches, launch, self._may_start)
         await self.container.create(launch)
         self._note_exposed_ports(launch.image.config)
-        await self._writes.begin(launch)
-        if self._upgrade is not None or task.lease or task.HasField("snapshot_at"):
+        await self.data.watch_writes(launch)
+        if self.data.has_upgrade or task.lease or task.HasField("snapshot_at"):
             await self._before_start(launch, launch)
         if launch.spec.HasField("one_off"):
             self._post(events.PrepareProgress(AWAITS_CLIENT, urgent=True, cause=types.TASK_CAUSE_AWAITS_CLIENT))
             await self.client.wait()
         container, image = launch.spec.container, launch.image
         check = settings.health_check(container, image.config)
-        if launch.anonymous.labels or task.inherited:
-            await self._anonymous.look()  # the managers must know them before it has run
+        await self.data.find_anonymous_volumes(launch)
         self.record = replace(self.record, stop_signal=settings.stop_signal(container, image.config), health=check)
         self._post(events.Prepared(image.digest, check is not None, launch.notices, self._checks.has_readiness))
 
@@ -351,7 +320,7 @@ class TaskWorker:
         self.record = replace(self.record, status=status)
 
     async def _before_step(self, main: TaskLaunch, step: TaskLaunch) -> None:
-        await self._writes.begin(step)
+        await self.data.watch_writes(step)
         await self._before_start(main, step)
 
     async def _before_start(self, main: TaskLaunch, first: TaskLaunch) -> None:
@@ -360,8 +329,7 @@ class TaskWorker:
             await self._others.wait_for_old_writers(self.task)
             await self._wait_for_lease()
 
-        await self._snapshots.take(self.task, main.spec, turn)
-        await (self._upgrade.begin(main, first, turn) if self._upgrade else turn())
+        await self.data.take_snapshots(main, first, turn)
 
     async def _wait_for_lease(self) -> None:
         """Waits for the task's lease, if it needs one.
@@ -384,7 +352,7 @@ class TaskWorker:
     async def _restart(self, outcome: events.Report) -> None:
         assert self.spec is not None
         exited = self._view(next_status(self.status, outcome, self._backends.clock.wall(), self.task_id))
-        self._writes.restart()
+        self.data.note_restart()
         pid = await self._restarts.run(self.task, self.spec, self.status, exited, self._checks.started_at)
         self._checks.note_start()
         self._grace_left = None
@@ -406,7 +374,7 @@ class TaskWorker:
         count = self._restarts.memory_kills + max(await self._backends.runtime.memory_kills(self.task_id), at_least)
         if (new := count - self.status.memory_kills.count) > 0:
             self._host.counters.oom_kills[self.service] += new
-            await self._note(with_memory_kills(self.status, count, self._backends.clock.wall()))
+            await self.note(with_memory_kills(self.status, count, self._backends.clock.wall()))
 
     async def _last_line(self) -> str:
         try:
@@ -423,62 +391,19 @@ class TaskWorker:
     async def _record_ports(self) -> None:
         if not self.task.attachments:
             return
-        await self._until_running()
+        await self.until_running()
         async for ports in self._checks.readiness().survey():
             if self.machine.phase is events.Phase.RUNNING:
                 status = deepcopy(self.status)
                 if not status.open_ports:
                     status.start_seconds = self._checks.seconds_since_start()
                 status.open_ports[:] = ports
-                await self._note(status)
-                self._writes.review()
+                await self.note(status)
+                self.data.note_ports()
 
-    async def _until_running(self) -> None:
+    async def until_running(self) -> None:
+        """Waits until the status says that the task runs, or has ended."""
         await self.container.until(lambda: self.status.state >= types.TASK_STATE_RUNNING)
-
-    async def _watch_start(self) -> None:
-        is_timed = self.task.expected.has_deadline or self._upgrade is not None
-        if self.spec is not None and is_timed and not has_no_start_timeout(self.task):
-            launch = TaskLaunch(self.task, self.spec, self._host, self._post, lambda _: None)
-            await self._writes.watch_start(launch, self._until_running)
-
-    async def _record_additions(self) -> None:
-        if self._upgrade is None:
-            return
-        await self._until_running()
-        await self._upgrade.watch_additions()
-        if self.status.has_only_added:
-            await self._note(self._upgrade.added_to(self.status), urgent=True)
-
-    async def _record_writes(self) -> None:
-        await self._resume_writes()
-        await self._writes.report(lambda: self._note(self._writes.added_to(self.status), urgent=True))
-
-    async def _watch_anonymous_volumes(self) -> None:
-        async for _ in self._anonymous.watch():
-            if (status := self._anonymous.added_to(self.status)) != self.status:
-                await self._note(status, urgent=True)
-
-    async def _note_readiness(self) -> None:
-        """Tells the anonymous volumes when the task first opens a port or passes its check."""
-
-        def has_passed_check() -> bool:
-            is_running = self.status.state == types.TASK_STATE_RUNNING
-            return self.status.health == types.HEALTH_STATE_HEALTHY or (is_running and self._facts().has_check)
-
-        if self._anonymous.awaits_readiness:
-            is_ready = await self._checks.readiness().wait_for_first_sign(has_passed_check)
-            if is_ready is not None:
-                self._anonymous.note_readiness(is_ready=is_ready)
-
-    async def _resume_writes(self) -> None:
-        if (spec := self.spec) is not None:
-            await self._writes.resume(lambda: TaskLaunch(self.task, spec, self._host, self._post, lambda _: None))
-
-    async def _settle_writes(self) -> None:
-        if self.status.state >= types.TASK_STATE_STARTING and not is_final(self.status.state):
-            await self._resume_writes()
-        await self._writes.settle()
 
     async def _record_project_files(self) -> None:
         await self._has_project_paths.wait()
@@ -486,9 +411,9 @@ class TaskWorker:
             if files != self.status.project_files:
                 status = deepcopy(self.status)
                 status.project_files[:] = files
-                await self._note(status)
+                await self.note(status)
 
-    async def _note(self, status: types.TaskStatus, *, urgent: bool = False) -> None:
+    async def note(self, status: types.TaskStatus, *, urgent: bool = False) -> None:
         """Reports what changes no state, and so bypasses the machine."""
         self.record = replace(self.record, status=status)
         self._host.sink.status(self.task_id, status, urgent=urgent)
@@ -515,7 +440,7 @@ class TaskWorker:
         if self.machine.phase is events.Phase.DRAINING:
             status = deepcopy(self.status)
             status.message = f"running; {remark}" if remark else "running"
-            await self._note(status)
+            await self.note(status)
 
     async def _pre_stop(self) -> float:
         """Runs the hook once, also if the task stops before it has drained. Returns what is left of the grace period."""
@@ -545,20 +470,13 @@ class TaskWorker:
         It retries after any exception, because other tasks may get this one's addresses as soon as it has finished."""
         if not is_final(self.status.state):  # otherwise the managers have freed its addresses already
             await self._wait_for_sidecars()
-        if self._upgrade is not None:
-            await self._upgrade.conclude(self.status)
+        await self.data.conclude_upgrade()
         await self.container.retry("its clean-up failed", self.container.clean_up, Exception)
         self._post(events.CleanedUp())
 
-    async def keep_anonymous_data(self) -> None:
-        """Keeps the anonymous volumes to which the task has written.
-
-        Call this before anything removes the volumes of the stopped task. Raises OSError, SwarmError."""
-        await self._anonymous.look(has_stopped=True)
-
     async def _release(self) -> None:
         try:
-            await self.keep_anonymous_data()
+            await self.data.keep_anonymous_data()
             await self.container.release()
         except (SwarmError, OSError) as error:
             log.warning("task %s: some of its files stay until the agent's next start: %s", self.task_id, error)
@@ -606,7 +524,7 @@ class TaskWorker:
         if not self.task.partner_id and (joined := sidecars.recorded(self.task_id, self._backends.directories)):
             status = deepcopy(self.status)
             status.partner_id = joined.id  # so that the managers can make a pod of the two
-            await self._note(status)
+            await self.note(status)
         await sidecars.partner_exited(self.task_id, self._backends.directories)
         if self.task.partner_id:
             self._post(events.DesiredChanged(types.TASK_STATE_SHUTDOWN))

@@ -1,0 +1,213 @@
+"""Puts what the node knows of one task's data into that task's status.
+
+Four modules find it out: `writes`, `anonymous`, `snapshots` and `data`. This one calls them in the right order, before the
+task starts, while it runs and when it has ended. The worker says when those moments have come, and sends the status.
+"""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Protocol
+
+from swarm.basics.errors import SwarmError
+from swarm.specs.containers.health import has_check
+from swarm.specs.storage.roles import has_no_start_timeout, runs_database
+from swarm.v1 import types_pb2 as types
+
+from agent.containers.container import Container
+from agent.tasks.anonymous import AnonymousVolumes, TaskFacts
+from agent.tasks.data import DataUpgrade, examining
+from agent.tasks.events import Event
+from agent.tasks.host import TaskHost
+from agent.tasks.launch import TaskLaunch
+from agent.tasks.machine import is_final
+from agent.tasks.readiness import Readiness
+from agent.tasks.records import TaskRecord, next_status
+from agent.tasks.snapshots import ReleaseSnapshots, Turn
+from agent.tasks.writes import TaskWrites
+
+
+class ReportedTask(Protocol):
+    """What the reports need of their worker."""
+
+    task: types.Task
+    spec: types.ServiceSpec | None
+    record: TaskRecord
+    container: Container
+
+    @property
+    def status(self) -> types.TaskStatus: ...
+
+    async def note(self, status: types.TaskStatus, *, urgent: bool = False) -> None: ...
+
+    async def until_running(self) -> None: ...
+
+
+class DataReports:
+    """The reports about the data of one task."""
+
+    def __init__(
+        self, worker: ReportedTask, host: TaskHost, post: Callable[[Event], None], readiness: Callable[[], Readiness]
+    ) -> None:
+        self._worker, self._host, self._post, self._readiness = worker, host, post, readiness
+        self._upgrade: DataUpgrade | None = None
+        self._anonymous = AnonymousVolumes(worker.container, host.backends, self._facts)
+        self._writes = TaskWrites(worker.container, host.backends, self._anonymous, self._facts)
+        self._snapshots = ReleaseSnapshots(host.backends)
+
+    @property
+    def has_upgrade(self) -> bool:
+        """Whether the node must find out what a new version does to its data."""
+        return self._upgrade is not None
+
+    @property
+    def last_write(self) -> float:
+        """When the starting task last wrote data, by the monotonic clock."""
+        return self._writes.last_write
+
+    def begin(self) -> None:
+        """Takes over what an earlier agent process has found. Call this before the worker's first event."""
+        worker = self._worker
+        for status in (worker.status, worker.task.status):  # a power cut may have left an older record
+            self._writes.recall(status)
+            self._anonymous.recall(status)
+        if worker.task.HasField("upgrade") and not is_final(worker.status.state):
+            self._upgrade = DataUpgrade(worker.task, worker.container, self._host.backends)
+            if worker.status.state:
+                self._upgrade.resume(worker.spec, worker.status)
+
+    def note_assignment(self, task: types.Task) -> None:
+        """Call this before `task` replaces the worker's task."""
+        if task.is_interchangeable != self._worker.task.is_interchangeable:
+            self._anonymous.wake()
+
+    def added_to(self, status: types.TaskStatus) -> types.TaskStatus:
+        """The status with all that is known of the data by now."""
+        status = self._snapshots.added_to(self._anonymous.added_to(self._writes.added_to(status)))
+        return status if self._upgrade is None else self._upgrade.added_to(status)
+
+    def close(self) -> None:
+        self._writes.close()
+
+    def _facts(self) -> TaskFacts:
+        task, spec, status = self._worker.task, self._worker.spec, self._worker.status
+        ports = (*status.open_ports, *status.exposed_ports, *task.status.open_ports, *task.expected.ports)
+        readiness = (spec or types.ServiceSpec()).task.container.readiness
+        is_checked = self._worker.record.health is not None or has_check(readiness)
+        is_database = spec is not None and runs_database(task, spec, ports)
+        return TaskFacts(task, spec, is_database, status.state >= types.TASK_STATE_STARTING, is_checked)
+
+    def _launch(self, spec: types.ServiceSpec) -> TaskLaunch:
+        return TaskLaunch(self._worker.task, spec, self._host, self._post, lambda _: None)
+
+    # -------------------------------------------------------------------------------------------- before the start
+
+    async def watch_writes(self, launch: TaskLaunch) -> None:
+        """Call this when a step or the container has been created, and before it starts."""
+        await self._writes.begin(launch)
+
+    async def take_snapshots(self, main: TaskLaunch, first: TaskLaunch, wait_for_turn: Turn) -> None:
+        """Takes the snapshots and fingerprints that the managers ask for, and waits for the task's turn.
+
+        Call this when `first`, a step or `main`, has been created. Raises SwarmError."""
+        await self._snapshots.take(self._worker.task, main.spec, wait_for_turn)
+        await (self._upgrade.begin(main, first, wait_for_turn) if self._upgrade else wait_for_turn())
+
+    async def find_anonymous_volumes(self, launch: TaskLaunch) -> None:
+        """The managers must know them before the task has run."""
+        if launch.anonymous.labels or self._worker.task.inherited:
+            await self._anonymous.look()
+
+    # ----------------------------------------------------------------------------------------- while the task runs
+
+    def jobs(self) -> tuple[Callable[[], Awaitable[None]], ...]:
+        """The jobs that keep the status current during one run of the container."""
+        return (
+            self._record_writes,
+            self._record_additions,
+            self._watch_start,
+            self._watch_anonymous_volumes,
+            self._note_readiness,
+        )
+
+    async def look_for_additions(self) -> None:
+        """Call this before the task is reported as running, because a release may decide at once."""
+        if self._upgrade is not None:
+            await self._upgrade.look_for_additions()
+
+    def note_ports(self) -> None:
+        """Call this when the status has other open ports. They may show that the task is a database."""
+        self._writes.review()
+
+    def note_restart(self) -> None:
+        """Call this when the container has exited, and will start again."""
+        self._writes.restart()
+
+    async def _record_writes(self) -> None:
+        worker = self._worker
+        await self._resume_writes()
+        await self._writes.report(lambda: worker.note(self._writes.added_to(worker.status), urgent=True))
+
+    async def _resume_writes(self) -> None:
+        if (spec := self._worker.spec) is not None:
+            await self._writes.resume(lambda: self._launch(spec))
+
+    async def _record_additions(self) -> None:
+        if self._upgrade is None:
+            return
+        worker = self._worker
+        await worker.until_running()
+        await self._upgrade.watch_additions()
+        if worker.status.has_only_added:
+            await worker.note(self._upgrade.added_to(worker.status), urgent=True)
+
+    async def _watch_start(self) -> None:
+        worker = self._worker
+        is_timed = worker.task.expected.has_deadline or self.has_upgrade
+        if worker.spec is not None and is_timed and not has_no_start_timeout(worker.task):
+            await self._writes.watch_start(self._launch(worker.spec), worker.until_running)
+
+    async def _watch_anonymous_volumes(self) -> None:
+        worker = self._worker
+        async for _ in self._anonymous.watch():
+            if (status := self._anonymous.added_to(worker.status)) != worker.status:
+                await worker.note(status, urgent=True)
+
+    async def _note_readiness(self) -> None:
+        """Tells the anonymous volumes when the task first opens a port or passes its check."""
+
+        def has_passed_check() -> bool:
+            status = self._worker.status
+            is_running = status.state == types.TASK_STATE_RUNNING
+            return status.health == types.HEALTH_STATE_HEALTHY or (is_running and self._facts().has_check)
+
+        if self._anonymous.awaits_readiness:
+            is_ready = await self._readiness().wait_for_first_sign(has_passed_check)
+            if is_ready is not None:
+                self._anonymous.note_readiness(is_ready=is_ready)
+
+    # ----------------------------------------------------------------------------------------------- after its end
+
+    async def settle(self, final: types.TaskStatus) -> None:
+        """Looks at the data a last time, and sets `final.data`. Call this before `final` becomes the worker's status."""
+        worker = self._worker
+        if self._upgrade is not None:
+            if self._upgrade.looks_at_files(final):  # meanwhile it must not outlive its monitor period
+                now = self._host.backends.clock.wall()
+                await worker.note(next_status(worker.status, examining(worker.status), now, worker.container.id))
+            final.data = await self._upgrade.conclude(final)
+        if worker.status.state >= types.TASK_STATE_STARTING and not is_final(worker.status.state):
+            await self._resume_writes()
+        await self._writes.settle()
+        with suppress(OSError, SwarmError):  # the worker tries again, and removes nothing if that fails
+            await self.keep_anonymous_data()
+
+    async def conclude_upgrade(self) -> None:
+        """Finds out what a new version did to its data. Call this before the task loses its network."""
+        if self._upgrade is not None:
+            await self._upgrade.conclude(self._worker.status)
+
+    async def keep_anonymous_data(self) -> None:
+        """Keeps the anonymous volumes to which the task has written.
+
+        Call this before anything removes the volumes of the stopped task. Raises OSError, SwarmError."""
+        await self._anonymous.look(has_stopped=True)
