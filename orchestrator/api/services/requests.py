@@ -41,6 +41,7 @@ from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.mount_changes import check_kept_options, mount_warnings
 
 MAX_PREVIEWED = 1000  # replaced or removed tasks in the response to a dry run
+_COMPLETED = (types_pb2.UPDATE_STATE_COMPLETED, types_pb2.UPDATE_STATE_ROLLBACK_COMPLETED)
 
 
 def scaled_spec(service: types_pb2.Service, spec: types_pb2.ServiceSpec) -> types_pb2.ServiceSpec:
@@ -87,6 +88,8 @@ def change_service(
     if request.always_write and changed is not service and (not request.rollback or _may_be_undone(service, changed)):
         recorded = copy_of(changed)
         record_previous_spec(service, recorded, snapshot.index)
+        if not request.rollback and recorded.update_status.state in _COMPLETED:
+            recorded.ClearField("update_status")  # Docker's clients would take it for the outcome of this update
         changes = [Update(recorded) if each == Update(changed) else each for each in changes]
     return Admitted(with_edits(snapshot, changes, user), [*warnings, *mount_warnings(service.spec, changed.spec)])
 

@@ -286,6 +286,18 @@ async def test_who_asks_for_what_runs_after_a_failed_update_agrees_to_it(api: Ap
     assert not (await update(api, service, service.spec)).HasField("update_status")
 
 
+@pytest.mark.parametrize("state", ["COMPLETED", "ROLLBACK_COMPLETED", "PAUSED", "ROLLBACK_PAUSED"])
+async def test_an_update_through_docker_resets_a_completed_status(api: Api, state: str) -> None:
+    service = copy_of((await create(api, web())).service)
+    service.update_status.state = types_pb2.UpdateState.Value(f"UPDATE_STATE_{state}")
+    await api.transactions.commit([Update(service)])
+    request = control_pb2.UpdateServiceRequest(reference=service.id, spec=service.spec, always_write=True)
+    request.version = api.snapshot.services[service.id].meta.version
+    request.spec.mode.replicated.replicas += 1
+    changed = (await api.service.UpdateService(request, CONTEXT)).service
+    assert changed.HasField("update_status") == state.endswith("PAUSED")
+
+
 async def test_an_update_names_the_version_that_it_read(api: Api) -> None:
     service = (await create(api, web())).service
     await scale(api, "web", 5)
