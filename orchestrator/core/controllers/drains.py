@@ -47,13 +47,19 @@ def drained_tasks(snapshot: Snapshot, node: Node, now: float) -> list[DrainedTas
     return sorted(found, key=lambda each: (each.task.service_name, each.task.slot))
 
 
+def without_successor(
+    snapshot: Snapshot, service: Service, now: float, node_ids: Collection[str] = ()
+) -> list[DrainedTask]:
+    """The service's tasks that stay on drained nodes, because their successors cannot start."""
+    nodes = sorted((each for each in snapshot.nodes.drained() if not node_ids or each.id in node_ids), key=node_name)
+    return [each for node in nodes for each in _of_service(snapshot, service, node, now) if each.lacks_successor]
+
+
 def drain_hold(snapshot: Snapshot, service: Service, now: float, node_ids: Collection[str] = ()) -> Hold | None:
     """Why a drain leaves a task of the service without a successor, and how to stop it anyway.
 
     With `node_ids`, only the drains of these nodes count."""
-    nodes = sorted((each for each in snapshot.nodes.drained() if not node_ids or each.id in node_ids), key=node_name)
-    found = [each for node in nodes for each in _of_service(snapshot, service, node, now) if each.lacks_successor]
-    if not found:
+    if not (found := without_successor(snapshot, service, now, node_ids)):
         return None
     task, why, _, missed = found[0]
     stop = f"stop the service: {swarmctl('service stop {}', service.spec.name)}"

@@ -52,6 +52,7 @@ def test_a_slot_that_gives_up_its_directory_keeps_its_volume(is_drained: bool) -
     world.run(120)
     with opened(world) as terminal:
         (waits,) = found(terminal, WAITS)
+        assert not found(terminal, "service:held")
         Advice(terminal, waits.advice).enter("promote --empty")
         world.run(10)
     (volume,) = world.snapshot.volumes  # these hosts copy no files, so the move only begins

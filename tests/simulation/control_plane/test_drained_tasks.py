@@ -74,6 +74,7 @@ def test_a_successor_that_fails_is_named() -> None:
     world.bad_images.add("good")
     (why,) = drain(world).values()
     assert "its successor fails to start" in why
+    assert [each.kind for each in findings_of(world) if each.type == "service"] == ["held"]
 
 
 def test_a_job_that_can_run_nowhere_else_finishes_once() -> None:

@@ -18,7 +18,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.controllers.disruption import lasting_hold
-from orchestrator.core.controllers.drains import drain_hold
+from orchestrator.core.controllers.drains import drain_hold, without_successor
 from orchestrator.core.controllers.modes.global_mode import kept_nodes
 from orchestrator.core.controllers.progress import Counts, TaskCounts
 from orchestrator.core.controllers.runs import is_skipped
@@ -30,7 +30,7 @@ from orchestrator.core.services.crashes import crash_loop, has_steady_task, late
 from orchestrator.core.services.verdicts import crashing_release
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
-from orchestrator.core.store.states import has_run, is_live
+from orchestrator.core.store.states import has_run, is_ended, is_live
 from orchestrator.core.volumes import homes
 from orchestrator.core.volumes.slots import local_volumes
 from orchestrator.core.volumes.waits import remedy_of
@@ -65,7 +65,10 @@ def service_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) ->
 
 def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Iterator[Finding]:  # noqa: C901
     name, found = service.spec.name, counts.of(service)
+    # A slot that a drain leaves running gets one finding: it waits for its data, or it is held.
+    held = {each.task.slot for each in without_successor(snapshot, service, now)}
     tasks = [task for task in snapshot.tasks.of_service(service.id) if not task.canary]
+    tasks = [task for task in tasks if task.slot not in held or not is_ended(task)]
     current = [task for task in tasks if not is_of_earlier_run(service, task)]
     missing = _is_missing(found)
     unplaced, severity = _unplaced(tasks), _severity(service, found)
@@ -86,6 +89,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
         )
     elif waiting := [(task, remedy) for task in filter(is_live, tasks) if (remedy := remedy_of(task))]:
         first, remedy = waiting[0]
+        held -= {task.slot for task, _ in waiting}
         where, advice = remedy.problem, advise_task(snapshot, first)
         volumes = list(homes.volumes_with_primary(snapshot, service.spec.task, name, first.slot))
         if volumes and all(copy_that_takes_over(snapshot, each) for each in volumes):
@@ -124,7 +128,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
     yield from abandoned_findings(service, tasks, found)
     may_be_held = found.healthy < found.left or service.spec.mode.HasField("global")  # `left` omits drained nodes
     may_be_held = may_be_held or forms_quorum(snapshot, service)
-    if hold := drain_hold(snapshot, service, now) or (may_be_held and lasting_hold(snapshot, service, now)):
+    if hold := (held and drain_hold(snapshot, service, now)) or (may_be_held and lasting_hold(snapshot, service, now)):
         yield finding("service", name, "held", f"waits: {hold.reason}", hold.advice)
     yield from _history(snapshot, service, tasks, now)
 
@@ -244,7 +248,7 @@ def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.T
             "service",
             name,
             "rolled-back",
-            f"runs its previous version, because the update failed: {service.update_status.reason}",
+            "runs its previous version, because the update failed" + (f": {update.reason}" if update.reason else ""),
             _after_rollback(snapshot, service),
             since=since,
         )
