@@ -323,7 +323,8 @@ def _stable_in(service: Service, tasks: Sequence[Task], now: float) -> float:
 def _outcome(state: ServiceState, progress: RolloutProgress, before: UpdateStatus) -> tuple[Outcome.ValueType, str]:
     service = state.service
     name, status = service.spec.name, service.update_status
-    requested = before.state == UPDATE_STATE_ROLLBACK_STARTED and status.state == UPDATE_STATE_ROLLBACK_COMPLETED
+    was_rolling_back = before.state in (UPDATE_STATE_ROLLBACK_STARTED, UPDATE_STATE_ROLLBACK_PAUSED)
+    requested = was_rolling_back and status.state == UPDATE_STATE_ROLLBACK_COMPLETED
     is_new = (status.state, status.started_at) != (before.state, before.started_at)
     if is_new and not requested and status.state in _FAILED_UPDATES:
         outcome, sentence = _FAILED_UPDATES[status.state]

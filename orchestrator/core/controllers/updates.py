@@ -26,6 +26,8 @@ from swarm.v1.types_pb2 import (
     TASK_STATE_RUNNING,
     UPDATE_STATE_COMPLETED,
     UPDATE_STATE_ROLLBACK_COMPLETED,
+    UPDATE_STATE_ROLLBACK_PAUSED,
+    UPDATE_STATE_ROLLBACK_STARTED,
     UPDATE_STATE_UNSPECIFIED,
     UPDATE_STATE_UPDATING,
     Service,
@@ -47,7 +49,7 @@ from orchestrator.core.queries.update_status import IN_PROGRESS, complete, is_ro
 from orchestrator.core.services.failure_actions import keeping_later_edits
 from orchestrator.core.services.rollbacks import stack_rollback_order
 from orchestrator.core.services.update_defaults import config_of, parallelism
-from orchestrator.core.services.verdicts import is_retried, unready_until, update_failure
+from orchestrator.core.services.verdicts import is_held_back, is_retried, unready_until, update_failure
 from orchestrator.core.store import Change, Decision, Update, copy_of, earliest
 from orchestrator.core.store.states import (
     is_ended,
@@ -56,6 +58,7 @@ from orchestrator.core.store.states import (
     is_stuck,
     is_unplaceable,
     is_unready,
+    is_wanted,
     needs_old_address,
 )
 from orchestrator.core.store.task_table import SlotKey
@@ -99,7 +102,20 @@ def reconcile_update(view: ServiceView, slots: Sequence[Slot]) -> UpdateDecision
         return _advance(view, started, slots, [Update(started)])
     if state in IN_PROGRESS:
         return _advance(view, view.service, slots, [])
-    return UpdateDecision()  # paused
+    return _resume_rollback(view) if state == UPDATE_STATE_ROLLBACK_PAUSED else UpdateDecision()
+
+
+def _resume_rollback(view: ServiceView) -> UpdateDecision:
+    """Lets a paused rollback complete once all tasks have its spec, and have worked for the monitor period."""
+    service = view.service
+    tasks = list(filter(is_wanted, view.snapshot.tasks.of_service(service.id)))
+    if not tasks or is_held_back(view.snapshot, service) or any(map(view.is_dirty, tasks)):
+        return UpdateDecision()
+    if (proven_at := max(outlived_at(service, task) for task in tasks)) > view.now:
+        return UpdateDecision(wake_at=proven_at)
+    resumed = copy_of(service)
+    set_status(resumed, UPDATE_STATE_ROLLBACK_STARTED, view.now, cause=service.update_status.cause)
+    return UpdateDecision((Update(resumed),))
 
 
 def _changes_nodes(view: ServiceView) -> bool:

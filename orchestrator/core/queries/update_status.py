@@ -2,6 +2,7 @@
 
     from              to                  written by
     any               none                a new revision (`services.changes`)
+    completed         none                an update through Docker's API
     none, completed   UPDATING            the controllers, if a task has an old spec
     UPDATING          COMPLETED           the controllers
     UPDATING          PAUSED              the controllers, after a failure
@@ -12,6 +13,7 @@
     any               UPDATING            the same, if the rollback keeps an unfinished change (`services.undoing`)
     ROLLBACK_STARTED  ROLLBACK_COMPLETED  the controllers
     ROLLBACK_STARTED  ROLLBACK_PAUSED     the controllers, after a failure
+    ROLLBACK_PAUSED   ROLLBACK_STARTED    the controllers, if all tasks have its spec and work, for example after a restore
 
 Decisions read the state and the cause. The message is for users.
 """

@@ -193,9 +193,12 @@ def with_served(snapshot: Snapshot, service: types.Service, revision_id: str) ->
 
 
 def outcomes(snapshot: Snapshot, service: types.Service) -> dict[str, bool]:
-    """Whether each revision has served, by its id. Leaves out the canary, and those from before the first known one."""
+    """Whether each revision has served, by its id. Leaves out the canary, and those from before the first known one.
+
+    A revision whose update has paused does not count, even if a later rollback must return to it for the sake of its data."""
     has_begun = any(map(has_run, snapshot.tasks.of_service(service.id)))
-    served = with_served(snapshot, service, last_served(snapshot, service) if has_begun else "")
+    last = service.previous_revision_id if is_held_back(snapshot, service) else last_served(snapshot, service)
+    served = with_served(snapshot, service, last if has_begun else "")
     return {
         revision.id: revision.number in served
         for revision in snapshot.revisions.of_service(service.id)

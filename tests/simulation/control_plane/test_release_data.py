@@ -5,14 +5,17 @@ from itertools import count
 
 import pytest
 from swarm.basics.errors import AlreadyExists, FailedPrecondition
-from swarm.basics.names import DATABASE_LABEL, SNAPSHOT_LABEL
+from swarm.basics.names import DATABASE_LABEL, SNAPSHOT_LABEL, superseded_volume
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import OUTCOME_CONVERGED
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
+from orchestrator.core.controllers.progress import measure
 from orchestrator.core.queries.roles import is_database, role_of
 from orchestrator.core.services.databases import has_opened_data
 from orchestrator.core.services.upgrades import DataSettings
+from orchestrator.core.services.verdicts import outcomes
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.delivery.releases import carrying
 from orchestrator.features.findings.stacks.releases import release_findings
@@ -147,6 +150,58 @@ def test_a_database_pauses_on_its_new_version_without_evidence(world: DataWorld,
     assert "swarmctl stack deploy" in found.advice and "service rollback --to 1 shop_db" in found.advice
     assert has_served(world.release_of(forum("B", db="db:2")))
     assert not world.serving(world.service("db").id)[0].upgrade.takes_snapshot, "it would displace the good one"
+
+
+def test_the_history_does_not_call_a_paused_version_served(world: DataWorld) -> None:
+    world.release_of(forum("A", db="db:2-reached"))
+    db = world.service("db")
+    assert db.update_status.state == types.UPDATE_STATE_PAUSED
+    served = outcomes(world.snapshot, db)
+    assert {world.snapshot.revisions[id_].number: served[id_] for id_ in served} == {1: True, 2: False}
+
+
+def fail_rollback() -> DataWorld:
+    """An undeclared store has gone back to a version that cannot read its files. Its node has a snapshot."""
+    world = DataWorld(1)
+    world.port, world.may_downgrade = 8123, True
+    spec = service("shop", "db", "db:1", volume="data")
+    spec.update.failure_action = types.FAILURE_ACTION_ROLLBACK
+    world.release_of(only(spec))
+    world.update_service(world.service("db").id, lambda spec: setattr(spec.task.container, "image", "db:2-reached"))
+    world.run(8)
+    upgraded = next(task for task in world.tasks(world.service("db").id) if task.upgrade.takes_snapshot)
+    node = copy_of(world.snapshot.nodes[upgraded.node_id])
+    node.description.used_volumes.add(name=superseded_volume("shop_data", upgraded.upgrade.snapshot_at.seconds))
+    world.commit("api", [Update(node)])
+    assert world.service("db").update_status.state == types.UPDATE_STATE_ROLLBACK_PAUSED
+    return world
+
+
+def test_the_advice_after_a_failed_rollback_restores_the_snapshot() -> None:
+    world = fail_rollback()
+    (found,) = (each for each in findings(world) if each.kind == "update-paused")
+    assert re.search(
+        r"swarmctl service stop shop_db && swarmctl volume backup shop_data\.before-\S+ "
+        r"\| swarmctl volume restore shop_data && swarmctl service start shop_db$",
+        found.advice,
+    )
+
+
+def test_a_paused_rollback_completes_after_a_restore() -> None:
+    world = fail_rollback()
+    db = world.service("db")
+    world.set_stopped(db.id, True)
+    world.run(30)
+    assert world.service("db").update_status == db.update_status
+    world.formats["shop_data"] = 1
+    world.set_stopped(db.id, False)
+    world.run(60)
+    assert world.running("shop_db") == [("db:1", "")]
+    assert [each.problem for each in findings(world) if each.kind != "restarting"] == [
+        "runs its previous version, because the update failed"
+    ]
+    assert world.service("db").update_status.state == types.UPDATE_STATE_ROLLBACK_COMPLETED
+    assert measure(world.snapshot, world.service("db"), db.update_status, world.now).outcome == OUTCOME_CONVERGED
 
 
 def test_a_member_of_a_quorum_does_not_return_to_its_snapshot(world: DataWorld) -> None:
