@@ -11,8 +11,10 @@ from orchestrator.core.store import Update, copy_of
 from orchestrator.core.volumes.departures import departures
 from orchestrator.core.volumes.node_data import only_on
 from orchestrator.core.volumes.usage import services_using
+from orchestrator.features.delivery.releases.draft import Draft
 from orchestrator.features.delivery.releases.reverting import as_rollback
 from orchestrator.features.findings.storage.volumes import volume_findings
+from orchestrator.stacks.plan import Remove
 from tests.simulation.control_plane.world import service_spec
 from tests.simulation.volumes.anonymous_world import AnonymousWorld
 from tests.simulation.volumes.test_anonymous import is_database, names_slot, start_first, stop_first
@@ -172,6 +174,17 @@ def test_other_replicas_keep_their_volumes(change) -> None:
     world = written_replicas(change=change)
     world.release("v2", 120)
     assert [world.read(world.task(slot)) for slot in (1, 2, 3)] == [{"1"}, {"2"}, {"3"}]
+
+
+@pytest.mark.parametrize("has_data", [True, False])
+def test_pruning_a_service_says_when_its_data_is_deleted(has_data: bool) -> None:
+    world = AnonymousWorld()
+    if has_data:
+        world.write("rows")
+    draft = Draft(world.snapshot, Release(stack="shop"), world.now, world.new_id)
+    draft.run([Remove("service", world.snapshot.services[world.cache])])
+    warning = "the data of cache at /data is deleted in seven days; to get it back: swarmctl stack rollback shop"
+    assert draft.release.warnings == ([warning] if has_data else [])
 
 
 def create_again(world: AnonymousWorld, spec: types.ServiceSpec, *, is_rollback: bool) -> None:
