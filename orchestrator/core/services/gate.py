@@ -8,12 +8,13 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from swarm.specs.scheduling.declarations import is_singleton
-from swarm.specs.scheduling.modes import current_replicas, is_autoscaled
+from swarm.specs.scheduling.declarations import is_singleton, quorum_of
+from swarm.specs.scheduling.modes import current_replicas, is_autoscaled, most_replicas
 from swarm.specs.storage.volumes import volume_mounts
 from swarm.v1.types_pb2 import Service
 
 from orchestrator.core.images.trust import check_trust
+from orchestrator.core.queries.replica_volumes import exclusive_volumes
 from orchestrator.core.services import checks
 from orchestrator.core.services.closed_paths import yielded_paths
 from orchestrator.core.services.databases import downgrade_warning, endangers_data
@@ -117,6 +118,7 @@ def _warnings(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change])
     yield from checks.avoidance_warnings(snapshot, new.spec, known=old.spec)
     yield from label_warnings(new.spec, old.spec)
     yield from _autoscale_warnings(snapshot, old, new)
+    yield from _added_database_warnings(snapshot, old, new)
     yield from health_warnings(old.spec, new.spec)
     yield from singleton_warnings(new.spec, old.spec)
     if volume_mounts(new.spec.task) and not proposal.in_release:
@@ -133,6 +135,15 @@ def _warnings(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change])
     yield from downtime_warnings(snapshot, new.spec)
     yield from inherited_files_warnings(snapshot, new)
     yield from snapshot_warnings(snapshot, old, new.spec)
+
+
+def _added_database_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
+    grows = bool(old.id) and most_replicas(new.spec) > most_replicas(old.spec)
+    if grows and (names := exclusive_volumes(snapshot, new)) and quorum_of(new.spec) is None:
+        yield (
+            f'service "{new.spec.name}" is a database, so each new replica gets an empty volume {names[0]} on another node, '
+            "without the data of the others"
+        )
 
 
 def _autoscale_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:

@@ -1,6 +1,7 @@
 """`swarmctl stack diff`: prints the plan that `deploy` would execute."""
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Annotated, Any
 
@@ -14,6 +15,7 @@ from swarm.v1 import stacks_pb2 as stacks
 
 from orchestrator.cli.commands.stack.clones import as_planned, stored_stack, tag_builds
 from orchestrator.cli.commands.stack.files import FileFlags, ProjectName, read_stack
+from orchestrator.cli.commands.stack.images import replica_refusals
 from orchestrator.cli.commands.stack.manual_changes import undone_changes
 from orchestrator.cli.commands.stack.releases import note_drift
 from orchestrator.cli.formatting import output
@@ -43,7 +45,7 @@ class DiffFlags(FileFlags):
 def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) -> None:
     """Show what `deploy` would change, and change nothing.
 
-    Images are neither built nor looked up.
+    It builds no image, and does not look whether a tag has moved.
     """
     stack = read_stack(context, options, name, compares=True)
     managers = session(context).control()
@@ -64,6 +66,8 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
     takes_policy = stored is not None and not (stored.HasField("copy") or stored.HasField("expires_at"))
     refusals = [*(planned.refusals or checked.problems), *(policy_refusals(stack, current) if takes_policy else ())]
     refusals += line_refusals(stack.joined_commands)
+    with suppress(PermissionDenied):  # viewers may not ask
+        refusals += [each for each in replica_refusals(managers, stack, current) if each not in refusals]
     lines = [visible(f"Refused: {refusal}") for refusal in refusals]
     steps = [*planned.changes, *([] if options.prune else removals(stack, current))]
     for step in sorted(steps, key=lambda step: KINDS.index(step.kind)):

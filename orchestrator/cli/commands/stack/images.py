@@ -1,7 +1,7 @@
 """The images of a stack: `stack deploy` builds them, and asks the registries for the others."""
 
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from hashlib import sha256
 from typing import NamedTuple
@@ -158,7 +158,23 @@ def check_pinning(target: RemoteTarget, stack: Stack, current: CurrentObjects, u
             login=target.logins.get(spec.name),
             needs_registry=target.needs_registry,
         )
-        request = control.CheckImagesRequest(routed=routed)
-        problems += target.managers.call(lambda stub: stub.CheckImages, request, timeout=RESOLVE_TIMEOUT).missing
+        problems += _refusals_of(target.managers, routed)
     if problems:
         raise FailedPrecondition("\n".join([*dict.fromkeys(problems), NOTHING_DEPLOYED]))
+
+
+def replica_refusals(managers: Managers, stack: Stack, current: CurrentObjects) -> Iterator[str]:
+    """Why the managers would refuse the services whose replicas write to one local volume. It builds nothing.
+
+    They look up these images, because a port may show that a service is a database."""
+    built = {name for build in stack.builds for name in (build.image, *build.tags)}
+    for spec in filter(may_share_volume, stack.services):
+        stored, is_built = current.by_name("service").get(spec.name), spec.task.container.image in built
+        if not (is_built and needs_default_port(spec)):  # only the build shows that port
+            whole = merged(spec, stored.spec, keep_digest=True) if stored else spec
+            yield from _refusals_of(managers, control.UpdateServiceRequest(spec=whole, no_resolve_image=is_built))
+
+
+def _refusals_of(managers: Managers, update: control.UpdateServiceRequest) -> Sequence[str]:
+    request = control.CheckImagesRequest(routed=update)
+    return managers.call(lambda stub: stub.CheckImages, request, timeout=RESOLVE_TIMEOUT).missing

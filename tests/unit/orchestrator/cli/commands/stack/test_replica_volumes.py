@@ -137,6 +137,48 @@ def test_a_stack_is_refused_before_anything_changes(swarm: Swarm) -> None:
     swarm.deploy(compose(volume="driver_opts: {type: nfs, o: addr=files.test, device: ':/files'}"), "-d")
 
 
+@pytest.mark.parametrize("is_deployed", [False, True])
+def test_a_diff_predicts_the_refusal(swarm: Swarm, is_deployed: bool) -> None:
+    def diff(text: str) -> str:
+        swarm.file.write_text(text)
+        return swarm.run(f"stack diff -c {swarm.file} s")
+
+    if is_deployed:
+        swarm.deploy(compose(1))
+    assert 'Refused: service "s_web" would have 3 replicas' in diff(compose())
+    assert "Refused" not in diff(compose(labels="swarm.database: 'false'"))
+    assert "Refused" not in diff(compose(image="db:1"))
+
+
+def test_a_diff_judges_the_replicas_of_an_image_that_is_not_built_yet(swarm: Swarm) -> None:
+    (swarm.file.parent / "Dockerfile").write_text("FROM scratch")
+    for more, refusals in (("build: .", 1), ("build: ., x-domains: [a.test]", 0)):
+        swarm.file.write_text(compose(image="unbuilt", more=more))
+        printed = swarm.run(f"stack diff -c {swarm.file} s")
+        assert printed.count("Refused") == printed.count("would have 3 replicas") == refusals
+
+
+@pytest.mark.parametrize(
+    ("flags", "warns"),
+    [
+        ("source=files,target=/data --label swarm.database=true", True),
+        ("source=files,target=/data --label swarm.database=false", False),
+        ("source=files,target=/data --label swarm.database=true --label swarm.quorum=db", False),
+        ("source=files-{{.Task.Slot}},target=/data --label swarm.database=true", False),
+    ],
+)
+def test_scaling_up_a_database_says_that_the_new_replicas_are_empty(swarm: Swarm, flags: str, warns: bool) -> None:
+    warning = "each new replica gets an empty volume"
+    swarm.run(f"service create -d --name db --mount {flags} web:1")
+    assert swarm.run("service scale -d db=3").count(warning) == warns
+    assert warning not in swarm.run("service scale -d db=2")
+
+
+def test_a_deployment_that_scales_up_a_database_says_so_too(swarm: Swarm) -> None:
+    swarm.deploy(compose(1, image="db:1"))
+    assert swarm.deploy(compose(2, image="db:1"), "-d").count("each new replica gets an empty volume s_files") == 1
+
+
 def test_the_port_of_an_image_makes_a_database_at_its_first_deployment(swarm: Swarm) -> None:
     check_refusal(swarm.deploy(compose(image="db:1", volume="x-copies: 1"), code=10))
     swarm.deploy(compose(image="db:1"), "-d")
