@@ -118,7 +118,7 @@ def test_a_drain_waits_for_a_lost_member_and_its_forecast_says_so() -> None:
     assert world.ready() == left and "the drain of n2" in world.problems()["held"].problem
     world.heal("n1")
     world.run(60)
-    assert len(world.ready()) == 3 and "Repair" not in world.problems()["held"].advice
+    assert len(world.ready()) == 3 and "waits-for-data" in world.problems() and "held" not in world.problems()
 
 
 def test_the_replicas_of_a_drained_node_do_not_hold_each_other() -> None:

@@ -89,7 +89,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
         )
     elif waiting := [(task, remedy) for task in filter(is_live, tasks) if (remedy := remedy_of(task))]:
         first, remedy = waiting[0]
-        held -= {task.slot for task, _ in waiting}
+        held.discard(first.slot)
         where, advice = remedy.problem, advise_task(snapshot, first)
         volumes = list(homes.volumes_with_primary(snapshot, service.spec.task, name, first.slot))
         if volumes and all(copy_that_takes_over(snapshot, each) for each in volumes):
