@@ -10,7 +10,7 @@ from weakref import WeakKeyDictionary
 from swarm.basics.names import DATABASE_LABEL
 from swarm.specs.scheduling.declarations import label_of
 from swarm.specs.scheduling.modes import is_job
-from swarm.specs.storage.roles import database_port, record_in_force
+from swarm.specs.storage.roles import database_port, record_in_force, seen_ports
 from swarm.specs.storage.volumes import is_cache_path
 from swarm.specs.storage.writers import has_writable_mount, writable_paths, written_data, written_volumes
 from swarm.v1 import types_pb2 as types
@@ -127,7 +127,7 @@ def always_stops_first(snapshot: Snapshot, service: types.Service) -> bool:
 
 def _seen_ports(snapshot: Snapshot, service: types.Service) -> Iterator[int]:
     for task in snapshot.tasks.of_service(service.id):
-        yield from (*task.status.open_ports, *task.status.exposed_ports, *task.expected.ports)
+        yield from seen_ports(task)
 
 
 def _original_of(snapshot: Snapshot, service: types.Service) -> types.Service:

@@ -22,7 +22,7 @@ from swarm.specs.storage.anonymous import (
     keeps_anonymous_volumes,
     owner_of_anonymous,
 )
-from swarm.specs.storage.roles import runs_database
+from swarm.specs.storage.roles import runs_database, seen_ports
 from swarm.specs.storage.writers import holds_data, image_volume, is_same_image
 from swarm.v1.types_pb2 import (
     MOUNT_TYPE_VOLUME,
@@ -86,8 +86,7 @@ def are_interchangeable(snapshot: Snapshot, service: Service) -> bool:
 
 def is_of_database(service: Service, task: Task) -> bool:
     """Whether a task counts as a database's. Unlike `role_of`, this does not look at all tasks of the service."""
-    status = task.status
-    return runs_database(task, service.spec, (*status.open_ports, *status.exposed_ports, *task.expected.ports))
+    return runs_database(task, service.spec, seen_ports(task))
 
 
 def _always_passes_on(service: Service, task: Task, volume: AnonymousVolume) -> bool:

@@ -17,6 +17,11 @@ DATABASE_PORTS = frozenset(
 )  # fmt: skip
 
 
+def seen_ports(task: Task) -> set[int]:
+    """The ports that the task has opened, that its image exposes, or that an earlier task has opened."""
+    return {*task.status.open_ports, *task.status.exposed_ports, *task.expected.ports}
+
+
 def database_port(spec: ServiceSpec, seen: Iterable[int]) -> int:
     """The lowest standard port of a database that the service publishes, that its image exposes, or that was `seen`. Or 0."""
     ports = {*seen, *spec.image_ports, spec.image_database_port, *(port.target_port for port in spec.ports)}
