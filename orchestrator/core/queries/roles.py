@@ -3,14 +3,13 @@
 It reads only what the user has declared, and what nodes have seen. The manual's table of data says what follows from it.
 """
 
-from collections.abc import Iterator
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from swarm.basics.names import DATABASE_LABEL
 from swarm.specs.scheduling.declarations import label_of
 from swarm.specs.scheduling.modes import is_job
-from swarm.specs.storage.roles import database_port, record_in_force, seen_ports
+from swarm.specs.storage.roles import database_port, record_in_force
 from swarm.specs.storage.volumes import is_cache_path
 from swarm.specs.storage.writers import has_writable_mount, writable_paths, written_data, written_volumes
 from swarm.v1 import types_pb2 as types
@@ -57,7 +56,7 @@ def role_of(snapshot: Snapshot, service: types.Service) -> Role:
     if may_keep_data(snapshot, service):
         if label:
             return Role(types.DATA_ROLE_DATABASE, f"its label {DATABASE_LABEL} says so")
-        seen = (*_seen_ports(snapshot, service), *(port.target_port for port in original.spec.ports))
+        seen = (*snapshot.tasks.database_ports(service.id), *(port.target_port for port in original.spec.ports))
         if port := database_port(spec, seen):
             return Role(types.DATA_ROLE_DATABASE, f"it uses port {port}")
         if (earlier := original.earlier_role).role:
@@ -123,11 +122,6 @@ def always_stops_first(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the service is a database with data. One that an upgrade has only recorded keeps its written order."""
     role = role_of(snapshot, service)
     return role.is_database and not role.is_recorded and has_data(snapshot, service)
-
-
-def _seen_ports(snapshot: Snapshot, service: types.Service) -> Iterator[int]:
-    for task in snapshot.tasks.of_service(service.id):
-        yield from seen_ports(task)
 
 
 def _original_of(snapshot: Snapshot, service: types.Service) -> types.Service:

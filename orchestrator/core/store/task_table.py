@@ -10,6 +10,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any
 
+from swarm.specs.storage.roles import DATABASE_PORTS, seen_ports
 from swarm.v1.types_pb2 import (
     TASK_STATE_ASSIGNED,
     TASK_STATE_COMPLETE,
@@ -74,6 +75,8 @@ def _reported(task: Task) -> Iterator[_Entry]:
         yield "listening", "", task.revision_id
     if task.status.anonymous_volumes:
         yield "anonymous", "", task.service_id
+    for port in seen_ports(task) & DATABASE_PORTS:
+        yield "database ports", task.service_id, port
 
 
 def _has_reason(task: Task) -> bool:
@@ -190,6 +193,10 @@ class TaskTable(Table[Task]):
     def any_with_anonymous(self, service_id: str) -> bool:
         """Whether a task of the service has reported an anonymous volume."""
         return service_id in self._tally("anonymous")
+
+    def database_ports(self, service_id: str) -> Iterable[int]:
+        """The standard ports of databases among the `seen_ports` of the service's tasks."""
+        return self._tally("database ports", service_id)
 
     def running(self, service_id: str) -> tuple[int, int]:
         """The number of live running tasks of a service, and how many of these are healthy."""

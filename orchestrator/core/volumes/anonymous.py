@@ -85,7 +85,7 @@ def are_interchangeable(snapshot: Snapshot, service: Service) -> bool:
 
 
 def is_of_database(service: Service, task: Task) -> bool:
-    """Whether a task counts as a database's. Unlike `role_of`, this does not look at all tasks of the service."""
+    """Whether a task counts as a database's. Unlike `role_of`, this counts the role that the task was created with."""
     return runs_database(task, service.spec, seen_ports(task))
 
 
