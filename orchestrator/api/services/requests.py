@@ -34,10 +34,10 @@ from orchestrator.core.services.requested_rollbacks import (
 )
 from orchestrator.core.services.sole_writers import runs_once
 from orchestrator.core.services.undoing import earlier_revision
-from orchestrator.core.services.update_defaults import effective_update
 from orchestrator.core.services.verdicts import outcomes
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.anonymous import written_path
 from orchestrator.core.volumes.mount_changes import check_kept_options, mount_warnings
 
 MAX_PREVIEWED = 1000  # replaced or removed tasks in the response to a dry run
@@ -147,9 +147,7 @@ def preview_change(
 
 def ignores_start_first(snapshot: Snapshot, service: types_pb2.Service) -> bool:
     """Whether the service's old tasks stop first, even if its spec says otherwise."""
-    asking = copy_of(service)
-    asking.spec.update.order = types_pb2.UPDATE_ORDER_START_FIRST
-    return effective_update(snapshot, asking).order == types_pb2.UPDATE_ORDER_STOP_FIRST or runs_once(snapshot, service)
+    return runs_once(snapshot, service) or bool(written_path(snapshot, service))
 
 
 def set_stopped(service: types_pb2.Service, stopped: bool) -> list[Change]:
