@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from swarm.basics.errors import FailedPrecondition, NotFound
 from swarm.basics.names import some_of
 from swarm.rules.stay_causes import why_stays
-from swarm.specs.storage.volumes import binds
 from swarm.text.advice import swarmctl
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import Node, Service
@@ -14,9 +13,8 @@ from orchestrator.api.volumes.checks import check_not_global, check_ready
 from orchestrator.api.volumes.promotion import advice_without_primary, is_managed
 from orchestrator.core.queries.advice import reference
 from orchestrator.core.queries.node_filters import Refusals, explain_one, whole_demand
-from orchestrator.core.queries.roles import is_cache_volume
 from orchestrator.core.queries.tallies import tally
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import volume_binds, volume_named
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import conflict_on, nodes_with, reported_by
@@ -32,7 +30,7 @@ from orchestrator.features.findings.storage.remedies import remedy_commands
 def holder_of(snapshot: Snapshot, users: Users, name: str) -> Node:
     """The one node that has the volume of this name. Raises NotFound, FailedPrecondition."""
     volume = volume_named(snapshot, name)
-    if not binds(volume.spec, *(each.spec for each in users.mounts(name))) or is_cache_volume(snapshot, name):
+    if not volume_binds(snapshot, name, (each.spec for each in users.mounts(name))):
         raise FailedPrecondition(f'volume "{name}" is a cache, or has options or a plugin, so it never moves')
     check_not_global(snapshot, name)
     used = {user.node_id for user in users.of(name) if user.node_id in snapshot.nodes}

@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
 from swarm.specs.networking.networks import partner_of
-from swarm.specs.storage.writers import holds_data, keeps_data
+from swarm.specs.storage.writers import keeps_data
 from swarm.v1.types_pb2 import (
     TASK_STATE_FAILED,
     TASK_STATE_REJECTED,
@@ -40,8 +40,8 @@ from orchestrator.core.controllers.service_view import NodeCondition, ServiceSta
 from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.queries.node_filters import Demand, Refusals, whole_demand
 from orchestrator.core.queries.quorums import forms_quorum, peers_of
-from orchestrator.core.queries.roles import is_cache_mount
 from orchestrator.core.queries.tallies import NodeTally, tally
+from orchestrator.core.queries.volumes import mount_holds_data
 from orchestrator.core.scheduler.members import destination_of
 from orchestrator.core.scheduler.spread import BranchKey, branches_of
 from orchestrator.core.services.update_defaults import parallelism, to_set_parallelism
@@ -180,7 +180,7 @@ class _Movable:
             return None
         state = ServiceState(snapshot, service, revision, now)
         spec = state.whole_spec
-        mounts_data = any(holds_data(each) and not is_cache_mount(snapshot, each) for each in spec.container.mounts)
+        mounts_data = any(mount_holds_data(snapshot, each) for each in spec.container.mounts)
         if mounts_data or state.written_path or partner_of(spec):
             return None
         slots = [slot for slot in state.slots() if slot.current]

@@ -9,11 +9,12 @@ from swarm.basics.names import DATABASE_LABEL
 from swarm.specs.scheduling.declarations import label_of
 from swarm.specs.scheduling.modes import most_replicas
 from swarm.specs.storage.replicas import asks_for_own_volumes, names_slot
-from swarm.specs.storage.volumes import binds, volume_mounts
+from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.storage.writers import source_of
 from swarm.v1.types_pb2 import EarlierRole, Service, ServiceSpec
 
-from orchestrator.core.queries.roles import earlier_role_of, is_cache_mount, role_of
+from orchestrator.core.queries.roles import earlier_role_of, role_of
+from orchestrator.core.queries.volumes import mount_binds
 from orchestrator.core.store import Snapshot
 
 
@@ -60,8 +61,6 @@ def _written_on_node(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
     """The volumes with data in which two replicas on one node would write the same files."""
     names = set()
     for mount in volume_mounts(spec.task):
-        declared = snapshot.volumes.get(mount.declared.id) or snapshot.volumes.by_name(mount.source)
-        is_local = binds(mount.volume.spec, *([declared.spec] if declared else []))
-        if is_local and not mount.read_only and ".Task." not in mount.source and not is_cache_mount(snapshot, mount):
+        if not mount.read_only and ".Task." not in mount.source and mount_binds(snapshot, mount):
             names.add(source_of(spec, mount))
     return sorted(names)

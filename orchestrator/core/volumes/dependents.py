@@ -12,12 +12,10 @@ from weakref import WeakKeyDictionary
 from swarm.basics.names import STACK_LABEL
 from swarm.specs.networking.mentions import host_names
 from swarm.specs.storage.volumes import volume_mounts
-from swarm.specs.storage.writers import holds_data
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.core.queries.roles import is_cache_mount
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import mount_holds_data, volume_named
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.anonymous import has_anonymous_data
 from orchestrator.core.volumes.directories import directories_of_service
@@ -61,10 +59,7 @@ def _find_dependents(snapshot: Snapshot, service: Service) -> Iterator[Service]:
 def _has_data(snapshot: Snapshot, service: Service) -> bool:
     written = (each for each in volume_mounts(service.spec.task) if not each.read_only)
     return not service.removing and (
-        any(
-            holds_data(each, volume_named(snapshot, each.source).spec) and not is_cache_mount(snapshot, each)
-            for each in written
-        )
+        any(mount_holds_data(snapshot, each, volume_named(snapshot, each.source).spec) for each in written)
         or has_anonymous_data(snapshot, service)
         or bool(directories_of_service(snapshot, service))
     )

@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from swarm.rules import volume_versions as versions
 from swarm.rules.reports import is_cut
 from swarm.rules.volume_versions import Relation
-from swarm.specs.storage.volumes import binds, has_primary
+from swarm.specs.storage.volumes import has_primary
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import NODE_STATE_READY, ContentsVersion, Node, Service, Volume
 
-from orchestrator.core.queries.roles import is_cache_volume
+from orchestrator.core.queries.volumes import volume_binds
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.contents import (
     Candidate,
@@ -72,7 +72,7 @@ def groups_of(snapshot: Snapshot, users: Users, node: Node, names: Iterable[str]
         members, linked = [], [first]
         owners: set[Owner] = set()
         for name in linked:  # the list grows
-            if name in seen or not _binds(snapshot, users, name):
+            if name in seen or not volume_binds(snapshot, name, (each.spec for each in users.mounts(name))):
                 continue
             member = _member(snapshot, users, node, name)
             if name != first and not any(user.owner in owners and user.node_id == node.id for user in member.users):
@@ -92,11 +92,6 @@ def lacks(node: Node, name: str) -> bool:
     """Whether a complete report of the node has no files of that name."""
     is_reporting = node.status.state == NODE_STATE_READY and not is_cut(node.description)
     return is_reporting and not any(reported_by(node, name))
-
-
-def _binds(snapshot: Snapshot, users: Users, name: str) -> bool:
-    specs = ((snapshot.volumes.by_name(name) or Volume()).spec, *(each.spec for each in users.mounts(name)))
-    return binds(*specs) and not is_cache_volume(snapshot, name)
 
 
 def _member(snapshot: Snapshot, users: Users, node: Node, name: str) -> GroupedVolume:

@@ -17,7 +17,7 @@ from swarm.rules.copy_comparisons import MAX_PATH
 from swarm.rules.volume_versions import latest
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.storage.anonymous import owner_of_anonymous
-from swarm.specs.storage.volumes import binds, has_lost, has_primary, volume_mounts
+from swarm.specs.storage.volumes import has_lost, has_primary, volume_mounts
 from swarm.specs.templates import in_slot
 from swarm.text.advice import Origin, swarmctl
 from swarm.v1.types_pb2 import (
@@ -35,7 +35,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.pods import main_of
-from orchestrator.core.queries.roles import is_cache_mount
+from orchestrator.core.queries.volumes import mount_binds
 from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
 from orchestrator.core.store.tables import ServiceTable
 from orchestrator.core.volumes import anonymous
@@ -286,13 +286,8 @@ def left_behind(snapshot: Snapshot, volume: Volume, node: Node) -> str:
         for mount in service.spec.task.container.mounts:
             declared = snapshot.table(kinds.VOLUME).by_name(mount.source) or Volume()
             holders = {each.id for each in nodes_with(snapshot, mount.source)}
-            is_plain = not has_primary(declared) and binds(mount.volume.spec, declared.spec)
-            if (
-                is_plain
-                and not is_cache_mount(snapshot, mount)
-                and volume.home.node_id in holders
-                and node.id not in holders
-            ):
+            is_plain = not has_primary(declared) and mount_binds(snapshot, mount, declared)
+            if is_plain and volume.home.node_id in holders and node.id not in holders:
                 return mount.source
     return ""
 

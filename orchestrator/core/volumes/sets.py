@@ -9,12 +9,11 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import STACK_LABEL
-from swarm.specs.storage.volumes import binds, volume_mounts
+from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Mount, Rewind, Service, Volume
 
-from orchestrator.core.queries.roles import is_cache_mount
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import mount_binds, volume_named
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.homes import others_in_set, report_of, slots_of
 from orchestrator.core.volumes.members import group_of, quorum_using
@@ -26,8 +25,7 @@ def _mounts(snapshot: Snapshot) -> Iterator[tuple[Service, int, str, Mount]]:
         for mount in () if service.removing else volume_mounts(service.spec.task):
             for slot in slots_of(snapshot, service):
                 name = in_slot(mount.source, service.spec.name, slot)
-                is_local = "{{" not in name and binds(mount.volume.spec, volume_named(snapshot, name).spec)
-                if is_local and not is_cache_mount(snapshot, mount):
+                if "{{" not in name and mount_binds(snapshot, mount, volume_named(snapshot, name)):
                     yield service, slot, name, mount
 
 

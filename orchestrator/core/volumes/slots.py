@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
 from swarm.specs.scheduling.modes import most_replicas
-from swarm.specs.storage.volumes import binds, is_directory, volume_mounts
+from swarm.specs.storage.volumes import is_directory, volume_mounts
 from swarm.specs.templates import expanded, in_slot, is_for_slot, values_of
 from swarm.v1.types_pb2 import (
     NODE_STATE_READY,
@@ -31,7 +31,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.queries.node_filters import demand_of
 from orchestrator.core.queries.replica_volumes import Sharing, sharing_of
-from orchestrator.core.queries.roles import is_cache_mount
+from orchestrator.core.queries.volumes import declaration_of, mount_binds
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import has_run, is_confirmed_stopped
 from orchestrator.core.volumes.contents import conflict_on, ignored_nodes, nodes_with
@@ -60,9 +60,8 @@ def local_volumes(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True
 
     `with_fresh`: also caches, for which no task waits."""
     for mount in volume_mounts(task):
-        declared = snapshot.volumes.get(mount.declared.id) or snapshot.volumes.by_name(mount.source)
-        specs = [mount.volume.spec, *([declared.spec] if declared is not None else [])]
-        if is_directory(*specs) if with_fresh else binds(*specs) and not is_cache_mount(snapshot, mount):
+        declared = declaration_of(snapshot, mount)
+        if is_directory(mount.volume.spec, declared.spec) if with_fresh else mount_binds(snapshot, mount, declared):
             yield mount.source
 
 

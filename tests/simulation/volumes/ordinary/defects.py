@@ -81,7 +81,7 @@ DEFECTS = {  # what is replaced by what, in which stack, and what the simulation
         "no-data",
         "does not return",
     ),
-    "caches are data": ({f"{VOLUMES}.slots.is_cache_mount": nothing}, "no-data", "does not return"),
+    "caches are data": ({f"{CORE}.queries.volumes.is_cache_mount": nothing}, "no-data", "does not return"),
     "no start timeout": (
         {f"{CORE}.services.upgrades.DataSettings.applied_to": without_timeout},
         "no-data",
