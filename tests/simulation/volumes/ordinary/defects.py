@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
+from swarm.specs.storage.volumes import binds
 from swarm.v1 import types_pb2 as types
 
 
@@ -14,6 +15,10 @@ def nothing(*_, **__) -> tuple:
 
 def all_set_aside(_snapshot, lists) -> set[tuple[str, str]]:
     return {(node_id, each.volume.name) for node_id, entries in lists.items() for each in entries}
+
+
+def binds_despite_path(_snapshot, mount: types.Mount, declared: types.Volume) -> bool:
+    return binds(mount.volume.spec, declared.spec)
 
 
 def without_timeout(_settings, new: types.Task) -> types.Task:
@@ -81,7 +86,7 @@ DEFECTS = {  # what is replaced by what, in which stack, and what the simulation
         "no-data",
         "does not return",
     ),
-    "caches are data": ({f"{CORE}.queries.volumes.is_cache_mount": nothing}, "no-data", "does not return"),
+    "caches are data": ({f"{VOLUMES}.slots.mount_binds": binds_despite_path}, "no-data", "does not return"),
     "no start timeout": (
         {f"{CORE}.services.upgrades.DataSettings.applied_to": without_timeout},
         "no-data",

@@ -4,7 +4,7 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.roles import role_of
-from orchestrator.core.store import Create, Delete, Store, kinds
+from orchestrator.core.store import Create, Remove, Store, kinds
 from tests.support.effort import at_most_lines
 from tests.unit.orchestrator.core.services.test_roles_in_clones import writer
 
@@ -18,7 +18,7 @@ def test_a_port_counts_until_its_last_task_is_forgotten(seen: dict) -> None:
     snapshot = Store().snapshot().with_changes([Create(service), *map(Create, tasks)])
     for task in tasks:
         assert str(role_of(snapshot, service)) == "a database: it uses port 5432"
-        snapshot = snapshot.with_changes([Delete(kinds.TASK, task.id)])
+        snapshot = snapshot.with_changes([Remove(kinds.TASK, task.id)])
     assert role_of(snapshot, service).is_undeclared
 
 
