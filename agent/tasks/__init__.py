@@ -6,7 +6,7 @@ Begin with `machine`, which has the lifecycle of one task. Then read `worker`, w
 * `worker` carries out the commands for one task, and `supervisor` keeps one worker for each assigned task.
 * `failures` gives the errors of a worker's jobs their causes.
 * `restarts` starts a crashed task again while no leader is reachable.
-* `readiness` waits until a task can take requests; `ports` decides which ports it must open, and `route_checks` (with `h2c`)
+* `readiness` waits until a task can take requests; `ports` decides which ports it must open, and `route_checks`
   compares its responses with the old task's.
 * `closed_ports` finds running tasks that do not listen on their ports.
 * `launch`: what a task adds to the engine's start sequence, with `files` (secrets) and `sidecars`.

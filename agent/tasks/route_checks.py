@@ -31,7 +31,7 @@ async def ask(address: str, port: int, check: types.RouteCheck, timeout: float, 
     target = check.path if check.path and not check.strip_path else "/"
     get_status, statuses = url_checks.get_status, []
     if check.h2c:
-        from agent.tasks import h2c  # most hosts never need its libraries
+        from agent.containers import h2c  # most hosts never need its libraries
 
         get_status = h2c.get_status
     with suppress(OSError), await url_checks.socket_beside(beside) if beside else socket.socket() as connection:
