@@ -233,6 +233,7 @@ def _frontend(scheme: str, sites: Sites, spec: ProxySpec, host: ProxyHost) -> It
     if spec.proxy_protocol and sites.trusted:
         yield f"tcp-request connection expect-proxy layer4 if {_TRUSTED}"
     yield "http-request allow if { stopping }"  # skips all rules, so the request has no route
+    yield "http-request set-header x-request-id %[uuid] unless { req.fhdr(x-request-id),length gt 0 }"
     if spec.access_log:
         yield from access_log.RULES
     yield from _routing(wildcards=any(name.startswith("*") for name in sites.routes))

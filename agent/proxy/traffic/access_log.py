@@ -4,7 +4,7 @@ HAProxy writes each line into a ring buffer, and forwards the buffer to a socket
 fills and HAProxy drops further lines, so it never waits. The lines have the format of containers' logs already. The agent
 appends them in blocks, and `agent.logs` rotates and reads the files.
 
-A line has no query string and no header besides the host, because those may hold credentials.
+A line has no query string and no header besides the host and the request id, because those may hold credentials.
 """
 
 import asyncio
@@ -54,8 +54,9 @@ RULES = (
     f"http-request set-log-level silent if {{ path {HEALTH_PATH} }} {{ req.hdr(user-agent) -m str {HEALTH_CHECKER} }}",
     f"http-request set-var(txn.log_host) req.hdr(host),lower,bytes(0,255),{_PRINTABLE}",
     f"http-request set-var(txn.log_path) path,bytes(0,1024),{_PRINTABLE}",
+    f"http-request set-var(txn.log_id) req.fhdr(x-request-id),bytes(0,128),{_PRINTABLE}",
     'log-format "%[date,utime(%Y-%m-%dT%H:%M:%S)].%[date_us,add(1000000),concat(),bytes(1)]Z stdout F %b'
-    ' %ci %HM %[var(txn.log_host)] %[var(txn.log_path)] %HV %ST %B %Ta %s"',
+    ' %ci %HM %[var(txn.log_host)] %[var(txn.log_path)] %HV %ST %B %Ta %s %[var(txn.log_id)]"',
 )
 
 

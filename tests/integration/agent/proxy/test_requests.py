@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import json
 import queue
 import select
 import socket
@@ -9,6 +10,7 @@ import ssl
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from uuid import UUID
 
 import grpc
 import pytest
@@ -166,6 +168,19 @@ def test_only_trusted_sources_name_the_client(node: Node, one: int) -> None:
         with context.wrap_socket(plain, server_hostname="inner.test") as tls, tls.makefile("rb") as answer:
             tls.sendall(b"GET / HTTP/1.1\r\nHost: inner.test\r\nX-Forwarded-For: 10.9.9.9\r\nConnection: close\r\n\r\n")
             assert b'"x-forwarded-for": "192.0.2.7"' in answer.read()
+
+
+def test_a_request_without_an_id_gets_a_new_one(node: Node, one: int) -> None:
+    node.apply(snapshot([service("a", "shop.test")], [task("a", "a1", one)]))
+    with contextlib.closing(node.site("shop.test").connection()) as connection:
+
+        def seen_id(headers: dict[str, str]) -> str:
+            connection.request("GET", "/", headers=headers)
+            return str(json.load(connection.getresponse())["headers"]["x-request-id"])
+
+        made = {UUID(seen_id(headers)) for headers in ({}, {}, {"X-Request-Id": ""})}
+        assert [each.version for each in made] == [4, 4, 4]
+        assert seen_id({"X-Request-ID": "mine, 1"}) == "mine, 1"
 
 
 def test_no_spelling_of_a_path_avoids_its_guard(node: Node, one: int) -> None:

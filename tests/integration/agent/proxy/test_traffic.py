@@ -203,23 +203,26 @@ def logged(node: Node, log: AccessLog, tail: int | None = None, **wanted: str) -
             line async for batch in AccessLines(log.path, AccessFilter(**wanted)).lines(tail=tail) for line in batch
         ]
 
-    return [
-        re.sub(r" \d+ \d+(?= \S+$)", "", f"{line.source.task_name} {line.text.decode()}") for line in node.call(read())
-    ]
+    lines = (f"{line.source.task_name} {line.text.decode()}" for line in node.call(read()))
+    return [re.sub(r" \d+ \d+(?= \S+ \S+$)", "", line) for line in lines]
 
 
 @pytest.mark.slow
 def test_the_access_log(node: Node, one: int, tmp_path: Path) -> None:
     services, tasks = [service("shop", "shop.test"), service("any", "*.app.test")], [task("shop", "a", one)]
     node.apply(snapshot(services, tasks, access_log=True))
-    node.site("shop.test").request("/?token=secret", headers={"Authorization": "Bearer secret", "Cookie": "a=secret"})
+    credentials = {"Authorization": "Bearer secret", "Cookie": "a=secret"}
+    seen = node.site("shop.test").request("/?token=secret", headers=credentials).json()["headers"]
     with receiving(node, tmp_path / "access", limit=8000) as log:  # HAProxy has kept the line for it
-        node.site("x.app.test").request("/")
-        node.http("/a", {"Host": "a b\x9b[2J\t"})
+        node.site("x.app.test").request("/", headers={"X-Request-Id": "a, b\x9b" + "c" * 3000})
+        node.http("/a", {"Host": "a b\x9b[2J\t", "X-Request-Id": "own"})
         eventually(lambda: len(logged(node, log)) == 3)
         shop, wildcard, unknown = sorted(logged(node, log), reverse=True)
-        assert shop == "shop 127.0.0.1 GET shop.test / HTTP/1.1 200 a"
-        assert unknown == "- 127.0.0.1 GET a?b?[2j /a HTTP/1.1 404 <NOSRV>" or "<BADREQ> 400" in unknown  # since 3.0
+        assert shop == f"shop 127.0.0.1 GET shop.test / HTTP/1.1 200 a {seen['x-request-id']}"
+        assert wildcard.endswith(" a,?b?".ljust(129, "c"))
+        assert (
+            unknown == "- 127.0.0.1 GET a?b?[2j /a HTTP/1.1 404 <NOSRV> own" or "<BADREQ> 400" in unknown
+        )  # since 3.0
         assert unknown.isprintable()
         assert logged(node, log, 1, service_id="shop") == logged(node, log, domain="shop.test") == [shop]
         assert logged(node, log, domain="*.app.test") == logged(node, log, domain="x.app.test") == [wildcard]
