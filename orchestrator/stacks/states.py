@@ -28,6 +28,7 @@ from swarm.v1.stacks_pb2 import (
     StackRequest,
 )
 
+FIRST_MINUTES = 600.0  # seconds after a release in which its stack's new problems may be its fault
 OPEN_STAGES = (  # of requests; `orchestrator.features.delivery.requests.states` moves those
     StackRequest.STAGE_QUEUED,
     StackRequest.STAGE_BUILDING,

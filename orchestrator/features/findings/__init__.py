@@ -34,6 +34,7 @@ from orchestrator.features.findings.routes.sites import site_findings
 from orchestrator.features.findings.routes.traffic import traffic_findings
 from orchestrator.features.findings.stacks.clones import clone_findings, without_alerts_of_clones
 from orchestrator.features.findings.stacks.gaps import gap_findings
+from orchestrator.features.findings.stacks.recent_releases import name_releases
 from orchestrator.features.findings.stacks.releases import release_findings
 from orchestrator.features.findings.stacks.sources import source_findings
 from orchestrator.features.findings.stacks.unfinished import unfinished_findings
@@ -67,6 +68,8 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
             found += check()  # an exception keeps the earlier ones
     with faults.guard(f"{STEP} with clones"):
         found = list(without_alerts_of_clones(snapshot, found))
+    with faults.guard(f"{STEP} with recent releases"):
+        name_releases(snapshot, found, observed, now)
     faults.end_round()
     found += unchecked_findings(snapshot, faults.found)
     once = {finding.SerializeToString(): finding for finding in found}  # services may share a volume

@@ -36,6 +36,10 @@ class Dates:
             if not own:
                 each.since.CopyFrom(timestamp(self._dates[key]))
 
+    def known(self) -> dict[Key, float]:
+        """A copy of all dates, which another thread may read."""
+        return dict(self._dates)
+
     def keep_only(self, findings: Iterable[Finding]) -> None:
         """A problem that returns then gets a new date."""
         self._dates = {key: self._dates[key] for key in map(key_of, findings) if key in self._dates}

@@ -47,6 +47,7 @@ Kind = Literal[
 ]  # fmt: skip
 OpenKind = NewType("OpenKind", str)  # one that has a port or a role in it, or that an agent or an issuer reports
 
+type Key = tuple[str, str, str]  # identifies a problem
 type Answers = Mapping[str, Running | None]  # what agents run, by node id; None: the node does not answer
 
 
@@ -110,6 +111,8 @@ class Observed:
     has_expired: bool = field(default=False, kw_only=True)  # this manager's own certificate
     has_just_started: bool = field(default=False, kw_only=True)  # so the store may still have the state from before
     losses: Mapping[str, int] = field(default_factory=dict)  # node id → how often the node went down recently
+    lost_at: Sequence[float] = field(default=(), kw_only=True)  # when any node went down recently, even on purpose
+    dates: Mapping[Key, float] = field(default_factory=dict, kw_only=True)  # when the known findings first appeared
     undelivered: Mapping[str, str] = field(default_factory=dict)  # why notifications fail, by team; "" is the swarm
     stale_records: Mapping[str, SiteProblem] = field(default_factory=dict)  # by a name of `--proxy-dns`
     failing: Mapping[str, Failing] = field(default_factory=dict)  # by service id
@@ -124,7 +127,6 @@ class Observed:
     compared: Mapping[Member, Compared] = field(default_factory=dict)  # only on the leader
 
 
-type Key = tuple[str, str, str]
 # One outage of a service may pass through several of these kinds.
 _OUTAGE = frozenset(
     ("down", "lacks-tasks", "stalled", "crashing", "waits-for-data", "update-paused", "not-listening", "server-errors")

@@ -24,7 +24,7 @@ from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.threads import in_thread
 from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.findings.cluster.managers import lost_managers
-from orchestrator.features.findings.cluster.nodes import losses
+from orchestrator.features.findings.cluster.nodes import losses, times_of_losses
 from orchestrator.features.findings.cluster.silence import address_to_examine, is_unheard
 from orchestrator.features.findings.dates import Dates
 from orchestrator.features.findings.finding import Compared, Failing, Unscraped
@@ -89,6 +89,8 @@ class Observer:
             has_expired=self._certificate_expiry() <= self._clock.wall(),
             has_just_started=self._has_just_started,
             losses=lost,
+            lost_at=times_of_losses(self._store.history, self._clock.wall()),
+            dates=self.dates.known(),
             undelivered=self.undelivered,
             stale_records=dict(self.stale_records),
             failing=self._failing,

@@ -13,6 +13,7 @@ from orchestrator.features.notifications.settling import SettledChanges
 
 MAX_LINES = 20  # problems in the text; the lists hold all
 MAX_TEXT = 500  # characters of one problem
+MIN_PROBLEM = 200  # of these, which long advice leaves to the problem itself
 # A zero-width space goes after these: the @ of a mention, the ] of a Markdown link or picture, and the start of a bare URL.
 _MARKUP = re.compile(r"@|\](?=[(\[:])|:(?=//)|\bwww(?=\.)", re.IGNORECASE)
 _DISCORD = re.compile(r"(\w+\.)?discord(app)?\.com")
@@ -57,9 +58,11 @@ def _shortened(text: str, length: int) -> str:
 
 
 def _sentence(found: Finding | Notice) -> str:
+    """A long problem, such as one with an error of a container, leaves room for the commands of the advice."""
     text = " ".join(filter(None, (found.name and f"{found.type} {found.name}", found.problem)))
     if isinstance(found, Finding) and found.advice:
-        text += f" → {found.advice}"
+        advice = f" → {found.advice}"
+        text = _shortened(text, max(MIN_PROBLEM, MAX_TEXT - len(advice))) + advice
     return _without_markup(_shortened(text, MAX_TEXT))
 
 

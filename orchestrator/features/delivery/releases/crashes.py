@@ -16,9 +16,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_serving
 from orchestrator.features.delivery.releases.history import ReleaseHistory, end
 from orchestrator.features.delivery.releases.scope import changed_by
-from orchestrator.stacks.states import has_served
-
-FIRST_MINUTES = 600.0  # seconds
+from orchestrator.stacks.states import FIRST_MINUTES, has_served
 
 
 def is_watched(snapshot: Snapshot, release: stacks.Release, now: float) -> bool:

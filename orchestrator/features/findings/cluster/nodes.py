@@ -36,6 +36,12 @@ def losses(history: EventHistory, now: float) -> Counter[str]:
     )
 
 
+def times_of_losses(history: EventHistory, now: float) -> list[float]:
+    """When nodes went down recently, for any cause. They may be back, or removed."""
+    events = history.of("node", "update", since=now - FLAP_WINDOW)
+    return [seconds_of(event.at) for event in events if event.attributes.get("state.new") == "down"]
+
+
 def node_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
     lost = lost_managers(observed.consensus)
     for node in sorted(snapshot.nodes, key=node_name):

@@ -1,0 +1,137 @@
+"""Adds to the problem of a service the release that came just before it, and the command that undoes that release. Pure.
+
+Only the time links the two, so the advice leaves the decision to the user. It names no release if a lost host explains the
+problem, or if the stack had no release before. The command has `--to`, because a message of the webhook may be read late:
+a plain `stack rollback` would then go back further.
+"""
+
+from collections.abc import Iterable, Sequence
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import STACK_LABEL
+from swarm.specs.comparison import changed_in_tasks
+from swarm.text.advice import swarmctl
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.stacks_pb2 import Release
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Service
+
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.services.databases import endangers_data, is_other_version, may_convert_data
+from orchestrator.core.services.verdicts import crashing_release
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_live, is_unplaceable
+from orchestrator.features.findings.finding import Observed, key_of
+from orchestrator.stacks.states import FIRST_MINUTES, has_outcome, has_served
+
+LOSS_NOTICED = 60.0  # seconds by which the effects of a lost host may show before the managers count it as down
+LOSS_FELT = 120.0  # seconds after the loss of a host in which its tasks are still being replaced
+# The problems that other images or settings can end. A rollback runs no job, and moves no data.
+_UNDONE_BY_ROLLBACK = frozenset((
+    "crashing", "down", "egress-refused", "exited", "lacks-tasks", "not-listening", "not-ready", "out-of-memory",
+    "restarting", "server-errors", "stalled", "update-paused",
+))  # fmt: skip
+_PARTLY_WRITTEN = (stacks.RELEASE_STATE_PENDING, stacks.RELEASE_STATE_SUPERSEDED)
+
+
+def name_releases(snapshot: Snapshot, findings: Iterable[Finding], observed: Observed, now: float) -> None:
+    """Completes the advice of the problems that began soon after a release. `now` is the wall-clock time."""
+    if not observed.consensus.leader_id:  # the store does not say which hosts are lost, and no rollback would begin
+        return
+    for found in findings:
+        service = snapshot.services.by_name(found.name) if found.type == "service" else None
+        if service is None or found.note or found.kind == "rolled-back":
+            continue
+        began = min(observed.dates.get(key_of(found), now), seconds_of(found.since) or now)
+        release = crashing_release(snapshot, service) if found.kind == "crashing" else None
+        release = release or _release_before(snapshot, service.spec.labels.get(STACK_LABEL, ""), began)
+        if release is None or _may_be_lost_host(snapshot, observed, service, release, began):
+            continue
+        if text := _about(snapshot, release, found):
+            found.advice = "; ".join(filter(None, (found.advice, text)))
+
+
+def _release_before(snapshot: Snapshot, stack: str, at: float) -> Release | None:
+    """The last release that began before this time, unless it had ended more than ten minutes earlier."""
+    releases = (each for each in reversed(snapshot.releases.of_stack(stack)) if _is_change(each))
+    last = next((each for each in releases if seconds_of(each.meta.created_at) <= at), None)
+    if last is None or (has_outcome(last) and at > seconds_of(last.meta.updated_at) + FIRST_MINUTES):
+        return None
+    return last
+
+
+def _is_change(release: Release) -> bool:
+    """An adopted release only records earlier commands, and a repeated deployment may change nothing."""
+    if release.source == stacks.RELEASE_SOURCE_ADOPTED:
+        return False
+    return not has_served(release) or bool(release.changes) or any(entry.decides for entry in release.services)
+
+
+def _may_be_lost_host(snapshot: Snapshot, observed: Observed, service: Service, release: Release, began: float) -> bool:
+    """Whether a host was lost between the release and the problem, or a task of the stack may wait for one.
+
+    Any host counts, because the stack may depend on others."""
+    down = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(NODE_STATE_DOWN)]
+    lost_at = (*observed.lost_at, *(seconds_of(node.status.since) for node in down))
+    if any(seconds_of(release.meta.created_at) - LOSS_FELT <= at <= began + LOSS_NOTICED for at in lost_at):
+        return True
+    if any(node.description.shutting_down and node.status.state != NODE_STATE_DOWN for node in snapshot.nodes):
+        return True
+    stack = services_of(snapshot, service.spec.labels[STACK_LABEL]) if down else ()
+    return any(is_live(task) and is_unplaceable(task) for each in stack for task in snapshot.tasks.of_service(each.id))
+
+
+def _about(snapshot: Snapshot, release: Release, found: Finding) -> str:
+    """Names the release, and the way back if there is one. Empty if no earlier release has served."""
+    releases = snapshot.releases.of_stack(release.stack)
+    target = next((each for each in reversed(releases) if each.number < release.number and has_served(each)), None)
+    if target is None:
+        return ""
+    text = f"it began within ten minutes of release {release.number} of stack {release.stack}"
+    since_target = [each for each in releases if each.number > target.number]
+    if release.state == stacks.RELEASE_STATE_ROLLED_BACK or release.restores:
+        return f"{text}, which {'is a rollback' if release.restores else 'was rolled back'}"
+    if any(each.one_way for each in since_target):
+        return f"{text}, which is one-way" if release.one_way else text
+    if not _may_end(release, found) or not _is_newest(snapshot, release, since_target):
+        return text
+    if _endangers_data(snapshot, release, target, since_target):
+        return f"{text}, whose rollback would give a database an earlier version"
+    return f"{text}. If that is the cause: {swarmctl('stack rollback --to {} {}', target.number, release.stack)}"
+
+
+def _may_end(release: Release, found: Finding) -> bool:
+    """Whether a rollback may end the problem. A service that stops first is down during its update, as planned."""
+    return found.kind in _UNDONE_BY_ROLLBACK and (has_outcome(release) or found.kind != "down")
+
+
+def _is_newest(snapshot: Snapshot, release: Release, since_target: Sequence[Release]) -> bool:
+    """Whether the stack still runs the release, so that a rollback undoes no later change and no earlier rollback."""
+    if release.state in _PARTLY_WRITTEN or any(each.source == stacks.RELEASE_SOURCE_ROLLBACK for each in since_target):
+        return False
+    if any(each.number > release.number and _is_change(each) for each in since_target):
+        return False
+    return not any(_was_changed_since(snapshot, each, release) for each in services_of(snapshot, release.stack))
+
+
+def _was_changed_since(snapshot: Snapshot, service: Service, release: Release) -> bool:
+    """Whether a command or a failure action has given the service other tasks. Scaling and restarts do not count."""
+    entry = next((each for each in release.services if each.id == service.id), None)
+    current = snapshot.revisions.get(service.revision_id)
+    if entry is None or current is None:
+        return current is None or current.meta.created_index > release.meta.created_index
+    released = snapshot.revisions.get(entry.revision_id)
+    return released is None or bool(changed_in_tasks(released.spec, current.spec))
+
+
+def _endangers_data(snapshot: Snapshot, release: Release, target: Release, since_target: Sequence[Release]) -> bool:
+    """Whether a database would get data that a later version has opened, or is about to open."""
+    if any(each.opened for each in since_target):  # a database was renamed or removed
+        return True
+    for earlier in target.contents.services:
+        service = snapshot.services.by_name(earlier.name)
+        if service is None or not may_convert_data(snapshot, service) or not is_other_version(service.spec, earlier):
+            continue
+        if not has_outcome(release) or endangers_data(snapshot, service, earlier):
+            return True
+    return False
