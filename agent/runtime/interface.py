@@ -251,6 +251,10 @@ class Runtime(Protocol):
         """Whether the container could take over any process that joins its process namespace."""
         ...
 
+    def bind_mounts(self, container_id: str) -> dict[str, Path]:
+        """The sources of a running container's bind mounts, by their targets."""
+        ...
+
     def move_out_of_agent(self, pid: int) -> None:
         """Moves a process out of the agent's cgroup, so that it survives the agent. Call it before it forks.
 

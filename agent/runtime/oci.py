@@ -388,6 +388,12 @@ class OciRuntime(Observation):
         process = json.loads(self._files(container_id).configuration.read_text())["process"]
         return "CAP_SYS_PTRACE" in process["capabilities"]["bounding"] and not process.get("apparmorProfile")
 
+    def bind_mounts(self, container_id: str) -> dict[str, Path]:
+        """See `Runtime`. Raises NotFound, FailedPrecondition."""
+        self._check_running(container_id)
+        mounts = json.loads(self._files(container_id).configuration.read_text())["mounts"]
+        return {mount["destination"]: Path(mount["source"]) for mount in mounts if mount["type"] == "bind"}
+
     async def delete(self, container_id: str) -> None:
         """See `Runtime`. An interrupted call can be repeated, because the bundle is removed last."""
         files = self._files(container_id)

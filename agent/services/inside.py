@@ -166,7 +166,7 @@ class InsideService(NodeInsideServicer):
                 return own_program("agent.exec.port", namespace, str(opening.forward.port))
             case "debug":
                 pid, apart = await self._pid(task_id), self._runtime.may_trace(task_id)
-                return debugger(pid, tuple(opening.debug.arguments), apart=apart)
+                return debugger(pid, tuple(opening.debug.arguments), self._runtime.bind_mounts(task_id), apart=apart)
         raise InvalidArgument("this node does not know this kind of session; its swarmd is older than the caller")
 
     async def _pid(self, task_id: str) -> int:

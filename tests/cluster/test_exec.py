@@ -63,3 +63,14 @@ def test_attach_shows_the_output_of_a_task_and_forwards_signals(lab: TestLab) ->
         attached.terminate()
         assert attached.stdout.read().endswith(b"over\n")
         assert attached.wait(60) == 3
+
+
+def test_the_shell_of_debug_finds_the_neighbours_of_its_task(lab: TestLab) -> None:
+    lab.swarmctl("network", "create", "back")
+    options = "--network=back", "--update-monitor=1s", "--host=legacy:192.0.2.1"
+    for name in ("orders", "api"):
+        lab.swarmctl("service", "create", "--name", name, *options, "web")
+    files = "/etc/resolv.conf", "/etc/hosts", "/etc/hostname"
+    assert lab.swarmctl("debug", "api", "cat", *files) == lab.swarmctl("exec", "api", "cat", *files)
+    assert lab.swarmctl("debug", "api", "getent", "ahostsv4", "legacy").split()[0] == "192.0.2.1"
+    assert lab.swarmctl("debug", "api", "getent", "ahostsv4", "orders").split()[2] == "orders"

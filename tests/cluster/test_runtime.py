@@ -496,11 +496,35 @@ async def test_a_container_does_not_reach_the_host_through_a_debug_shell(
     assert pid is not None
     words = ("sh", "-c", "hostname; ls /proc/1/root/bin/busybox; cat /proc/1/root/proc/1/comm; sleep 1; exit 7")
     apart = bench.runtime.may_trace("c")
-    command = debugger(pid, words, apart=apart).arguments
+    command = debugger(pid, words, bench.runtime.bind_mounts("c"), apart=apart).arguments
     done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stdout) == (7, "host-c\n/proc/1/root/bin/busybox\nsh\n")
     assert apart == bool(capabilities) == ("SYS_PTRACE" in done.stderr)
     assert [line async for line in printed(settings.log_path)] == []
+
+
+@pytest.mark.parametrize("apart", [False, True])
+async def test_a_debug_shell_resolves_names_as_its_container_does(bench: Bench, apart: bool) -> None:
+    texts = {"hostname": "own\n", "hosts": "192.0.2.1 neighbour\n", "resolv.conf": "nameserver 127.0.0.11\n"}
+    of_host = {name: Path("/etc", name).read_bytes() for name in (*texts, "nsswitch.conf")}
+    (etc := bench.base / "it's $etc").mkdir()
+    for name, text in texts.items():
+        (etc / name).write_text(text)
+    mounts = tuple(BindMount(etc / name, f"/etc/{name}") for name in texts)
+    pid = await bench.run(replace(bench.settings("c", "sleep", "600"), mounts=mounts))
+    assert pid is not None
+
+    async def debug(script: str) -> subprocess.CompletedProcess[str]:
+        command = debugger(pid, ("sh", "-c", script), bench.runtime.bind_mounts("c"), apart=apart).arguments
+        return await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=60, check=False)
+
+    done = await debug("cd /etc; cat hostname hosts resolv.conf; grep ^hosts: nsswitch.conf; test -w hosts")
+    assert (done.returncode, done.stdout) == (1, "".join(texts.values()) + "hosts: files dns\n")
+    assert of_host == {name: Path("/etc", name).read_bytes() for name in of_host}
+
+    (etc / "hosts").unlink()
+    done = await debug("cat /etc/resolv.conf")
+    assert done.stdout == texts["resolv.conf"] and "/etc/hosts is that of the host" in done.stderr
 
 
 async def test_a_read_only_mount_covers_the_file_systems_below_it(bench: Bench) -> None:

@@ -163,6 +163,9 @@ class FakeRuntime:
     def may_trace(self, container_id: str) -> bool:
         return False
 
+    def bind_mounts(self, container_id: str) -> dict[str, Path]:
+        return {}
+
     def move_out_of_agent(self, pid: int) -> None:
         pass
 
