@@ -7,7 +7,7 @@ Begin with `container`, which has the lifecycle of one container. Then read `lau
 * `host_paths` remembers which host directories containers have used, so that none starts without its data.
 * `host_copies` copies the host's paths for a container that must not touch them.
 * `backends`: the parts of the node that containers use.
-* `health`: health and readiness checks. `url_checks`: those by HTTP or TCP. `h2c`: requests in HTTP/2.
+* `health`: health and readiness checks. `url_checks`: those with a URL. `grpc_health`, `h2c` and `check_requests` serve it.
 * `listeners`: the ports on which a container listens. `events`: the node's event feed.
 * `traffic` counts the data that leaves a container's network namespace. `exporters` reads its metrics for Prometheus.
 

@@ -1,4 +1,4 @@
-"""HTTP and TCP checks. The agent connects from inside the container's network namespace, so the image needs no tools.
+"""HTTP, gRPC and TCP checks. The agent connects from inside the container's network namespace, so the image needs no tools.
 
 A check always goes to the container's own loopback address. The host of its URL is only the Host header.
 """
@@ -14,25 +14,23 @@ from typing import TYPE_CHECKING
 from swarm.basics.errors import FailedPrecondition
 from swarm.specs.containers.health import CheckUrl, parse_check_url
 
+from agent.containers.check_requests import MAX_RESPONSE, USER_AGENT
 from agent.network.kernel.namespaces import NamespaceThreads
 from agent.runtime.interface import ExecResult
 
 if TYPE_CHECKING:
     import h11
 
-MAX_RESPONSE = 64 << 10  # bytes that are read
-USER_AGENT = "swarm-check"
-
 
 async def check_url(pid: int, text: str) -> ExecResult:
-    """Runs an HTTP or TCP check in the network of the process.
+    """Runs the check of a URL in the network of the process.
 
     The result is that of a command with the same job. The caller sets the timeout. Raises OSError."""
     url = parse_check_url(text, "the check")
     with await socket_beside(pid) as connection:
         try:
             await asyncio.get_running_loop().sock_connect(connection, ("127.0.0.1", url.port))
-            passed, text = await _get(connection, url) if url.target else (True, "accepts connections")
+            passed, text = await _ask(connection, url)
         except OSError as error:
             passed, text = False, reason_of(error)
     return ExecResult(0 if passed else 1, f"port {url.port}: {text}".encode())
@@ -95,7 +93,13 @@ async def socket_beside(pid: int, family: socket.AddressFamily = socket.AF_INET)
         return await threads.run(create)
 
 
-async def _get(connection: socket.socket, url: CheckUrl) -> tuple[bool, str]:
+async def _ask(connection: socket.socket, url: CheckUrl) -> tuple[bool, str]:
+    if url.scheme == "tcp":
+        return True, "accepts connections"
+    if url.scheme == "grpc":
+        from agent.containers.grpc_health import check_health  # most hosts never need its libraries
+
+        return await check_health(connection, url.host, url.grpc_service)
     statuses = [status async for status in get_status(connection, url.host, url.target)]
     status = statuses[0] if statuses else 0
     return 200 <= status < 400, f"HTTP status {status}" if status else "no HTTP response"

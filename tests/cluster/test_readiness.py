@@ -1,10 +1,13 @@
 """Running is not ready: awaited ports, and checks in an image without curl."""
 
 import json
+import sys
 from pathlib import Path
 
+from tests.support import grpc_health
+from tests.support.https.lab import host_programs
 from tests.support.https.site import Site
-from tests.support.lab import temporary_lab
+from tests.support.lab import TestLab, temporary_lab
 from tests.support.waiting import eventually
 
 SERVER = "/bin/sh", "-c", "echo $PORT >/up; sleep $WARM; exec httpd -f -p $PORT -h /"
@@ -37,6 +40,23 @@ def test_a_task_gets_traffic_only_while_it_is_ready() -> None:
         eventually(lambda: lab.run("exec", second.id, "mv", "/down", "/up").returncode == 0)
         eventually(lambda: site.request("/up").status == 200)
         assert [task.id for task in lab.running("shop")] == [second.id]
+
+
+def test_a_grpc_server_is_ready_while_its_health_service_says_so(lab: TestLab) -> None:
+    checks = "--health-url=grpc://localhost:50051", "--ready-url=grpc://localhost:50051/shop.Orders"
+    options = "--name=orders", "--ready-interval=200ms", "--update-monitor=1s", "--stop-signal=SIGKILL"
+    mounts = host_programs(sys.base_prefix, sys.prefix, grpc_health.__file__)
+    lab.swarmctl("service", "create", *checks, *options, *mounts, "web", sys.executable, grpc_health.__file__, "50051")
+    [task] = lab.running("orders")
+
+    def is_refused() -> bool:
+        return "port 50051: gRPC health status NOT_SERVING" in lab.swarmctl("service", "ps", "--no-trunc", "orders")
+
+    lab.swarmctl("exec", task.id, "sh", "-c", "mkdir -p /tmp/down")
+    eventually(is_refused)
+    lab.swarmctl("exec", task.id, "rmdir", "/tmp/down")
+    eventually(lambda: not is_refused())
+    assert [each.id for each in lab.running("orders")] == [task.id]
 
 
 def test_a_first_deployment_fails_if_its_routed_port_stays_closed(tmp_path: Path) -> None:

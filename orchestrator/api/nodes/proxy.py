@@ -8,17 +8,20 @@ The messages are passed on as bytes. The server hides what the caller may not se
 
 import logging
 from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from typing import Any
 
 import grpc
-from swarm.basics.errors import InvalidArgument
+from google.protobuf.message import DecodeError
+from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.basics.names import NODE_METADATA_KEY, some_of
 from swarm.identity.authorization import RELAYED, is_team_member
 from swarm.identity.peers import Peer
 from swarm.rpc.servers import current_peer, first_request, is_patient
 from swarm.rpc.streams import relayed
+from swarm.rules.feature_levels import needed_level
 from swarm.v1 import types_pb2 as types
+from swarm.v1.containers_pb2 import CreateContainerRequest
 
 from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.nodes.image_hosts import build_host
@@ -33,6 +36,7 @@ log = logging.getLogger(__name__)
 
 _IMAGES = "/swarm.v1.BuildHost/"
 _FETCHING = frozenset(_IMAGES + method for method in ("Pull", "Solve"))
+_CREATE = "/swarm.v1.Containers/Create"
 
 
 def chosen_node(snapshot: Snapshot, reference: str, service: str, caller: Peer) -> types.Node:
@@ -43,6 +47,16 @@ def chosen_node(snapshot: Snapshot, reference: str, service: str, caller: Peer) 
         return build_host(may_build_on(snapshot, caller))
     names = some_of(sorted(map(node_name, snapshot.nodes)))
     raise InvalidArgument(f"containers belong to one host, and this one is no node; choose with --node: {names}")
+
+
+def _check_version(node: types.Node, request: bytes) -> None:
+    """Raises FailedPrecondition if the node does not know a setting of the container that `request` creates."""
+    with suppress(DecodeError):  # the agent refuses it
+        need = needed_level(CreateContainerRequest.FromString(request).spec)
+        if need.level > node.description.feature_level:
+            raise FailedPrecondition(
+                f'node "{node_name(node)}" runs a version that does not know {need.field}; upgrade it, or choose another node'
+            )
 
 
 class NodeCalls(grpc.GenericRpcHandler):
@@ -73,6 +87,8 @@ class NodeCalls(grpc.GenericRpcHandler):
             first = await first_request(requests)
             node = chosen_node(self._snapshot(), reference, service, current_peer())
             caller = current_peer()
+            if called == _CREATE:
+                _check_version(node, first)
             if caller.followed_stack and called == _IMAGES + "Solve":
                 first = limited_build(self._snapshot(), caller, first)
             if is_team_member(caller):

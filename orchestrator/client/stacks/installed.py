@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from swarm.basics.packing import unpacked
 from swarm.v1 import control_pb2 as control
 
-from orchestrator.client.stacks.current import of_stack, read_current
+from orchestrator.client.stacks.current import of_stack, read_swarm
 from orchestrator.stacks.compose.installed import Installed
 from orchestrator.stacks.model import Kind
 
@@ -19,10 +19,11 @@ if TYPE_CHECKING:
 
 def read_installed(managers: Callable[[], Caller[ControlStub]], stack: str) -> Installed:
     """Connects at the first question, because most files raise none."""
-    current = cache(lambda: read_current(managers(), of_stack(stack)))
+    read = cache(lambda: read_swarm(managers(), of_stack(stack)))
 
     def find(kind: Kind, name: str) -> Any:
-        return current().by_name(kind).get(name)
+        current, _ = read()
+        return current.by_name(kind).get(name)
 
     @cache
     def config(name: str) -> bytes | None:
@@ -36,8 +37,13 @@ def read_installed(managers: Callable[[], Caller[ControlStub]], stack: str) -> I
         service = find("service", name)
         return service is None or bool(service.spec.autoscale.max_replicas)
 
+    def feature_level() -> int:
+        _, cluster = read()
+        return cluster.feature_level
+
     return Installed(
         has_secret=lambda name: find("secret", name) is not None,
         config=config,
         may_autoscale=may_autoscale,
+        feature_level=feature_level,
     )

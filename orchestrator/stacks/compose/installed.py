@@ -3,6 +3,8 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from swarm.rules.feature_levels import SUPPORTED
+
 
 @dataclass(frozen=True)
 class Installed:
@@ -11,3 +13,4 @@ class Installed:
     has_secret: Callable[[str], bool] = lambda name: False
     config: Callable[[str], bytes | None] = lambda name: None
     may_autoscale: Callable[[str], bool] = lambda name: True  # the service is new, or autoscales already
+    feature_level: Callable[[], int] = lambda: SUPPORTED

@@ -2,6 +2,7 @@
 
 Each release has one level. The swarm's level rises when all managers support the next one, and until then nothing may use
 what only that level knows. A field states its level with the option `known_since` (`v1/options.proto`).
+A new kind of value in a released field has an entry in `_NEW_VALUES`.
 """
 
 import math
@@ -21,6 +22,9 @@ from swarm.v1.options_pb2 import known_since
 
 OLDEST = 11  # of the previous release, which is the only one that may run beside this one
 SUPPORTED = 12  # the highest level that this program reads and writes
+
+GRPC_CHECKS = 12  # from this level on, nodes run checks with a grpc:// URL
+_NEW_VALUES = {"swarm.v1.HealthConfig.url": ("grpc://", GRPC_CHECKS)}  # by field: how the value begins, and its level
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
 UPGRADE_LABEL = "swarm.upgrade"  # the version that the swarm is upgraded to; the level does not rise while it is set
@@ -59,13 +63,17 @@ class Need(NamedTuple):
 
 
 def needed_level(message: Message) -> Need:
-    """The lowest level at which managers and nodes know all fields in `message`."""
+    """The lowest level at which managers and nodes know all fields and values in `message`."""
     if isinstance(message, any_pb2.Any) and message.type_url.endswith("Spec"):  # of a generic object
         with suppress(DecodeError):  # the call's handler refuses it
             message = unpacked(message) or message
     need = Need()
     for field, value in message.ListFields():
         found = Need(_since(message.DESCRIPTOR, field.name), field.name)
+        if new := _NEW_VALUES.get(field.full_name):
+            prefix, level = new
+            if value.startswith(prefix):
+                found = Need(level, f"{field.name} with {prefix}")
         for part in _parts(field, value):
             inner = needed_level(part)
             if inner.level > found.level:

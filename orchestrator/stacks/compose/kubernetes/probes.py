@@ -5,6 +5,8 @@ A `preStop` hook has the same actions.
 
 from urllib.parse import quote
 
+from swarm.rules.feature_levels import GRPC_CHECKS
+
 from orchestrator.stacks.compose.kubernetes.document import Keys
 from orchestrator.stacks.compose.kubernetes.environment import Environment
 from orchestrator.stacks.compose.kubernetes.fields import Field
@@ -83,14 +85,18 @@ def _action(probe: Field, pod: Pod, environment: Environment) -> tuple[str, list
     """A URL or a command."""
     if probe["exec"]:
         return "", environment.probe(probe["exec"]["command"].required())
-    http = probe["httpGet"]
-    if not (action := http or probe["tcpSocket"] or probe["grpc"]):
+    http, grpc = probe["httpGet"], probe["grpc"]
+    if not (action := http or probe["tcpSocket"] or grpc):
         probe.refuse("needs exec, httpGet, tcpSocket or grpc")
         return "", []
     port = _port(action, pod)
     action["host"].accept("localhost", "127.0.0.1")
-    if probe["grpc"] or _has_headers(http) or http["scheme"].word("HTTP", "HTTPS") == "HTTPS":
-        action.warn("only the port is checked: checks know no gRPC, HTTPS, or headers other than Host")
+    if action is grpc:
+        if pod.document.installed.feature_level() >= GRPC_CHECKS:
+            return f"grpc://localhost:{port}/{quote(grpc['service'].text(), safe='')}".removesuffix("/"), []
+        action.warn("only the port is checked: finish the swarm's upgrade, and deploy again")
+    elif _has_headers(http) or http["scheme"].word("HTTP", "HTTPS") == "HTTPS":
+        action.warn("only the port is checked: checks know no HTTPS, or headers other than Host")
     elif http:
         return _url(http, port), []
     return f"tcp://localhost:{port}", []

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
+from urllib.parse import unquote
 
 from swarm.basics.clock import seconds_of
 from swarm.specs.syntax.checks import check_text, refuse
@@ -12,25 +13,34 @@ from swarm.v1 import types_pb2 as types
 
 DEFAULT_START_TIMEOUT = 60.0  # seconds
 CHECK_SPAN = Span(minimum=0.001)
-_URL = re.compile(r"(http|tcp)://([A-Za-z0-9_.-]*)(:[0-9]{1,5})?(/[!-\"$-~]*)?")
+_URL = re.compile(r"(http|grpc|tcp)://([A-Za-z0-9_.-]*)(:[0-9]{1,5})?(/[!-\"$-~]*)?")
+_EXAMPLES = {"http": "http://localhost:8000/health", "grpc": "grpc://localhost:50051", "tcp": "tcp://localhost:5432"}
 
 
 class CheckUrl(NamedTuple):
+    scheme: str
     host: str  # the Host header
     port: int
-    target: str  # path and query; empty for a TCP check
+    target: str  # path and query
+
+    @property
+    def grpc_service(self) -> str:
+        """The name that a gRPC check asks for. Empty for the whole server."""
+        return unquote(self.target.removeprefix("/"))
 
 
-def parse_check_url(text: str, where: str) -> CheckUrl:
+def parse_check_url(text: str, where: str, schemes: Sequence[str] = tuple(_EXAMPLES)) -> CheckUrl:
     """Parses the URL of a health or readiness check. Raises InvalidArgument."""
     check_text(where, text)
     if match := _URL.fullmatch(text):
         scheme, host, port, target = match.groups("")
-        url = CheckUrl((host or "localhost") + port, int(port[1:] or 80), (target or "/") if scheme == "http" else "")
+        url = CheckUrl(scheme, (host or "localhost") + port, int(port[1:] or 80), target or "/")
         is_own_port = port and not target and host in ("", "localhost", "127.0.0.1")
-        if 0 < url.port < 1 << 16 and (scheme == "http" or is_own_port):
+        is_complete = {"http": True, "grpc": port, "tcp": is_own_port}[scheme]
+        if scheme in schemes and is_complete and 0 < url.port < 1 << 16:
             return url
-    raise refuse(where, f"{text[:80]!r} must look like http://localhost:8000/health or tcp://localhost:5432")
+    *others, last = (_EXAMPLES[scheme] for scheme in schemes)
+    raise refuse(where, f"{text[:80]!r} must look like {', '.join(others)} or {last}")
 
 
 def start_timeout(spec: types.ServiceSpec) -> float:
@@ -61,7 +71,7 @@ class Check(Setting):
             Flag(
                 f"{self._prefix}-url",
                 "URL",
-                f"{self.title} without a command: http://localhost:80/up, tcp://localhost:80",
+                f"{self.title} without a command: http://localhost:80/up, grpc://localhost:80, tcp://localhost:80",
             ),
             self._off,
         )

@@ -64,7 +64,7 @@ def check_signal(field: str, name: str) -> None:
 
 
 def check_hook_url(field: str, url: str) -> None:
-    parse_check_url(url, field)
+    parse_check_url(url, field, ("http", "tcp"))
 
 
 def check_variable(field: str, entry: str) -> None:

@@ -10,9 +10,10 @@ from swarm.basics.errors import FailedPrecondition, InvalidArgument, from_rpc
 from swarm.basics.names import DISK_FULL, NODE_METADATA_KEY
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
+from swarm.rules.feature_levels import OLDEST, SUPPORTED
 from swarm.v1 import node_pb2, types_pb2
 from swarm.v1.container_calls_pb2_grpc import ContainersStub
-from swarm.v1.containers_pb2 import ContainerRequest, LocalContainer
+from swarm.v1.containers_pb2 import ContainerRequest, CreateContainerRequest, CreateContainerResponse, LocalContainer
 from swarm.v1.containers_pb2_grpc import NodeContainersServicer, add_NodeContainersServicer_to_server
 from swarm.v1.inside_pb2 import LookRequest, LookResponse
 from swarm.v1.inside_pb2_grpc import NodeInsideServicer, add_NodeInsideServicer_to_server
@@ -92,6 +93,9 @@ class Containers(NodeContainersServicer):
     async def Get(self, request: ContainerRequest, context: Any) -> LocalContainer:
         return LocalContainer(name=request.reference)
 
+    async def Create(self, request: CreateContainerRequest, context: Any) -> CreateContainerResponse:
+        return CreateContainerResponse(id="made")
+
 
 class Inside(NodeInsideServicer):
     async def Look(self, request: LookRequest, context: Any) -> LookResponse:
@@ -127,5 +131,31 @@ async def test_calls_for_containers_go_to_the_node_that_they_name(tmp_path: Path
             with pytest.raises(grpc.aio.AioRpcError, match=sentence):
                 await stub.Get(ContainerRequest(reference="x"), metadata=metadata)
     await channel.close()
+    await manager.stop(0)
+    await agent.stop(0)
+
+
+async def test_an_older_node_gets_no_container_whose_check_it_cannot_run(tmp_path: Path) -> None:
+    agent, manager = RpcServer(), RpcServer()
+    add_NodeContainersServicer_to_server(Containers(), agent.server)
+    agent.listen_unix(tmp_path / "agent")
+    old, new = node("old", 12), node("new", 13)
+    old.description.feature_level, new.description.feature_level = OLDEST, SUPPORTED
+    found, channel = await state(old, new), open_local(tmp_path / "agent")
+    manager.server.add_generic_rpc_handlers((NodeCalls(lambda: found, lambda _: channel),))
+    manager.listen_unix(tmp_path / "manager")
+    await agent.start()
+    await manager.start()
+    async with channel, open_local(tmp_path / "manager") as outside:
+        stub: Any = ContainersStub(outside)
+
+        async def create(on: bytes, url: str) -> str:
+            request = CreateContainerRequest()
+            request.spec.task.container.health.url = url
+            return str((await stub.Create(request, metadata=((NODE_METADATA_KEY, on),))).id)
+
+        assert await create(b"old", "tcp://:1") == await create(b"new", "grpc://:1") == "made"
+        with pytest.raises(grpc.aio.AioRpcError, match=r"does not know task\.container\.health\.url with grpc:"):
+            await create(b"old", "grpc://:1")
     await manager.stop(0)
     await agent.stop(0)

@@ -385,6 +385,14 @@ def test_an_older_node_gets_no_task_whose_settings_it_would_drop(monkeypatch: py
     assert places(run(snapshot(older, plain, task(1, plain)))[0]) == {1: "n1"}
 
 
+def test_an_older_node_gets_no_task_with_a_grpc_check() -> None:
+    orders, older = revision("orders"), node("n1", level=OLDEST)
+    orders.spec.task.container.readiness.url = "grpc://localhost:50051"
+    said = message(run(snapshot(older, orders, task(1, orders)))[0])
+    assert said.endswith("too old (it does not know container.readiness.url with grpc://)")
+    assert places(run(snapshot(older, node("n2"), orders, task(1, orders), task(2, orders)))[0]) == {1: "n2", 2: "n2"}
+
+
 def test_host_ports_are_used_once_a_node() -> None:
     web = revision()
     tasks = [task(slot, web, host_port=80) for slot in range(1, 4)]

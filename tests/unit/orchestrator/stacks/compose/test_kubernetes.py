@@ -146,7 +146,7 @@ WARNINGS = {
     "agent-inject: ignored: nothing adds": pod().replace("name: p", "name: p, annotations: {a.b/agent-inject: 'true'}"),
     "thousandths of a byte; write 512Mi": pod("resources: {limits: {memory: 512m}}"),
     "sizeLimit: ignored: m means": pod(MOUNT, "volumes: [{name: v, emptyDir: {medium: Memory, sizeLimit: 64m}}]"),
-    "only the port is checked": pod("livenessProbe: {grpc: {port: 1}}"),
+    "only the port is checked": pod("livenessProbe: {httpGet: {port: 1, scheme: HTTPS}}"),
     "the swarm chooses one": MANIFESTS.replace("NodePort", "LoadBalancer"),
     "the key appears twice": pod("image: y"),
     "a.yaml:6: NetworkPolicy o: ignored: all services": pod() + other("NetworkPolicy", "networking.k8s.io/v1"),

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 from swarm.basics.errors import InvalidArgument
+from swarm.rules.feature_levels import OLDEST, SUPPORTED
 
 from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.installed import Installed
@@ -15,11 +16,12 @@ from tests.unit.orchestrator.stacks.compose.test_converting import stack
 from tests.unit.orchestrator.stacks.compose.test_kubernetes import MOUNT, other, pod
 
 
-def redeployed(text: str, before: Stack) -> tuple[Stack, str]:
+def redeployed(text: str, before: Stack, level: int = SUPPORTED) -> tuple[Stack, str]:
     """The stack and the warnings."""
     installed = Installed(
         {spec.name for spec in before.secrets}.__contains__,
         {spec.name: spec.data for spec in before.configs}.get,
+        feature_level=lambda: level,
     )
     problems, workspace = Problems(), Workspace(Path("/p"), {}, {"/p/a": text}.get, installed=lambda name: installed)
     made = converted(load(["a"], workspace, problems, name="s"), {}, FileAccess(bytes), problems)
@@ -57,3 +59,16 @@ def test_a_secret_of_upgrades_gets_its_new_content() -> None:
     first = stack(generated("Secret", "pre-install,pre-upgrade", "A: one"))
     second, _ = redeployed(generated("Secret", "pre-install,pre-upgrade", "A: two"), first)
     assert [spec.data for spec in second.secrets] == [b"two"]
+
+
+def test_grpc_probes_check_only_the_port_until_the_upgrade_is_finished() -> None:
+    text = pod("livenessProbe: {grpc: {port: 9}}, readinessProbe: {grpc: {port: 9, service: a.B/c d}}")
+    made, warnings = redeployed(text, Stack("s"), OLDEST)
+    container = made.services[0].task.container
+    assert container.health.url == container.readiness.url == "tcp://localhost:9"
+    assert "only the port is checked: finish the swarm's upgrade" in warnings
+
+    made, warnings = redeployed(text, made)
+    container = made.services[0].task.container
+    assert (container.health.url, container.readiness.url) == ("grpc://localhost:9", "grpc://localhost:9/a.B%2Fc%20d")
+    assert not warnings
