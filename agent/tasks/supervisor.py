@@ -18,6 +18,7 @@ from swarm.basics.clock import seconds_of
 from swarm.basics.errors import DeadlineExceeded, InvalidArgument, SwarmError
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.concurrency.retry import Backoff
+from swarm.specs.storage.writers import holds_data, shared_mounts
 from swarm.v1 import types_pb2 as types
 
 from agent.host.layout import ContainerOwner
@@ -180,15 +181,21 @@ class TaskSupervisor:
 
     async def wait_for_old_writers(self, task: types.Task) -> None:
         """Waits for the stopping tasks that `task` replaces as a user of a volume. The managers may not know them, as after
-        a snapshot restore. Raises DeadlineExceeded."""
-        volumes = self._backends.volumes
+        a snapshot restore. It does not wait for its own slot because of a cache or a read-only volume.
+
+        Raises DeadlineExceeded."""
+        volumes, spec = self._backends.volumes, self.workers[task.id].spec
+        mounts = () if spec is None else spec.task.container.mounts
+        with_data = {each.source for each in shared_mounts(mounts) if holds_data(each)}
+        without_data = {each.source for each in mounts} - with_data
         for name, users in (await asyncio.to_thread(volumes.all_users)).items():
             if task.id not in users:
                 continue
             for old in filter(None, map(self.workers.get, users)):
                 is_dropped = not old.is_assigned or old.task.desired_state == types.TASK_STATE_REMOVE
                 is_same_slot = (old.task.service_id, old.task.slot) == (task.service_id, task.slot)
-                is_replaced = is_stop(old.task.desired_state) and (is_same_slot or volumes.is_single_writer(name))
+                is_exclusive = (is_same_slot and name not in without_data) or volumes.is_single_writer(name)
+                is_replaced = is_stop(old.task.desired_state) and is_exclusive
                 if old.task_id != task.id and (is_dropped or is_replaced):
                     try:
                         async with asyncio.timeout(2 * old.grace_period + CLEAN_UP_TIMEOUT):

@@ -76,6 +76,7 @@ def shown_progress(
         message=progress.message,
         arrived=[task.id in arrived for task in tasks],
         arrived_count=len(arrived),
+        stopping_task_id=progress.stopping_task_id,
         watching=None if progress.stable_in is None else duration(progress.stable_in),
     )
     for task in shown.tasks:

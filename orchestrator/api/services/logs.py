@@ -46,6 +46,7 @@ from orchestrator.api.nodes.agents import MAX_CONCURRENT, AgentChannel, Concurre
 from orchestrator.api.nodes.parts import PART_INTERVAL
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
 from orchestrator.core.queries.lookup import find_service_or_task, name_of_task
+from orchestrator.core.queries.stopping_tasks import is_still_stopping
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.states import is_live, is_wanted
 from orchestrator.core.store.tables import node_name
@@ -311,7 +312,7 @@ class LogStream:
         found: list[types_pb2.Task] = []
         for service_id in self._services(snapshot):
             tasks = list(snapshot.tasks.of_service(service_id))
-            found += [task for task in tasks if has_log(task)] if self.request.ended else _current(tasks)
+            found += [task for task in tasks if has_log(task)] if self.request.ended else _current(snapshot, tasks)
         since = self.request.since
         return [task for task in found if not _exited_before(task, since)] if since.seconds else found
 
@@ -468,7 +469,13 @@ def _exited_before(task: types_pb2.Task, since: Timestamp) -> bool:
     return has_exited and task.status.at.seconds < since.seconds
 
 
-def _current(tasks: Sequence[types_pb2.Task]) -> list[types_pb2.Task]:
+def _current(snapshot: Snapshot, tasks: Sequence[types_pb2.Task]) -> list[types_pb2.Task]:
+    """The latest tasks of each slot, and all tasks that are still stopping."""
+    stopping = (task for task in tasks if has_log(task) and is_still_stopping(snapshot, task))
+    return list({task.id: task for task in (*_latest(tasks), *stopping)}.values())
+
+
+def _latest(tasks: Sequence[types_pb2.Task]) -> list[types_pb2.Task]:
     """The live tasks of each slot, or the last task if none is live. Skips removed slots if the service has others."""
     wanted = {_slot_of(task) for task in tasks if is_wanted(task)}
     slots: dict[tuple[int, str], list[types_pb2.Task]] = {}

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from types import FrameType
+from typing import Any
 
 from swarm.basics.errors import Conflict, DeadlineExceeded, NotFound, SwarmError, Unavailable
 from swarm.basics.names import STACK_LABEL
@@ -24,6 +25,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.progress import last_lines
 from orchestrator.cli.progress.display import display
 from orchestrator.cli.progress.tracker import Tracker
+from orchestrator.cli.progress.turns import Turns
 from orchestrator.client.caller import Caller
 from orchestrator.client.failover import Outage
 from orchestrator.wording import words
@@ -78,12 +80,19 @@ class _TimeIsUp(Exception):
     """The user's waiting time is over. This is not a TimeoutError, because a failed connection raises that too."""
 
 
-def wait_for_own(managers: Caller[ControlStub], service: types.Service, *, quiet: bool, timeout: float | None) -> None:
+def wait_for_own(
+    managers: Caller[ControlStub],
+    service: types.Service,
+    *,
+    quiet: bool,
+    timeout: float | None,
+    turns: Turns[Any] | None = None,
+) -> None:
     """Like `wait`, for the change that this command has just made. Also raises Overtaken.
 
     The managers learn of a failure, so that `update || rollback` undoes nothing else."""
     try:
-        wait(managers, service, quiet=quiet, timeout=timeout, version=service.meta.version)
+        wait(managers, service, quiet=quiet, timeout=timeout, version=service.meta.version, turns=turns)
     except NotConverged, Overtaken:
         if service.edits and not _repeats_finished_update(service):
             request = control.UpdateServiceRequest(reference=service.id, failed_version=service.meta.version)
@@ -110,10 +119,12 @@ def wait(  # noqa: C901
     known: control.ServiceProgress | None = None,
     version: int = 0,
     release: int = 0,
+    turns: Turns[Any] | None = None,
 ) -> None:
     """Waits until a change of a service has finished. `service` is the service after the change. With `canary`, it
     waits for the tasks of the service's canary. `known`: its outcome, if the caller has that already. `explains`: show
     the last lines of a failed task, or a note on Ctrl-C. `version` and `release` are as in `WatchServiceRequest`.
+    It returns early if `turns` postpones the service.
 
     Raises NotConverged if the change failed, needs a user or leaves a route's port closed, or after `timeout` seconds.
     """
@@ -142,6 +153,8 @@ def wait(  # noqa: C901
                 shown.show(tracker)
                 if tracker.has_finished:
                     break
+                if turns and turns.postpone(progress):
+                    return
     except KeyboardInterrupt:
         if explains:
             output.note(
@@ -170,11 +183,15 @@ def wait(  # noqa: C901
     if not quiet:
         output.line(f"verify: {message[0].upper()}{message[1:]}")
     if canary and not quiet:
-        if service.spec.routes:
-            output.line("Reach only the canary:  with the header `Swarm-Canary: always`")
-            output.line(f"Compare the revisions:  swarmctl service compare {name}")
-        output.line(f"Update all tasks:       swarmctl service promote {name}")
-        output.line(f"Or end the canary:      swarmctl service rollback {name}")
+        _advise_on_canary(service.spec)
+
+
+def _advise_on_canary(spec: types.ServiceSpec) -> None:
+    if spec.routes:
+        output.line("Reach only the canary:  with the header `Swarm-Canary: always`")
+        output.line(f"Compare the revisions:  swarmctl service compare {spec.name}")
+    output.line(f"Update all tasks:       swarmctl service promote {spec.name}")
+    output.line(f"Or end the canary:      swarmctl service rollback {spec.name}")
 
 
 def check_awaits_no_user(managers: Caller[ControlStub], name: str) -> None:

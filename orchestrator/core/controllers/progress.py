@@ -34,6 +34,7 @@ from swarm.v1.types_pb2 import (
     TASK_STATE_COMPLETE,
     TASK_STATE_NEW,
     TASK_STATE_PENDING,
+    TASK_STATE_READY,
     TASK_STATE_RUNNING,
     UPDATE_STATE_PAUSED,
     UPDATE_STATE_ROLLBACK_COMPLETED,
@@ -50,6 +51,7 @@ from orchestrator.core.controllers.disruption import is_vacant, lasting_hold
 from orchestrator.core.controllers.expected_tasks import expected_tasks
 from orchestrator.core.controllers.modes import Mode, mode_of
 from orchestrator.core.controllers.outages import is_lost_for_good
+from orchestrator.core.controllers.overlaps import delays_replacement, delays_update
 from orchestrator.core.controllers.pace import awaits_verdict, outlived_at
 from orchestrator.core.controllers.runs import has_timed_out
 from orchestrator.core.controllers.service_view import ServiceState, Slot
@@ -58,6 +60,7 @@ from orchestrator.core.controllers.updates import failures
 from orchestrator.core.queries.closed_ports import has_closed_port
 from orchestrator.core.queries.pods import main_of, pod_of
 from orchestrator.core.queries.restarts import exited_by_itself, restart_at
+from orchestrator.core.queries.stopping_tasks import describe_deadline, is_finishing
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
 from orchestrator.core.services.update_defaults import monitor_period
 from orchestrator.core.services.verdicts import start_failure
@@ -174,6 +177,7 @@ class RolloutProgress:
     pending: list[Task] = field(default_factory=list)
     vacant: list[Task] = field(default_factory=list)  # not awaited; a sidecar has those of its main service
     stable_in: float | None = None  # seconds until the monitor period ends; None while tasks are pending
+    stopping_task_id: str = ""  # of a task that takes long to stop, and that the change waits for
 
 
 def measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: float) -> RolloutProgress:
@@ -196,7 +200,8 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
     if service.removing or revision is None:
         return progress
     state, mode = ServiceState(snapshot, service, revision, now), mode_of(service)
-    slots = mode.awaited(state, state.slots())
+    all_slots = state.slots()
+    slots = mode.awaited(state, all_slots)
     if slots is None:
         return RolloutProgress(OUTCOME_CONVERGED, f"service {service.spec.name} {_next_run(snapshot, service, now)}")
     main = main_of(snapshot, service.id)
@@ -209,7 +214,7 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
         _list_for(state, mode, slot, progress).append(slot.newest)
     desired, expected = mode.desired(snapshot, service), expected_tasks(snapshot, service)
     if service.stopped:
-        progress.pending += [task for slot in state.slots() for task in slot.leaving]
+        progress.pending += [task for slot in all_slots for task in slot.leaving]
     elif expected > max(0, desired - mode.completed(snapshot, service)):  # the completed tasks are still expected
         progress.failed += filter(is_ended, progress.arrived)
         progress.arrived = [task for task in progress.arrived if not is_ended(task)]
@@ -218,7 +223,31 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
     if not progress.pending and len(slots) + done + len(progress.vacant) == desired and not lacks_node:
         progress.stable_in = max(_stable_in(service, progress.arrived, now), (state.watched_until or now) - now)
     progress.outcome, progress.message = _conclusion(state, slots, progress, before, now)
+    if not progress.outcome and (old := _awaited_stop(state, all_slots, lacks_slots=len(slots) < desired)):
+        progress.stopping_task_id = old.id
+        progress.message = progress.message or _describe_wait(snapshot, old, now)
     return progress
+
+
+def _awaited_stop(state: ServiceState, slots: Sequence[Slot], *, lacks_slots: bool) -> Task | None:
+    """A task that takes long to stop, and holds up the service."""
+    awaited = (task for slot in slots if slot.leaving and _is_held(state, slot, lacks_slots) for task in slot.leaving)
+    return next((task for task in awaited if is_finishing(state.snapshot, task, state.now)), None)
+
+
+def _is_held(state: ServiceState, slot: Slot, lacks_slots: bool) -> bool:
+    """Whether the service waits for the slot's stopping tasks."""
+    if not slot.current:
+        return state.service.stopped or lacks_slots
+    if slot.newest.desired_state == TASK_STATE_READY:
+        return True
+    is_due = state.is_dirty(slot.newest) and delays_replacement(state, slot)
+    return state.service.update_status.state in IN_PROGRESS and (is_due or delays_update(state, slot))
+
+
+def _describe_wait(snapshot: Snapshot, old: Task, now: float) -> str:
+    name, node = task_name(old.service_name, old.slot, old.node_id), snapshot.nodes.name_of(old.node_id)
+    return f"waiting until the old task of {name} on {node} has finished its work ({describe_deadline(snapshot, old, now)})"
 
 
 def _conclusion(

@@ -10,7 +10,7 @@ can continue it.
 * *Start-first*: the successor's desired state is RUNNING from the beginning. The old task stops when the successor has
   outlived its monitor period. If no node has room for both, the scheduler makes the successor a prepared one.
 * *Immediate* (failed tasks, lost nodes): the old task is marked for shutdown. The successor's desired state is RUNNING,
-  or READY while another task of the slot is still stopping. `outages` has the exceptions for nodes that may return.
+  or READY if it must wait for a stopping task (`overlaps`). `outages` has the exceptions for nodes that may return.
 
 A task with data in an anonymous volume always stops first. If that data appears before its successor has taken over, even
 as late as the task's stop, the successor is replaced by one that inherits it. Likewise, the first write to a directory of the
@@ -48,6 +48,7 @@ from orchestrator.core.controllers.outages import (
     replaced_at,
     serves_while_unfit,
 )
+from orchestrator.core.controllers.overlaps import delays_replacement, delays_update, must_wait_for
 from orchestrator.core.controllers.pace import HandoverLimiter, gets_verdict, outlived_at
 from orchestrator.core.controllers.pods.tasks import has_prepared_sidecars
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceView, Slot, stop
@@ -97,8 +98,8 @@ def reconcile_slot(view: ServiceView, slot: Slot, limiter: HandoverLimiter) -> D
     if _is_abandoned(view, slot):
         return Decision((stop(slot.newest),))
     if _is_judged_bad(view, slot.newest) and (revision_id := _serving_old_revision(view)):
-        stopped = [stop(task) for task in slot.current]
-        return Decision((*stopped, view.new_task(slot.key, revision_id=revision_id, desired=TASK_STATE_READY)))
+        successor = view.new_task(slot.key, revision_id=revision_id, desired=_immediate_state(view, slot))
+        return Decision((*map(stop, slot.current), successor))
     newest, older = slot.newest, list(_still_useful(view, slot, plan))
     keeper = next((task for task in reversed(older) if not view.is_dirty(task)), None)
     if keeper is not None and view.is_dirty(newest):
@@ -315,12 +316,14 @@ def _can_take_over(view: ServiceView, newest: Task, older: list[Task], plan: _Pl
 
 def _successor(view: ServiceView, slot: Slot, old: Task, older: list[Task], failures: int) -> Create:
     """Creates the task that replaces `old`, which is marked for shutdown."""
-    desired: TaskState.ValueType = TASK_STATE_RUNNING
-    if older:
-        desired = _retry_state(view, slot, old)
-    elif slot.leaving or any(_may_run(view, task) for task in slot.current):
-        desired = TASK_STATE_READY
+    desired = _retry_state(view, slot, old) if older else _immediate_state(view, slot)
     return view.new_task(slot.key, revision_id=_revision_for(view, old), desired=desired, consecutive_failures=failures)
+
+
+def _immediate_state(view: ServiceView, slot: Slot) -> TaskState.ValueType:
+    """The desired state of a successor if all current tasks of the slot are marked for shutdown."""
+    stopping = [*slot.leaving, *(task for task in slot.current if _may_run(view, task))]
+    return TASK_STATE_READY if must_wait_for(view, slot, stopping) else TASK_STATE_RUNNING
 
 
 def _may_run(view: ServiceView, task: Task) -> bool:
@@ -337,8 +340,9 @@ def _prepared(view: ServiceView, slot: Slot, revision_id: str, order: UpdateOrde
         assert isinstance(prepared.object, Task)
         prepared.object.stop_first_reason = reason
         return [prepared]
-    if slot.leaving:
-        return []  # wait for the stopping container, so that a slot never has three
+    is_update = not revision_id and view.is_dirty(slot.newest)
+    if delays_replacement(view, slot) or (is_update and delays_update(view, slot)):
+        return []
     return [view.new_task(slot.key, revision_id=revision_id)]
 
 
@@ -350,7 +354,7 @@ def _replace_successor(view: ServiceView, slot: Slot, revision_id: str) -> list[
             stop(newest),
             view.new_task(slot.key, revision_id=revision_id, desired=_retry_state(view, slot, newest)),
         ]
-    return [stop(newest)]  # it may run already, so the next successor has to wait until it has stopped
+    return [stop(newest)]  # it may run already, so the next successor may have to wait until it has stopped
 
 
 def _retry_state(view: ServiceView, slot: Slot, successor: Task) -> TaskState.ValueType:
@@ -369,8 +373,7 @@ def begin_update(view: ServiceView, slot: Slot, order: UpdateOrder.ValueType) ->
     if slot.older:  # the previous update has not finished in this slot
         return _replace_successor(view, slot, "")
     if is_ended(newest) or newest.status.state < TASK_STATE_ASSIGNED:
-        desired = TASK_STATE_READY if slot.leaving else TASK_STATE_RUNNING
-        return [stop(newest), view.new_task(slot.key, desired=desired)]
+        return [stop(newest), view.new_task(slot.key, desired=_immediate_state(view, slot))]
     return _prepared(view, slot, "", order)
 
 

@@ -27,6 +27,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.modes.global_mode import kept_nodes
 from orchestrator.core.queries.singletons import awaited_predecessor
+from orchestrator.core.queries.stopping_tasks import describe_deadline, is_finishing, is_still_stopping
 from orchestrator.core.queries.update_status import is_paused
 from orchestrator.core.services.update_defaults import config_of, monitor_period
 from orchestrator.core.services.watching import WATCH_PERIOD, watched_until
@@ -61,7 +62,12 @@ def is_of_earlier_run(service: Service, task: Task) -> bool:
 
 
 def reason_of(snapshot: Snapshot, task: Task, now: float) -> str:
-    """What keeps a task from running, or from replacing the old one. Empty if nothing does. `now` is the wall-clock time."""
+    """What keeps a task from running, from replacing the old one, or from stopping. Empty if nothing does.
+
+    `now` is the wall-clock time."""
+    if not is_wanted(task):
+        is_long = is_finishing(snapshot, task, now)
+        return f"is finishing its work ({describe_deadline(snapshot, task, now)})" if is_long else ""
     slot = snapshot.tasks.in_slot(task.service_id, slot_key(task))
     if len(slot) == 1 and not task.stop_first_reason:  # the quick path for nearly all slots
         return _reason(snapshot, task, slot, now)
@@ -93,9 +99,12 @@ def _reason(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float) ->
         return status.message
     if state == TASK_STATE_RUNNING and (not task.consecutive_failures or _is_slow(task, now)):
         return ""
-    if task.consecutive_failures:
+    is_held = task.desired_state == state == TASK_STATE_READY and any(
+        is_finishing(snapshot, each, now) for each in slot
+    )
+    if task.consecutive_failures and not is_held:
         return next((other.status.error for other in reversed(slot) if other.id != task.id and other.status.error), "")
-    return _waits_for_lease(snapshot, task) or (_slow_step(snapshot, task, slot) if _is_slow(task, now) else "")
+    return _waits_for_lease(snapshot, task) or (_slow_step(snapshot, task, slot, now) if _is_slow(task, now) else "")
 
 
 def _waits_for_lease(snapshot: Snapshot, ready: Task) -> str:
@@ -117,12 +126,12 @@ def _is_slow(task: Task, now: float) -> bool:
     return now - seconds_of(task.status.recorded_at) >= SLOW
 
 
-def _slow_step(snapshot: Snapshot, task: Task, slot: Sequence[Task]) -> str:
+def _slow_step(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float) -> str:
     status = task.status
     if status.state == TASK_STATE_ASSIGNED:
         return f"node {snapshot.nodes.name_of(task.node_id)} has not taken it yet"
     if cause_of(status) == TASK_CAUSE_PREPARED:
-        return _waits_for(snapshot, task, slot)
+        return _waits_for(snapshot, task, slot, now)
     if status.health == HEALTH_STATE_UNHEALTHY:
         return "it has failed, and is being stopped"
     if status.health == HEALTH_STATE_STARTING and cause_of(status) != TASK_CAUSE_JUST_STARTED:
@@ -130,10 +139,12 @@ def _slow_step(snapshot: Snapshot, task: Task, slot: Sequence[Task]) -> str:
     return f"still {status.message or 'preparing'}"
 
 
-def _waits_for(snapshot: Snapshot, ready: Task, slot: Sequence[Task]) -> str:
+def _waits_for(snapshot: Snapshot, ready: Task, slot: Sequence[Task], now: float) -> str:
     """Why a prepared task has not been started."""
     for other in slot:
         if other.id != ready.id and other.node_id and not is_ended(other):
             state = "to stop" if not is_wanted(other) else "to be replaced"
+            if is_still_stopping(snapshot, other):
+                state += f" ({describe_deadline(snapshot, other, now)})"
             return f"is ready, and waits for the old task on {snapshot.nodes.name_of(other.node_id)} {state}"
     return ""

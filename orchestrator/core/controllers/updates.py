@@ -38,6 +38,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.controllers.disruption import is_vacant, serves
 from orchestrator.core.controllers.majority import failure_of_peer
 from orchestrator.core.controllers.modes.global_mode import keeps_old_tasks, kept_nodes
+from orchestrator.core.controllers.overlaps import delays_update, order_in_force
 from orchestrator.core.controllers.pace import awaits_verdict, outlived_at
 from orchestrator.core.controllers.pods.updates import after_pod_failure, failed_in_pod
 from orchestrator.core.controllers.service_view import ServiceState, ServiceView, Slot
@@ -47,7 +48,6 @@ from orchestrator.core.queries.quorums import forms_quorum, majority_of
 from orchestrator.core.queries.restarts import restart_at
 from orchestrator.core.queries.update_status import IN_PROGRESS, complete, is_rollback, set_status
 from orchestrator.core.services.failure_actions import keeping_later_edits
-from orchestrator.core.services.rollbacks import stack_rollback_order
 from orchestrator.core.services.update_defaults import config_of, parallelism
 from orchestrator.core.services.verdicts import is_held_back, is_retried, unready_until, update_failure
 from orchestrator.core.store import Change, Decision, Update, copy_of, earliest
@@ -163,8 +163,7 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
         if forms_quorum(view.snapshot, service):
             chosen = max(chosen, _for_majority(view, slots, due), key=len)
         for slot in chosen:
-            order = config.order or view.default_order or stack_rollback_order(view.snapshot, service)
-            changes += begin_update(view, slot, order)
+            changes += begin_update(view, slot, order_in_force(view))
         return UpdateDecision(tuple(changes), wake_at, frozenset(slot.key for slot in chosen))
     excused = progress.vacant if progress.vacant < total else 0
     is_under_way = progress.unfinished > excused or progress.in_flight > progress.delayed
@@ -255,9 +254,10 @@ def _count_running(view: ServiceState, service: Service, slot: Slot, delay: floa
     ran_since = seconds_of(newest.status.recorded_at)
     watched_until = outlived_at(service, newest)
     settled_at = max(ran_since + delay, watched_until if awaits_verdict(service, newest) else 0.0)
-    if slot.older or slot.leaving or settled_at > view.now:
+    has_old_task = bool(slot.older) or delays_update(view, slot)
+    if has_old_task or settled_at > view.now:
         progress.in_flight += 1
-        progress.delayed += not (slot.older or slot.leaving) and watched_until <= view.now
+        progress.delayed += not has_old_task and watched_until <= view.now
         progress.settling += [settled_at] if settled_at > view.now else []
     if watched_until > view.now:
         progress.watched.append(watched_until)

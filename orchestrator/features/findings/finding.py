@@ -32,7 +32,7 @@ Kind = Literal[
     "comparison-overdue", "copy-differs", "copy-failed", "copy-in-use", "file-unreadable",
     "crashing", "crowded", "deploy-unfinished", "deployment-failed", "down", "drained",
     "egress-refused", "exited", "no-node", "majority-on-one-host",
-    "writes-to-image", "ignored-protection", "closed-path",
+    "writes-to-image", "ignored-protection", "closed-path", "finishing",
     "cleanup-waits", "few-managers", "held", "hides-host-network", "holds-release", "home-lost", "image-failed", "image-lost",
     "image-one-holder", "image-refused", "image-unreachable", "ipv6-unencrypted", "job-failed", "key-rotation",
     "lacks-tasks", "left", "maintenance", "mixed-versions", "moving", "near-limit", "needs-approval", "new-image", "no-console",

@@ -1,7 +1,7 @@
 """Runs the control loop on a changed snapshot, under a virtual clock, until it has nothing left to do.
 
 The agents are ideal: they start and stop tasks, and compare and move volumes, at once. Only a missing image keeps a task
-from starting.
+from starting. But a task that is stopping already may use its whole grace period.
 """
 
 import random
@@ -17,9 +17,11 @@ from orchestrator.core.controllers import ControlCore
 from orchestrator.core.controllers.progress import TaskCounts
 from orchestrator.core.images import catalog
 from orchestrator.core.images.holders import ImageHolders
-from orchestrator.core.store import Change, SetTaskStatus, Snapshot, Update, copy_of, kinds
+from orchestrator.core.queries.stopping_tasks import is_still_stopping, stop_deadline
+from orchestrator.core.store import Change, SetTaskStatus, Snapshot, Update, copy_of, earliest, kinds
 from orchestrator.core.store.snapshot import Stamp, apply_changes
 from orchestrator.core.store.states import is_ended, is_serving, is_wanted
+from orchestrator.core.store.task_table import slot_key
 from orchestrator.core.volumes.contents import reported_by
 from orchestrator.core.volumes.homes import report_of, volumes_with_primary
 
@@ -58,6 +60,17 @@ def _is_up(snapshot: Snapshot, node_id: str) -> bool:
     return node_id in snapshot.nodes and snapshot.nodes[node_id].status.state != types.NODE_STATE_DOWN
 
 
+def _stops_elsewhere(snapshot: Snapshot, node_ids: Collection[str]) -> dict[str, float]:
+    """The deadlines of the stopping tasks on other nodes that share a slot with a task of these nodes, by task id."""
+    return {
+        other.id: stop_deadline(snapshot, other)
+        for node_id in node_ids
+        for task in filter(is_wanted, snapshot.tasks.on_node(node_id))
+        for other in snapshot.tasks.in_slot(task.service_id, slot_key(task))
+        if other.node_id not in node_ids and is_still_stopping(snapshot, other)
+    }
+
+
 class _SameHolders(ImageHolders):
     """A stand-in that never changes the holders of images.
 
@@ -79,6 +92,7 @@ class Play:
         self._core = ControlCore(id_source(random.Random(f"forecast {before.index}")), image_holders=_SameHolders())
         self._core.volume_primaries.max_idle_moves = 0  # no task depends on them, and a node may have hundreds
         self._down_since: dict[str, float] = {}
+        self._stops_at = _stops_elsewhere(before, node_ids)
         # The tasks that agents must look at.
         self._changed = {task.id for node_id in node_ids for task in before.tasks.on_node(node_id)}
 
@@ -102,6 +116,7 @@ class Play:
     def _settle(self) -> None:
         volumes = [each for each in self.before.table(kinds.VOLUME) if each.home.node_id in self.node_ids]
         end = self.now + HORIZON + max((seconds_of(each.spec.copies.failover) for each in volumes), default=0.0)
+        end = max([end, *(at + HORIZON for at in self._stops_at.values())])
         for _ in range(MAX_ROUNDS):
             decision = self._core.decide(self.after, self.now, self.now)
             self._commit(decision.changes)
@@ -109,9 +124,10 @@ class Play:
             self._commit(reports)
             if decision.changes or reports:
                 continue
-            if decision.wake_at is None or decision.wake_at > end:
+            wake_at = earliest([decision.wake_at, *self._stops_at.values()])
+            if wake_at is None or wake_at > end:
                 return
-            self.now = max(decision.wake_at, self.now + MIN_STEP * (self.now - self._began))
+            self.now = max(wake_at, self.now + MIN_STEP * (self.now - self._began))
         self.is_complete = False
 
     def _commit(self, changes: Sequence[Change]) -> None:
@@ -129,7 +145,9 @@ class Play:
                 self.outages[service_id] = self.now - self._down_since.pop(service_id)
 
     def _task_reports(self) -> Iterator[Change]:
-        changed, self._changed = sorted(self._changed), set()
+        due = {id_ for id_, at in self._stops_at.items() if at <= self.now}
+        self._stops_at = {id_: at for id_, at in self._stops_at.items() if id_ not in due}
+        changed, self._changed = sorted((self._changed | due) - self._stops_at.keys()), set()
         for task in filter(None, map(self.after.tasks.get, changed)):
             if is_ended(task) or task.status.state < types.TASK_STATE_ASSIGNED or not _is_up(self.after, task.node_id):
                 continue

@@ -15,7 +15,7 @@ from tests.simulation.advice.cases import CASES, FOLLOWED
 NOT_RUN = {
     "its command only shows something": """
         node:cloned plugin:plugin-failed service:job-failed service:no-node service:not-ready service:restarting
-        service:server-errors service:stalled service:starting""",
+        service:server-errors service:stalled service:starting service:finishing""",
     "it has no command: users wait, or repair their program, image or files": """
         certificate:ca-rotation stack:ignored-protection image:image-lost image:image-one-holder service:not-listening
         service:unreachable service:untrusted-image stack:not-removed stack:restoring volume:others-ahead

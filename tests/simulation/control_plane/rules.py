@@ -26,6 +26,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.dependencies import unmet_dependency
 from orchestrator.core.controllers.disruption import lasting_hold
+from orchestrator.core.controllers.overlaps import MAX_STOPPING
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.restarts import restart_at
@@ -246,8 +247,8 @@ class Rules:
             (service.spec.rebalance == REBALANCE_AUTO or is_shutdown or task.id in world.moved)
             and not service.spec.update.order
         )
-        allowed = 1 if may_overlap else 0
-        assert len(others) <= allowed, (
+        is_bounded = len(others) <= MAX_STOPPING + 1 and sum(map(is_wanted, others)) <= 1
+        assert not others or (may_overlap and is_bounded), (
             f"slot {task.slot} of {task.service_name} has {len(others) + 1} containers: "
             f"{task.id} beside {[other.id for other in others]}"
         )

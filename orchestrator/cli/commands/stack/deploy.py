@@ -35,6 +35,7 @@ from orchestrator.cli.images.lookups import retry_lookups
 from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.progress import wait as progress
 from orchestrator.cli.progress.flags import AcceptsEmpty, WaitFlags, show_warnings, wait_seconds
+from orchestrator.cli.progress.turns import Turns
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.calls import retry_conflicts
 from orchestrator.client.stacks.current import check_with_managers, read_current, read_swarm
@@ -257,15 +258,15 @@ def _deploy_from_here(target: RemoteTarget, stack: Stack, options: DeployFlags, 
 
     retry_lookups(partial(retry_conflicts, attempt, AlreadyExists), WITHOUT_REGISTRY)
     show_notes()
-    deadline = Deadline(options)
+    deadline, turns = Deadline(options), Turns(target.services)
 
     def wait(name: str) -> None:
         progress.wait_for_own(
-            managers, target.services[name], quiet=options.quiet, timeout=deadline.left(f"service {name}")
+            managers, target.services[name], quiet=options.quiet, timeout=deadline.left(f"service {name}"), turns=turns
         )
 
     if not options.detach:
-        for_each(target.services, wait)
+        for_each(turns, wait)
     if options.prune:
         pruning = RemoteTarget(managers, show_warnings)
         finish_removal(pruning, stack, begin_removal(pruning, stack, output.line), output.line)

@@ -18,6 +18,8 @@ from orchestrator.cli.invocation import Managers
 from orchestrator.cli.progress import last_lines
 from orchestrator.cli.progress import wait as progress
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
+from orchestrator.cli.progress.stopping_tasks import finishing_tasks
+from orchestrator.cli.progress.turns import Turns
 from orchestrator.client.failover import Outage
 from orchestrator.stacks.states import has_failed, has_served, is_finished
 from orchestrator.wording import words
@@ -25,6 +27,7 @@ from orchestrator.wording import words
 DATA_STAYS = "No job ran again and no volume changed, so migrations stay applied."
 _JOBS_STAY = "No job ran again, so the migrations that jobs have made stay applied."  # a snapshot may have returned
 JOB_POLL = 2.0  # seconds between two looks at the job that a release waits for
+STOP_POLL = 5.0  # seconds between two looks at the stopping tasks, while a release shows no other progress
 
 
 class Deadline:
@@ -52,6 +55,7 @@ class Follower:
         self._managers, self._begun, self._flags, self._deadline = managers, begun, flags, Deadline(flags)
         self._release = stacks.Release()
         self._errors: dict[str, SwarmError] = {}  # those that were printed, by service
+        self._shown_stops: set[str] = set()
         self._show(begun.release)
 
     def until_written(self) -> None:
@@ -75,9 +79,10 @@ class Follower:
                 self._report()
             return
         try:
-            for entry in self._release.services:
+            turns = Turns(self._release.services)
+            for entry in turns:
                 if not self._is_replaced():
-                    self._wait_for(entry)
+                    self._wait_for(entry, turns)
             self._until(is_finished)
             self._report()
         except KeyboardInterrupt:
@@ -95,7 +100,7 @@ class Follower:
     def _is_replaced(self) -> bool:
         return self._release.state in (stacks.RELEASE_STATE_ROLLED_BACK, stacks.RELEASE_STATE_SUPERSEDED)
 
-    def _wait_for(self, entry: stacks.ReleasedService) -> None:
+    def _wait_for(self, entry: stacks.ReleasedService, turns: Turns[stacks.ReleasedService]) -> None:
         service = types.Service(id=entry.id, spec=types.ServiceSpec(name=entry.name), update_status=entry.before)
         service.meta.version = self._release.meta.created_index
         known = next((each for each in self._begun.converged if each.summary.service.id == entry.id), None)
@@ -113,6 +118,7 @@ class Follower:
                 known=known,
                 explains=False,
                 release=self._release.number,
+                turns=turns,
             )
         except progress.AwaitsUser:
             raise  # the release has no outcome until then
@@ -178,9 +184,20 @@ class Follower:
             left = self._deadline.left(f"release {self._release.number}")
             if job := _awaited_job(self._release):
                 progress.check_awaits_no_user(self._managers, job)
-                left = min(left or JOB_POLL, JOB_POLL)
-            with suppress(DeadlineExceeded):
-                self._watch(partial(_is_news, is_reached, job), left)
+            poll = JOB_POLL if job else STOP_POLL
+            try:
+                self._watch(partial(_is_news, is_reached, job), min(left or poll, poll))
+            except DeadlineExceeded:
+                self._show_stops()
+
+    def _show_stops(self) -> None:
+        if self._flags.quiet:
+            return
+        with suppress(SwarmError):  # the watch of the release reports an outage
+            for line in finishing_tasks(self._managers, self._release.stack):
+                if line not in self._shown_stops:
+                    self._shown_stops.add(line)
+                    output.note(line)
 
     def _watch(self, is_reached: Callable[[stacks.Release], bool], timeout: float | None) -> None:
         request = control.WatchReleaseRequest(stack=self._release.stack, number=self._release.number)

@@ -25,6 +25,7 @@ from orchestrator.core.controllers.runs import is_skipped
 from orchestrator.core.controllers.stall_reason import is_of_earlier_run, stall_reason
 from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.quorums import forms_quorum
+from orchestrator.core.queries.stopping_tasks import describe_deadline, is_finishing, stop_deadline
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
 from orchestrator.core.services.crashes import crash_loop, has_steady_task, late_crashes, newest_failed
 from orchestrator.core.services.verdicts import crashing_release
@@ -61,6 +62,8 @@ def service_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) ->
                 yield from _closed_paths(service.spec)
                 if service.HasField("canary"):
                     yield _canary(snapshot, counts, service, now)
+        with faults.guard(STEP, kinds.SERVICE, service.id):
+            yield from _finishing(snapshot, service, now)
 
 
 def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Iterator[Finding]:  # noqa: C901
@@ -179,6 +182,19 @@ def _oldest(tasks: Sequence[types.Task]) -> float:
 
 def _severity(service: types.Service, found: Counts) -> str:
     return CRITICAL if found.left and not found.healthy and not is_job(service.spec) else WARNING
+
+
+def _finishing(snapshot: Snapshot, service: types.Service, now: float) -> Iterator[Finding]:
+    """The old tasks that take long to stop, with the deadline of the last. Sidecars only wait for their main task."""
+    name, tasks = service.spec.name, snapshot.tasks.of_service(service.id)
+    if old := [task for task in tasks if is_finishing(snapshot, task, now) and not task.partner_id]:
+        last = max(old, key=lambda task: stop_deadline(snapshot, task))
+        what = (
+            "an old task that is finishing its" if len(old) == 1 else f"{len(old)} old tasks that are finishing their"
+        )
+        nodes = some_of(sorted({snapshot.nodes.name_of(task.node_id) for task in old}))
+        problem = f"has {what} work on {nodes} ({describe_deadline(snapshot, last, now)})"
+        yield finding("service", name, "finishing", problem, swarmctl("service logs {}", name), severity=NOTE)
 
 
 def _stopped(service: types.Service) -> Finding:

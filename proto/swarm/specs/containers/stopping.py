@@ -7,6 +7,7 @@ from swarm.v1.types_pb2 import ContainerSpec
 
 DEFAULT_GRACE_PERIOD = 10.0  # seconds
 LEAVE_MARGIN = 40.0  # seconds for the managers and the agent, beside the grace periods
+AWAITS_CONNECTIONS = "for connections in use"  # ends the message of a task whose stop signal waits for them
 
 
 def grace_period(container: ContainerSpec) -> float:

@@ -843,6 +843,25 @@ async def test_a_task_that_a_restored_snapshot_takes_for_running_is_reported_as_
     assert host.sink.states("t1") == ["SHUTDOWN"]
 
 
+async def test_a_task_starts_beside_a_stopping_one_that_only_reads_the_same_volume(agents: Agents) -> None:
+    host, tasks = agents.host, await agents.start()
+    container = types.ContainerSpec(image="web", stop_grace_period={"seconds": 600})
+    container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="models", target="/models", read_only=True)
+    tasks.apply(world(make_task(), container=container))
+    await host.sink.until("t1", RUNNING)
+    may_stop, signal = asyncio.Event(), host.runtime.signal
+
+    async def slow_signal(container_id: str, number: int) -> None:
+        await may_stop.wait()
+        await signal(container_id, number)
+
+    host.runtime.signal = slow_signal
+    tasks.apply(world(make_task(desired=types.TASK_STATE_SHUTDOWN), make_task("t2"), container=container, index=2))
+    await host.sink.until("t2", RUNNING)
+    assert host.sink.last("t1").state == RUNNING
+    may_stop.set()
+
+
 async def test_a_task_waits_for_a_writer_of_its_volume_that_the_managers_have_forgotten(agents: Agents) -> None:
     host, tasks = agents.host, await agents.start()
     container = types.ContainerSpec(image="web")

@@ -19,7 +19,7 @@ from swarm.v1.dispatcher_pb2 import ReadResult
 from swarm.v1.node_pb2_grpc import NodeAgentServicer, add_NodeAgentServicer_to_server
 
 from orchestrator.api.services.logs import Limits, LogStream
-from orchestrator.core.store import Create, Remove, SetTaskStatus, Update, copy_of, kinds
+from orchestrator.core.store import Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
 from tests.support.waiting import idle, until
 from tests.unit.orchestrator.api.support import Api, web
 
@@ -269,6 +269,19 @@ async def test_tasks_that_were_replaced_are_shown_on_request(tmp_path: Path) -> 
         assert {record.line for record in await collect(made.stream(), never)} == {b"new", b"ended"}
         everything = await collect(made.stream(ended=True), never)
         assert {record.line for record in everything} == {b"old", b"new", b"ended"}
+
+
+async def test_tasks_that_are_still_stopping_are_shown_unless_their_node_is_down(tmp_path: Path) -> None:
+    async with hosts(tmp_path, "w1") as made:
+        lost = types_pb2.Node(id="lost", number=9, status={"state": types_pb2.NODE_STATE_DOWN})
+        await made.api.transactions.commit([Create(lost)])
+        for id_, slot, node in (("replaced", 1, "w1"), ("scaled-away", 2, "w1"), ("lost", 1, "lost"), ("new", 1, "w1")):
+            made.agents["w1"].lines[id_] = [id_.encode()]
+            await made.add_task(id_, slot, node)
+            if id_ != "new":
+                await made.api.transactions.commit([SetDesiredState(id_, types_pb2.TASK_STATE_SHUTDOWN)])
+        lines = sorted(record.line for record in await collect(made.stream(), never))
+        assert lines == [b"new", b"replaced", b"scaled-away"]
 
 
 async def test_a_node_with_more_tasks_than_fit_into_a_call_shows_all(tmp_path: Path) -> None:

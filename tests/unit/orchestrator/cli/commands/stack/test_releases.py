@@ -20,13 +20,14 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.builds_pb2 import BuildResult
 
 from orchestrator.cli import main
-from orchestrator.cli.commands.stack import empty_volumes
+from orchestrator.cli.commands.stack import empty_volumes, following
 from orchestrator.cli.commands.stack import images as stack_images
 from orchestrator.cli.commands.stack.following import Follower
 from orchestrator.cli.progress.flags import WaitFlags
 from orchestrator.cli.progress.tracker import Tracker
 from orchestrator.client.caller import Caller
 from orchestrator.core.controllers import ControlCore
+from orchestrator.core.queries import stopping_tasks
 from orchestrator.core.store import Create, SetTaskStatus, Update, copy_of, kinds
 from orchestrator.core.store.states import is_ended, is_serving, is_wanted
 from tests.unit.orchestrator.api.support import DIGEST, ServedApi, web
@@ -52,7 +53,7 @@ class SilentAgent:
 
 
 class Swarm:
-    """The node rejects the image `bad`, and never starts `slow`."""
+    """The node rejects the image `bad`, never starts `slow`, and never stops `busy`."""
 
     def __init__(self, served: ServedApi, directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
         self.served, self.api, self.file, self._capsys = served, served.api, directory / "compose.yaml", capsys
@@ -98,7 +99,7 @@ class Swarm:
             image = self.api.snapshot.revisions[task.revision_id].spec.task.container.image
             state = {"bad": types.TASK_STATE_REJECTED, "slow": task.status.state}.get(image, task.desired_state)
             if not is_wanted(task):
-                state = types.TASK_STATE_SHUTDOWN
+                state = task.status.state if image == "busy" else types.TASK_STATE_SHUTDOWN
             if state != task.status.state:
                 yield SetTaskStatus(task.id, types.TaskStatus(state=state, error="it is bad" * (image == "bad")))
 
@@ -125,6 +126,34 @@ def test_a_failed_release_names_its_cause_and_changes_nothing(swarm: Swarm) -> N
     assert "no earlier release that served" in swarm.run("stack rollback s", 10), "a second call goes further back"
     assert "has not served" in swarm.run("stack rollback --to 2 s", 10)
     assert "has no release 9" in swarm.run("stack rollback --to 9 s", 3)
+
+
+@pytest.mark.slow
+def test_a_finishing_worker_shows_its_deadline_and_hides_no_other_service(
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(stopping_tasks, "LONG_STOP", 0.0)
+    compose = COMPOSE.replace("configs: [site]", "stop_grace_period: 10m")
+    swarm.deploy(compose.replace("app:1", "busy"))
+    printed = swarm.deploy(compose.replace("web:1", "web:2"), "--wait-timeout 3s", code=7)
+    waits = "the old task of s_worker.1 on host1 has finished its work (at most 10m, until "
+    assert printed.index(waits) < printed.index("Service s_web converged") < printed.rindex(waits)
+    for line in ("service ps s_worker", "stack ps s"):
+        assert "is finishing its work (at most 10m, until " in swarm.run(line)
+
+
+@pytest.mark.slow
+def test_an_automatic_rollback_names_the_worker_that_it_waits_for(
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(stopping_tasks, "LONG_STOP", 0.0)
+    monkeypatch.setattr(following, "STOP_POLL", 0.3)
+    compose = COMPOSE.replace("configs: [site]", "stop_grace_period: 10m")
+    swarm.deploy(compose.replace("app:1", "busy"))
+    printed = swarm.deploy(compose.replace("web:1", "bad"), "--wait-timeout 3s", code=7)
+    assert (
+        printed.partition("rolls back")[2].count("s_worker.1 on host1 is finishing its work (at most 10m, until ") == 1
+    )
 
 
 @pytest.mark.slow

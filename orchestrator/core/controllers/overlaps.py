@@ -1,0 +1,60 @@
+"""Decides whether a slot waits for its stopping tasks. Pure.
+
+A worker may use a long grace period to finish its job. If the service's order is start-first, its slot has two tasks in each
+update anyway. So a restart, a drain or a rollback starts the next task beside the stopping ones. An update still waits for
+them, which keeps a series of releases from piling them up.
+
+A slot with a singleton, a member of a quorum, a job or data always waits.
+"""
+
+from collections.abc import Sequence
+
+from swarm.specs.scheduling.modes import is_job
+from swarm.specs.storage.writers import holds_data, shared_mounts
+from swarm.v1.types_pb2 import UPDATE_ORDER_START_FIRST, Task, UpdateOrder
+
+from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
+from orchestrator.core.queries.quorums import forms_quorum
+from orchestrator.core.services.rollbacks import stack_rollback_order
+from orchestrator.core.services.update_defaults import config_of, must_stop_first
+
+MAX_STOPPING = 3  # stopping tasks of one slot beside which another may start
+
+
+def order_in_force(state: ServiceState) -> UpdateOrder.ValueType:
+    """The order of the service's updates, or that of its rollbacks during one."""
+    service = state.service
+    return config_of(service).order or state.default_order or stack_rollback_order(state.snapshot, service)
+
+
+def must_wait_for(state: ServiceState, slot: Slot, stopping: Sequence[Task]) -> bool:
+    """Whether the slot's next task may only start after these tasks have stopped."""
+    return bool(stopping) and (len(stopping) > MAX_STOPPING or not _may_overlap(state, slot, stopping))
+
+
+def delays_update(state: ServiceState, slot: Slot) -> bool:
+    """Whether the service's update or rollback waits for the slot's stopping tasks."""
+    return must_wait_for(state, slot, slot.leaving) if state.is_rolling_back else bool(slot.leaving)
+
+
+def delays_replacement(state: ServiceState, slot: Slot) -> bool:
+    """Whether the slot's running task gets no successor yet. That task would be one more that stops."""
+    return bool(slot.leaving) and must_wait_for(state, slot, [*slot.leaving, slot.newest])
+
+
+def _may_overlap(state: ServiceState, slot: Slot, stopping: Sequence[Task]) -> bool:
+    if order_in_force(state) != UPDATE_ORDER_START_FIRST or _runs_alone(state):
+        return False
+    if any(task.stop_first_reason for task in slot.current):
+        return False  # no node had room for two, and only a prepared task can take the place of a stopping one
+    if any(task.lease or state.node_condition(task) is NodeCondition.DATA_MOVING for task in stopping):
+        return False
+    writes_data = any(map(holds_data, shared_mounts(state.whole_spec.container.mounts)))
+    return not (writes_data or state.is_sole_writer or state.why_stop_first(slot.key))
+
+
+def _runs_alone(state: ServiceState) -> bool:
+    """Whether two tasks of a slot would get in each other's way, whatever the order says."""
+    service = state.service
+    is_exclusive = is_job(service.spec) or forms_quorum(state.snapshot, service)
+    return is_exclusive or state.runs_once or any(map(must_stop_first, state.sidecars))

@@ -1,0 +1,55 @@
+"""Finds the tasks that are stopping, and says how long they may take. Pure.
+
+A stopping task first waits for its connections, and then for its process. Each wait may take the grace period. The task
+changes in the store when a long wait begins, so the times here count from its last change. They are estimates for users.
+"""
+
+from datetime import UTC, datetime
+
+from swarm.basics.clock import seconds_of
+from swarm.specs.containers.stopping import AWAITS_CONNECTIONS, DEFAULT_GRACE_PERIOD, grace_period
+from swarm.specs.syntax.wording import duration
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Task
+
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import holds_place, is_wanted
+
+LONG_STOP = 5.0  # seconds; most tasks have stopped by then, so a shorter stop is not worth a word
+
+
+def is_still_stopping(snapshot: Snapshot, task: Task) -> bool:
+    """Whether the task is marked for shutdown, and its node is up and has not stopped it yet."""
+    if is_wanted(task) or not holds_place(task):
+        return False
+    node = snapshot.nodes.get(task.node_id)
+    return node is not None and node.status.state != NODE_STATE_DOWN
+
+
+def is_finishing(snapshot: Snapshot, task: Task, now: float) -> bool:
+    """Whether the task takes long to stop. `now` is the wall-clock time."""
+    is_long = now - seconds_of(task.meta.updated_at) >= LONG_STOP or AWAITS_CONNECTIONS in task.status.message
+    return is_long and is_still_stopping(snapshot, task)
+
+
+def stop_deadline(snapshot: Snapshot, task: Task) -> float:
+    """The wall-clock time at which a stopping task is killed at the latest."""
+    partner = snapshot.tasks.get(task.partner_id)
+    if partner is not None and is_still_stopping(snapshot, partner):  # a sidecar stops after its main task
+        return stop_deadline(snapshot, partner) + _longest_stop(snapshot, task)
+    return seconds_of(task.meta.updated_at) + _longest_stop(snapshot, task)
+
+
+def describe_deadline(snapshot: Snapshot, task: Task, now: float) -> str:
+    """For example `at most 10m, until 19:54:40 UTC`. It has no countdown, so a pipe gets it only once."""
+    deadline = stop_deadline(snapshot, task)
+    if now > deadline + LONG_STOP:
+        return "longer than its grace period"
+    longest = round(deadline - seconds_of(task.meta.updated_at))
+    return f"at most {duration(longest)}, until {datetime.fromtimestamp(deadline, UTC):%H:%M:%S} UTC"
+
+
+def _longest_stop(snapshot: Snapshot, task: Task) -> float:
+    revision = snapshot.revisions.get(task.revision_id)
+    grace = DEFAULT_GRACE_PERIOD if revision is None else grace_period(revision.spec.task.container)
+    longest = 2 * grace if AWAITS_CONNECTIONS in task.status.message else grace
+    return min(longest, DEFAULT_GRACE_PERIOD) if task.has_short_grace else longest
