@@ -1,6 +1,7 @@
 """Keeps the swarm's own images for which the managers chose this node: protects them, fetches them, and reports.
 
 It reports a copy only if it has arrived and is not confirmed yet, or if it is confirmed and gone.
+It also protects the images that `failover` fetches.
 """
 
 import asyncio
@@ -19,6 +20,7 @@ from swarm.concurrency.pulse import Pulse
 from swarm.concurrency.retry import Backoff
 from swarm.v1 import types_pb2 as types
 
+from agent.images.failover import FailoverFetcher
 from agent.images.interface import ImageStore
 
 log = logging.getLogger(__name__)
@@ -60,7 +62,10 @@ class ImageKeeper:
         assigned: Callable[[], Sequence[types.Image]],
         report: Callable[[], None],
         rng: random.Random,
+        *,
+        failover: FailoverFetcher,
     ) -> None:
+        self.failover = failover
         self.reports: list[types.ImageReport] = []
         self._images = images
         self._node_id = node_id
@@ -68,17 +73,18 @@ class ImageKeeper:
         self._report = report
         self._rng = rng
         self._missing: dict[str, str] = {}  # image id → name
+        self._for_failover: set[str] = set()  # the ids of stored images
         self._handled: list[_Duty] | None = None  # of the last check, unless it failed
         self._changed, self._checked = Pulse(), Pulse()
 
     def assigned(self) -> None:
         """Looks for new duties after the mirror has changed. Most changes concern only tasks."""
-        if list(self._duties()) != self._handled:
+        if list(self._duties()) != self._handled or self.failover.has_changed():
             self.changed()
 
     def removed(self, image_id: str) -> None:
         """Notes that an image has left the store, so that it returns if this node must hold it."""
-        if any(duty.variant.image_id == image_id for duty in self._duties()):
+        if image_id in self._for_failover or any(duty.variant.image_id == image_id for duty in self._duties()):
             self.changed()
 
     def changed(self) -> None:
@@ -100,20 +106,21 @@ class ImageKeeper:
         await until_assigned()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._fetch_missing())
+            group.create_task(self.failover.run(self.changed))
             while True:
                 upcoming, duties = self._changed.upcoming, list(self._duties())
                 self._handled = duties
                 try:
                     stamp = self._images.stamp()
                     await self._check(duties)
-                    while not await _is_set(upcoming, CHECK_INTERVAL if duties else None):
+                    while not await _is_set(upcoming, CHECK_INTERVAL if duties or self.failover.is_needed() else None):
                         if self._images.stamp() != stamp:
                             break
                 except SwarmError as error:
                     raise_if_cancelled()
                     self._handled = None
                     log.warning("cannot check the images that this node keeps for the swarm: %s", error)
-                    await _is_set(upcoming, CHECK_INTERVAL if duties else None)
+                    await _is_set(upcoming, CHECK_INTERVAL if duties or self.failover.is_needed() else None)
 
     def _duties(self) -> Iterator[_Duty]:
         for image in self._assigned():
@@ -122,9 +129,10 @@ class ImageKeeper:
 
     async def _check(self, duties: Sequence[_Duty]) -> None:
         published = {duty.variant.image_id for duty in duties}
+        self._for_failover = await self.failover.check()
         present = await self._images.keep(
-            used={duty.variant.image_id for duty in duties if duty.image.used},
-            published=published,
+            used={duty.variant.image_id for duty in duties if duty.image.used} | self._for_failover,
+            published=published | self._for_failover,
             # An image with several platforms may have the same variant.
             expendable=published - {duty.variant.image_id for duty in duties if not duty.image.expendable},
             awaited=[(duty.variant.image_id, at) for duty in duties for at in duty.unused_builds],

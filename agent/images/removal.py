@@ -63,7 +63,7 @@ class Removal:
             is_held = record.id in self._storage.holds.used
             if is_held and last and not force:
                 raise InUse(
-                    f"this node keeps the image {reference} for the swarm, because a service runs it or can roll back to it; "
+                    f"this node keeps the image {reference} for the swarm, because a service may need it; "
                     "remove the service first, or use --force to remove only its name"
                 )
             if (users or is_held) and last:

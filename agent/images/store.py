@@ -226,12 +226,8 @@ class BuildahImages:
                 name = image.reference if image is not None else image_id[:12]
                 raise NotFound(f"image {name} is not on this node any more; it will be pulled again")
             layers.record_use(record.id)
-            if (
-                owner is ContainerOwner.TASK
-                and any("@" in name for name in record.names)
-                and not layers.is_deployed(record.id)
-            ):
-                layers.mark_deployed(record.id, (), by_deployment=True)
+            if owner is ContainerOwner.TASK:
+                _note_use_by_service(layers, record)
             if image is None:
                 return await filesystems.remount(container_id, record)
             return await filesystems.mount(container_id, record, owner=owner, brief=brief)
@@ -528,6 +524,8 @@ class BuildahImages:
             before = self.storage.holds.used
             held = ([id_.removeprefix("sha256:") for id_ in ids] for ids in (used, published, expendable))
             await run_shielded(asyncio.to_thread(self.storage.holds.replace, *held))
+            for record in filter(None, map(layers.by_id, self.storage.holds.used - before)):
+                _note_use_by_service(layers, record)
             for image_id, built_at in awaited:
                 self.storage.holds.await_deployment(image_id.removeprefix("sha256:"), built_at)
         for record in filter(None, map(layers.by_id, before - self.storage.holds.used)):
@@ -586,6 +584,12 @@ class BuildahImages:
 
     def save(self, references: Sequence[str]) -> AsyncGenerator[bytes]:
         return self._outgoing.save(references)
+
+
+def _note_use_by_service(layers: Layers, record: ImageRecord) -> None:
+    """Lets the clean-up remove an image that was pulled by its digest, once no service needs it here."""
+    if any("@" in name for name in record.names) and not layers.is_deployed(record.id):
+        layers.mark_deployed(record.id, (), by_deployment=True)
 
 
 def _damage_notice(wanted: Reference, layers: Layers, before: Collection[ImageRecord]) -> str:

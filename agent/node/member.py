@@ -14,7 +14,7 @@ from functools import partial
 
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import NodeRemoved, ResourceExhausted, SwarmError
-from swarm.basics.names import AGENT_PORT, ENROLMENT_PORT
+from swarm.basics.names import AGENT_PORT, DISK_FULL, ENROLMENT_PORT
 from swarm.concurrency.cancellation import run_shielded
 from swarm.concurrency.retry import keep_trying
 from swarm.concurrency.supervision import Loop
@@ -38,6 +38,7 @@ from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
 from agent.containers.listeners import read_listeners
 from agent.host import kernel_limits
+from agent.images.failover import FailoverFetcher
 from agent.images.keeping import ImageKeeper
 from agent.logs.last_line import last_line
 from agent.network.firewall.addresses import PeerAddresses
@@ -189,12 +190,20 @@ class JoinedNode:
         )
         self._discarder = Discarder(self.volumes, parts.clock)
         self._volume_reporter = VolumeReporter(self.volumes, self.session.report_volumes)
+        rng = parts.new_rng()
         self.kept_images = ImageKeeper(
             parts.images,
             self.record.node_id,
             lambda: self.assigned.mirror.every(types.Image),
             self.session.describe,
-            parts.new_rng(),
+            rng,
+            failover=FailoverFetcher(
+                parts.images,
+                lambda: self.assigned.mirror.every(dispatcher.FailoverImages),
+                lambda: any(problem.kind == DISK_FULL for problem in self._host_problems.all()),
+                self.session.describe,
+                rng,
+            ),
         )
 
         self._step_problem = ""
@@ -397,6 +406,7 @@ class JoinedNode:
         self.primaries.describe(description)
         description.volume_drivers.extend(self.volumes.plugins.drivers.states())
         description.images.extend(self.kept_images.reports)
+        description.failed_fetches.extend(self.kept_images.failover.failures)
         description.mesh.SetInParent()  # even an empty one tells the managers that this agent knows encryption
         description.mesh.MergeFrom(self.data_plane.mesh_status())
         description.host_networks.extend(self._routing.networks)

@@ -7,7 +7,7 @@ nodes that finish a download. Only if neither these nor the registry deliver doe
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
@@ -25,10 +25,11 @@ from orchestrator.api.forwarding.channels import agent_address
 from orchestrator.api.nodes.agents import AgentChannel, map_limited
 from orchestrator.core.images import catalog
 from orchestrator.core.images.tracker import Advice, Key, Tracker, period_for
-from orchestrator.core.images.tracker_rights import is_alike, likely_holders, may_have, variant_for
+from orchestrator.core.images.tracker_rights import is_alike, likely_holders, may_have, variant_for, with_indexes
 from orchestrator.core.queries.advice import reference
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.failover_images import services_needing
 
 log = logging.getLogger(__name__)
 
@@ -105,7 +106,8 @@ class TrackerService(ImageTrackerServicer):
             response.refusal = _refusal(snapshot, node, "NAME")
             return response
         if not self._tracker.knows(key):
-            self._tracker.add_holders(key, sorted(likely_holders(snapshot, node, digest)), now)
+            holders = likely_holders(snapshot, node, digest, self._failover_services(node, digest))
+            self._tracker.add_holders(key, sorted(holders), now)
         if own:
             self._add_catalog(response.own, node, key)
         advice = self._tracker.advise(key, node_id, request, now, period=response.period, own=own)
@@ -220,7 +222,14 @@ class TrackerService(ImageTrackerServicer):
 
     def _may_have(self, node: Node, digest: str) -> bool:
         permitted = self.clock.monotonic() < self._permits.get(node.id, 0.0)
-        return may_have(self.snapshot(), node, digest, permitted=permitted)
+        return may_have(self.snapshot(), node, digest, permitted=permitted) or any(
+            self._failover_services(node, digest)
+        )
+
+    def _failover_services(self, node: Node, digest: str) -> Iterator[str]:
+        """The ids of the services for whose failover the node needs the image."""
+        snapshot = self.snapshot()
+        return services_needing(snapshot, node, with_indexes(snapshot, digest))
 
     def _can_send(self, node_id: str) -> bool:
         node = self.snapshot().nodes.get(node_id)

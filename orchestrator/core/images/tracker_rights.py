@@ -5,7 +5,7 @@ does not know which ones it needs. An administrator who builds on a worker alrea
 build's secrets.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from swarm.specs.containers.task_parts import image_users
 from swarm.specs.images.platforms import architecture_of, runs_on
@@ -32,11 +32,13 @@ def may_have(snapshot: Snapshot, node: Node, digest: str, *, permitted: bool) ->
     return catalog.may_fetch(snapshot, node.id, digest) or any(True for _ in _tasks_with(snapshot, node, digest))
 
 
-def likely_holders(snapshot: Snapshot, node: Node, digest: str) -> set[str]:
-    """The ids of the nodes of the same architecture that run the services for which `node` needs the image."""
+def likely_holders(snapshot: Snapshot, node: Node, digest: str, service_ids: Iterable[str] = ()) -> set[str]:
+    """The ids of the nodes of the same architecture that run the services for which `node` needs the image.
+
+    These are the services of its tasks, and those with the `service_ids`."""
     found = {
         task.node_id
-        for service_id in {task.service_id for task in _tasks_with(snapshot, node, digest)}
+        for service_id in {*service_ids, *(task.service_id for task in _tasks_with(snapshot, node, digest))}
         for task in snapshot.tasks.of_service(service_id)
         if TASK_STATE_READY <= task.status.state <= TASK_STATE_RUNNING and digest in _pinned(snapshot, task)
     }
@@ -59,9 +61,14 @@ def variant_for(snapshot: Snapshot, node: Node, digest: str) -> ImageVariant | N
     return min(fitting, key=lambda each: each.platform.architecture != native, default=None)
 
 
+def with_indexes(snapshot: Snapshot, digest: str) -> set[str]:
+    """The digest, and those of the swarm's indexes that list it."""
+    return {digest, *(image.id for image in catalog.table(snapshot).with_variant(digest))}
+
+
 def _tasks_with(snapshot: Snapshot, node: Node, digest: str) -> Iterator[Task]:
     """The node's unfinished tasks that are pinned to the digest, or to an index of the swarm that lists it."""
-    digests = {digest, *(image.id for image in catalog.table(snapshot).with_variant(digest))}
+    digests = with_indexes(snapshot, digest)
     for task in snapshot.tasks.on_node(node.id):
         if task.status.state < TASK_STATE_COMPLETE and _pinned(snapshot, task) & digests:
             yield task

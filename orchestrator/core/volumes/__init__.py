@@ -35,6 +35,7 @@ are, and `Service.slot_data` stores only what no task can show.
     how data survives a node
         copies, sets                    the nodes with copies, and the volumes that are copied at one moment
         failover, promotion             the contents that take over
+        failover_images                 the images that the nodes with copies fetch in advance
         moved_caches                    a cache that has a primary node starts empty instead
         backups/                        when backups are made and read back, and which ones stay
         patterns, slot_declarations     copies and backups for volumes that appear later

@@ -13,9 +13,10 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.cluster.managers import lost_managers, voters
 from orchestrator.features.forecast.domains import domain_effects
+from orchestrator.features.forecast.images import failed_fetches, image_effects
 from orchestrator.features.forecast.playing import Play, marked_down
 from orchestrator.features.forecast.services import service_effects
-from orchestrator.features.forecast.volumes import data_effects, image_effects, lost_data
+from orchestrator.features.forecast.volumes import data_effects, lost_data
 
 _TYPES = ("domain", "service", "volume", "directory", "image")
 _SUMMARIES = {
@@ -68,15 +69,23 @@ def forecast(
     idle = [each for each in data if not each.services and each.name not in named and (each.must_leave or not is_brief)]
     others = [*data_effects(play, idle), *(() if is_brief else image_effects(play))]
     effects += (each for each in others if sees(each.type, each.name))
+    effects += failed_fetches(play, services)
     effects.sort(key=_urgency)
     nodes = sorted(map(node_name, scenario.nodes))
     return Forecast(nodes=nodes, keeps_quorum=scenario.keeps_quorum, effects=effects, refusal=scenario.refusal)
 
 
 def summary(forecasts: Sequence[Forecast], *, is_note: bool = False) -> str:
-    """Names the worst effect. Empty if there are no services and no volumes.
+    """Names the worst effect, and the images that a failover would lack. Empty if there are no services and no volumes.
 
     A user who has not asked for a forecast gets no note about an unknown outcome, because nothing may be wrong."""
+    effects = (effect for each in forecasts for effect in each.effects)
+    lacking = sorted({each.name for each in effects if (each.type, each.outcome) == ("image", UNKNOWN)})
+    failure = f"a node with a copy could not fetch the image {some_of(lacking, 1)}" if lacking else ""
+    return "; ".join(filter(None, (_worst_effect(forecasts, is_note=is_note), failure)))
+
+
+def _worst_effect(forecasts: Sequence[Forecast], *, is_note: bool) -> str:
     found = [
         Forecast(nodes=each.nodes, effects=effects)
         for each in forecasts

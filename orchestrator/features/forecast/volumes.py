@@ -1,6 +1,6 @@
 """What is left of the volumes, directories and images on lost nodes."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from swarm.basics.names import some_of
 from swarm.rules.copy_comparisons import is_overdue, last_compared
@@ -10,7 +10,6 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
 
-from orchestrator.core.images.catalog import kept_only_on
 from orchestrator.core.queries.advice import origin_of, reference
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store.tables import node_name
@@ -41,13 +40,6 @@ def lost_data(play: Play) -> list[NodeData]:
 def data_effects(play: Play, found: Sequence[NodeData]) -> list[Effect]:
     """One for each name, which several lost nodes may have."""
     return [_data_effect(play, each) for _, each in sorted({each.name: each for each in found}.items())]
-
-
-def image_effects(play: Play) -> Iterator[Effect]:
-    """The images with a name that only lost nodes keep."""
-    for name in sorted({name for name, _ in kept_only_on(play.before, set(filter(play.is_lost, play.node_ids)))}):
-        advice = "keep the means to build them again, or push them to a registry"
-        yield Effect(type="image", name=name, outcome=NEEDS_PERSON, reason="no other node keeps it", advice=advice)
 
 
 def _data_effect(play: Play, data: NodeData) -> Effect:

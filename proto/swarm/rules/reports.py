@@ -38,7 +38,8 @@ def fit_description(whole: NodeDescription) -> NodeDescription:
     """A copy within the limit, unless the fixed part is too large. Errors in it have no control characters."""
     fitted = _copy(whole)
     fitted_texts = [(fitted.fault, "detail"), (fitted.last_repair, "reason")]
-    for part, name in (*fitted_texts, *((each, "error") for each in (*fitted.volume_drivers, *fitted.closed_paths))):
+    with_errors = (*fitted.volume_drivers, *fitted.closed_paths, *fitted.failed_fetches)
+    for part, name in (*fitted_texts, *((each, "error") for each in with_errors)):
         if not is_word(text := getattr(part, name)):
             setattr(part, name, " ".join(visible(text).split()))
     if fitted.ByteSize() <= MAX_DESCRIPTION_BYTES:

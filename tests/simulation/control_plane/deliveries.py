@@ -49,7 +49,8 @@ class Deliveries:
     def _receive(self, node_id: str, fragments: list[bytes]) -> None:
         message = dispatcher.Assignments.FromString(b"".join(fragments))
         objects = (cast("Any", unpacked(change.other)) for change in message.changes if change.HasField("other"))
-        self.held[node_id].update(each.id for each in objects if not isinstance(each, ProxySettings | RoutedService))
+        derived = ProxySettings | RoutedService | dispatcher.FailoverImages
+        self.held[node_id].update(each.id for each in objects if not isinstance(each, derived))
         self.held[node_id].difference_update(removal.key.rpartition("/")[2] for removal in message.removals)
 
 

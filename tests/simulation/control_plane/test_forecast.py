@@ -9,12 +9,13 @@ from swarm.basics.clock import seconds_of
 from swarm.basics.names import MONITORING_STACK, PROMETHEUS_SERVICE, SINGLETON_LABEL, STACK_LABEL
 from swarm.identity.peers import Peer, Role
 from swarm.v1 import types_pb2 as types
-from swarm.v1.overview_pb2 import ForecastRequest
+from swarm.v1.overview_pb2 import Forecast, ForecastRequest
 
 from orchestrator.api.forecasts import Forecasts, scenarios
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Create, Decision, Update, copy_of
 from orchestrator.core.volumes.homes import report_of
+from orchestrator.features.forecast.report import summary
 from tests.simulation.control_plane.copying import CopyingWorld
 from tests.simulation.control_plane.forecasts import managers, predicted
 from tests.simulation.control_plane.leasing import LeasingWorld
@@ -152,6 +153,26 @@ def test_the_same_with_the_agents_own_reports_of_volumes(action: str, volume: se
     world.commit("api", scenarios(world.snapshot, ForecastRequest(**request), managers(), world.now)[0].changes)
     world.run(120)
     assert serving(world, "db") == effect.ready_after == (outcome != "needs-person")
+
+
+def test_an_image_that_the_node_with_the_copy_could_not_fetch_is_named() -> None:
+    world = CopyingWorld(1, nodes=3, failover=30)
+    world.run(70)
+    primary, (copy,) = world.volume.home.node_id, world.volume.copies
+    name = world.snapshot.services[world.db].spec.task.container.image
+    node = copy_of(world.snapshot.nodes[copy.node_id])
+    node.description.failed_fetches.add(service_id=world.db, name=name, digest="sha256:old", error="outdated")
+    world.commit("dispatcher", [Update(node)])
+    assert name not in predicted(world, without=[primary])
+    node = copy_of(world.snapshot.nodes[copy.node_id])
+    node.description.failed_fetches.add(service_id=world.db, name=name, error="access was refused")
+    world.commit("dispatcher", [Update(node)])
+    effects = predicted(world, without=[primary])
+    assert effects[name].reason == f"{copy.node_id} needs it for db, but could not fetch it: access was refused"
+    assert summary([Forecast(nodes=[primary], effects=effects.values())], is_note=True).endswith(
+        f"would lose data; a node with a copy could not fetch the image {name}"
+    )
+    assert name not in predicted(world, without=[copy.node_id])
 
 
 def test_a_drain_moves_a_volume_whose_copy_is_on_a_dead_host() -> None:

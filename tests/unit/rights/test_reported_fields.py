@@ -121,6 +121,7 @@ BY_ROLE = {
     """,
     "an image to keep or to fetch": """
         ImageReport: image_id since present
+        FailedFetch: service_id name digest error
         LocateImageRequest: digest pull peer_id failed_peers repeated outcome unpacking
         ResolveImageNameRequest: reference for_team
         AuthorizeTransferRequest: receiver_id digest

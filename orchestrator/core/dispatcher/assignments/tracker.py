@@ -7,6 +7,7 @@ A node's *mirror* contains:
 * the networks of the node's standalone containers;
 * the volumes that have their primary or a copy on the node (`volumes`);
 * the swarm's own images that the node keeps;
+* the names of the images that it needs if one of its copies takes over (`failover_images`);
 * on proxy nodes, the routes with their certificates and secrets (`proxies`);
 * the ingress network;
 * all endpoints and services on these networks, but only `samples` of large services;
@@ -38,6 +39,7 @@ from orchestrator.core.dispatcher.assignments.endpoints import (
     peer_of,
     service_endpoints_of,
 )
+from orchestrator.core.dispatcher.assignments.failover_images import FailoverNodes
 from orchestrator.core.dispatcher.assignments.large_services import Threshold
 from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.core.dispatcher.assignments.needs import STEP, Needs
@@ -83,6 +85,7 @@ class Mirrors:
         # node → its standalone containers, with their networks
         self._attachments: dict[str, frozenset[tuple[str, str]]] = {}
         self._volume_places = VolumeLocations(self._faults)
+        self._failover_nodes = FailoverNodes(self._faults)
         self._image_holders: dict[str, set[str]] = {}
         followed: list[Kind[Any]] = [
             kinds.NODE,
@@ -160,6 +163,7 @@ class Mirrors:
             if key[0] is not kinds.NETWORK:
                 fragments += self._content(key).values()
         fragments += self._proxies.complete(node_id)
+        fragments += self._failover_nodes.complete(node_id)
         fragments += [wire.changed_task(task) for task in self.snapshot.tasks.on_node(node_id) if is_assigned(task)]
         return fragments
 
@@ -198,6 +202,9 @@ class Mirrors:
             if diff is not None:
                 _send(fragments, [node_id], diff)
                 diff.proxies.update([node_id] if fragments else ())
+        for node_id, fragments in self._failover_nodes.apply(self.snapshot, touched).items():
+            if diff is not None:
+                _send(fragments, [node_id], diff)
 
     def _follow_peer(self, node_id: str, diff: MirrorDiff | None) -> None:
         node = self.snapshot.nodes.get(node_id)

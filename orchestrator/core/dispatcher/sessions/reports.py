@@ -73,6 +73,8 @@ def _words(description: types.NodeDescription) -> Iterator[tuple[str, str]]:
         yield "volume driver", f"{driver.name} {driver.error}"
     for path in description.closed_paths:
         yield "closed path", path.error
+    for failure in description.failed_fetches:
+        yield "failed fetch", failure.error
     for task in description.closed_tasks:
         yield "listening address", " ".join(each.address for each in task.listeners)
     for report in description.limit_reports:

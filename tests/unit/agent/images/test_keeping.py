@@ -9,12 +9,15 @@ from unittest.mock import Mock
 
 import pytest
 import pytest_asyncio
-from swarm.basics.errors import Unavailable
+from swarm.basics.errors import NotFound, Unavailable
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host import durable
 from swarm.v1 import types_pb2 as types
+from swarm.v1.dispatcher_pb2 import FailoverImages
 
+from agent.images.failover import FailoverFetcher
 from agent.images.keeping import ImageKeeper
+from agent.images.registry.credentials import OwnLogins, no_logins
 from agent.images.storage.marks import GivenNames, Holds
 from tests.support.waiting import until
 
@@ -26,6 +29,10 @@ class Node:
 
     def __init__(self) -> None:
         self.mirror: list[types.Image] = []
+        self.for_failover: list[FailoverImages] = []
+        self.is_full = False
+        self.failures: list[str] = []
+        self.rights: list[tuple[list[str], bool, str]] = []  # of each fetch: passwords, `own` and `team`
         self.stored: set[str] = set()
         self.offered: set[str] = set()
         self.used: set[str] | None = None
@@ -35,7 +42,9 @@ class Node:
         self.session = asyncio.Event()
         self._reported: list[tuple[str, bool]] = []
         store: Any = self
-        self.keeper = ImageKeeper(store, "me", lambda: self.mirror, self._report, random.Random(1))
+        rng = random.Random(1)
+        failover = FailoverFetcher(store, lambda: self.for_failover, lambda: self.is_full, self._report, rng)
+        self.keeper = ImageKeeper(store, "me", lambda: self.mirror, self._report, rng, failover=failover)
 
     def stamp(self) -> object:
         return frozenset(self.stored)
@@ -44,11 +53,24 @@ class Node:
         self.used, self.expendable, self.awaited = used, expendable, awaited
         return self.stored & published
 
-    async def ensure(self, reference: str, digest: str, **_: object) -> None:
+    async def ensure(
+        self, reference: str, digest: str, logins: OwnLogins = no_logins, *, own: bool, team: str = ""
+    ) -> None:
         self.fetched.append(digest)
+        self.rights.append(([each.password for each in await logins()], own, team))
         if digest not in self.offered:
             raise Unavailable("no peer has it")
         self.stored.add(digest)
+
+    async def require(self, reference: str) -> Mock:
+        if (digest := reference.partition("@")[2]) not in self.stored:
+            raise NotFound(reference)
+        return Mock(id=digest)
+
+    def stand_by(self, *digests: str, **fields: Any) -> None:
+        images = [types.TaskImage(name="db:1", digest=digest) for digest in digests]
+        self.for_failover = [FailoverImages(id="db", images=images, **fields)] if digests else []
+        self.keeper.assigned()
 
     def assign(self, *images: types.Image) -> None:
         self.mirror = list(images)
@@ -59,6 +81,7 @@ class Node:
 
     def _report(self) -> None:
         self._reported = [(each.image_id, each.present) for each in self.keeper.reports]
+        self.failures = [f"{each.digest}: {each.error}" for each in self.keeper.failover.failures]
 
 
 def image(id_: str, *, used: bool = True, **confirmed: bool) -> types.Image:
@@ -198,3 +221,49 @@ async def test_a_holder_awaits_the_deployment_that_has_published_its_image(node:
     node.assign(new, used, old, named)
     await until(lambda: node.used)
     assert node.awaited == [("new", 7.0)]
+
+
+async def test_the_images_for_a_failover_are_fetched_with_the_services_rights_and_kept(node: Node) -> None:
+    node.session.set()
+    node.offered = {"one", "two"}
+    node.stand_by("one", team_id="shop", logins=[types.LoginSpec(password="sesame")])
+    await until(lambda: node.used == {"one"})
+    assert node.rights == [(["sesame"], False, "shop")]
+    node.stand_by("two")
+    await until(lambda: node.used == {"two"})
+    node.stored.clear()
+    await asyncio.sleep(10)
+    assert node.stored == {"two"} and node.fetched == ["one", "two", "two"]
+    node.stand_by()
+    await until(lambda: node.used == set())
+
+
+async def test_a_failed_fetch_is_reported_until_a_retry_succeeds_and_delays_no_other(node: Node) -> None:
+    node.session.set()
+    node.offered = {"two"}
+    node.stand_by("one", "two")
+    await until(lambda: node.used == {"two"})
+    await asyncio.sleep(3600)
+    assert node.failures == ["one: no peer has it"] and len(node.fetched) < 50
+    node.offered.add("one")
+    await asyncio.sleep(300)
+    assert node.used == {"one", "two"} and not node.failures
+
+
+async def test_new_logins_are_tried_at_once_and_an_old_failure_ends_with_its_release(node: Node) -> None:
+    node.session.set()
+    node.stand_by("one")
+    await asyncio.sleep(3600)
+    node.stand_by("one", logins=[types.LoginSpec(password="new")])
+    await asyncio.sleep(0.1)
+    assert node.rights[-1][0] == ["new"] and node.failures
+    node.stand_by()
+    await until(lambda: not node.failures)
+
+
+async def test_a_full_node_keeps_its_images_for_a_failover_and_fetches_no_more(node: Node) -> None:
+    node.stored, node.offered, node.is_full = {"one"}, {"one", "two"}, True
+    node.stand_by("one", "two")
+    node.session.set()
+    await until(lambda: node.failures == ["two: its disk is full"])
+    assert node.used == node.stored == {"one"}

@@ -1,0 +1,105 @@
+"""Follows which nodes must have the images of a service before a failover, and sends them `FailoverImages`. Pure.
+
+`core.volumes.failover_images` has the rule. This module applies it again to the services that a batch may concern.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+from swarm.v1.dispatcher_pb2 import FailoverImages
+from swarm.v1.types_pb2 import Service
+
+from orchestrator.core.dispatcher.assignments import wire
+from orchestrator.core.dispatcher.assignments.needs import STEP
+from orchestrator.core.dispatcher.assignments.wire import Fragments
+from orchestrator.core.store import Kind, Snapshot, kinds
+from orchestrator.core.store.faults import Faults
+from orchestrator.core.volumes.failover_images import able_nodes, copy_nodes, fails_over, images_of, pod_services
+from orchestrator.core.volumes.homes import has_slot_volumes, possible_users
+
+type _Touched = Mapping[Kind[Any], list[str]]
+
+
+class _Record(NamedTuple):
+    """What was derived for a service whose volumes have copies with `failover`."""
+
+    pod: frozenset[str] = frozenset()  # the ids of its services
+    copy_nodes: frozenset[str] = frozenset()
+    receivers: frozenset[str] = frozenset()
+    fragment: bytes = b""
+
+
+class FailoverNodes:
+    """The images that each node must fetch in advance. Keep it up to date with `apply`."""
+
+    def __init__(self, faults: Faults) -> None:
+        self._faults = faults
+        self._volumes: dict[str, str] = {}  # id → name, of those with `failover`
+        self._records: dict[str, _Record] = {}  # by the id of the service
+
+    def complete(self, node_id: str) -> list[bytes]:
+        return [record.fragment for record in self._records.values() if node_id in record.receivers]
+
+    def apply(self, snapshot: Snapshot, touched: _Touched) -> dict[str, Fragments]:
+        """Takes the objects that may have changed. Returns what each node must get."""
+        service_ids = set(self._follow_volumes(snapshot, touched))
+        if self._volumes or self._records:
+            service_ids.update(self._touched_services(snapshot, touched))
+        sent: dict[str, Fragments] = {}
+        for service_id in sorted(self._with_pods(snapshot, service_ids)):
+            old = new = self._records.pop(service_id, _Record())
+            with self._faults.guard(STEP, kinds.SERVICE, service_id):
+                new = _record_of(snapshot, snapshot.services.get(service_id))
+            if new.copy_nodes:
+                self._records[service_id] = new
+            key = wire.other_key(FailoverImages, service_id)
+            for node_id in old.receivers - new.receivers:
+                sent.setdefault(node_id, {})[key] = wire.removed(key)
+            for node_id in new.receivers - old.receivers if new.fragment == old.fragment else new.receivers:
+                sent.setdefault(node_id, {})[key] = new.fragment
+        return sent
+
+    def _follow_volumes(self, snapshot: Snapshot, touched: _Touched) -> Iterator[str]:
+        """Yields the services that may use a changed volume which has or had `failover`."""
+        for volume_id in touched.get(kinds.VOLUME, ()):
+            name, volume = self._volumes.pop(volume_id, ""), snapshot.volumes.get(volume_id)
+            if volume is not None and fails_over(volume):
+                name = self._volumes[volume_id] = volume.spec.name
+            if name:
+                yield from (service.id for service in possible_users(snapshot, name))
+
+    def _touched_services(self, snapshot: Snapshot, touched: _Touched) -> Iterator[str]:
+        yield from touched.get(kinds.SERVICE, ())
+        yield from touched.get(kinds.SERVICE_LOGINS, ())
+        tasks = filter(None, map(snapshot.tasks.get, touched.get(kinds.TASK, ())))
+        for service in filter(None, map(snapshot.services.get, {task.service_id for task in tasks})):
+            if service.id in self._records or has_slot_volumes(service.spec.task):
+                yield service.id
+        if kinds.TEAM in touched:
+            yield from self._records
+        if node_ids := set(touched.get(kinds.NODE, ())):
+            yield from (id_ for id_, record in self._records.items() if not node_ids.isdisjoint(record.copy_nodes))
+
+    def _with_pods(self, snapshot: Snapshot, service_ids: set[str]) -> set[str]:
+        """Adds the services that share a pod with one of these, or did so before."""
+        services = filter(None, map(snapshot.services.get, service_ids))
+        present = (each.id for service in services for each in pod_services(snapshot, service))
+        return service_ids.union(present, *(self._records[id_].pod for id_ in service_ids & self._records.keys()))
+
+
+def _record_of(snapshot: Snapshot, service: Service | None) -> _Record:
+    if service is None or not (node_ids := copy_nodes(snapshot, service)):
+        return _Record()
+    team, logins = snapshot.teams.owner_of(service.spec.name), snapshot.table(kinds.SERVICE_LOGINS).get(service.id)
+    message = FailoverImages(
+        id=service.id,
+        images=images_of(snapshot, service),
+        team_id=team.id if team else "",
+        logins=logins.logins if logins else (),
+    )
+    return _Record(
+        pod=frozenset(each.id for each in pod_services(snapshot, service)),
+        copy_nodes=frozenset(node_ids),
+        receivers=frozenset(able_nodes(snapshot, service, node_ids)),
+        fragment=wire.changed_other(message, memory_only=True),
+    )

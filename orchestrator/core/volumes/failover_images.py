@@ -1,0 +1,64 @@
+"""Finds the images that a node fetches in advance, because it has a copy of a volume with `failover`. Pure.
+
+The node needs the images of each service that uses the volume, and of that service's pod. It gets nothing of a service
+whose constraints or platform exclude it, because the images and their logins may be secret.
+"""
+
+from collections.abc import Iterator, Sequence, Set
+
+from swarm.specs.containers.task_parts import image_users
+from swarm.v1.types_pb2 import Node, Service, TaskImage, Volume
+
+from orchestrator.core.queries.pods import pod_of
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_ended, is_wanted
+from orchestrator.core.volumes.copies import can_run, demand_on
+from orchestrator.core.volumes.homes import possible_users, volume_sets
+
+
+def fails_over(volume: Volume) -> bool:
+    return volume.spec.copies.HasField("failover")
+
+
+def pod_services(snapshot: Snapshot, service: Service) -> Sequence[Service]:
+    """The service, and those whose tasks run and move with its own."""
+    pod = pod_of(snapshot, service.id)
+    return (service,) if pod is None else pod.services
+
+
+def failover_volumes(snapshot: Snapshot, service: Service) -> list[Volume]:
+    """The volumes whose failover would start tasks of the service on another node."""
+    if service.removing or service.spec.task.HasField("one_off"):
+        return []
+    sets = (volumes for each in pod_services(snapshot, service) for volumes in volume_sets(snapshot, each))
+    return [volume for volumes in sets for volume in volumes if fails_over(volume)]
+
+
+def copy_nodes(snapshot: Snapshot, service: Service) -> set[str]:
+    """The ids of the nodes with copies of the service's `failover_volumes`."""
+    return {copy.node_id for volume in failover_volumes(snapshot, service) for copy in volume.copies}
+
+
+def able_nodes(snapshot: Snapshot, service: Service, node_ids: Set[str]) -> set[str]:
+    """Those of the nodes on which the service's pod may run."""
+    demands = [demand_on(snapshot, each) for each in pod_services(snapshot, service)] if node_ids else []
+    return {node.id for node in map(snapshot.nodes.get, node_ids) if node is not None and can_run(node, demands)}
+
+
+def images_of(snapshot: Snapshot, service: Service) -> list[TaskImage]:
+    """The images that the service's next tasks may get. During an update, these include the images of its old tasks."""
+    tasks = (task for task in snapshot.tasks.of_service(service.id) if is_wanted(task) and not is_ended(task))
+    revisions = filter(None, map(snapshot.revisions.get, {task.revision_id for task in tasks}))
+    specs = (*snapshot.specs_of(service), *(revision.spec for revision in revisions))
+    found = {(each.image, each.image_digest, each.image_in_swarm) for spec in specs for each in image_users(spec.task)}
+    return [TaskImage(name=name, digest=digest, in_swarm=in_swarm) for name, digest, in_swarm in sorted(found)]
+
+
+def services_needing(snapshot: Snapshot, node: Node, digests: Set[str]) -> Iterator[str]:
+    """The ids of the services for whose failover the node needs an image with one of these digests."""
+    volumes = filter(fails_over, snapshot.volumes.with_copy_on(node.id))
+    users = {each.id: each for volume in volumes for each in possible_users(snapshot, volume.spec.name)}
+    for service in {each.id: each for user in users.values() for each in pod_services(snapshot, user)}.values():
+        has_image = any(image.digest in digests for image in images_of(snapshot, service))
+        if has_image and able_nodes(snapshot, service, copy_nodes(snapshot, service) & {node.id}):
+            yield service.id

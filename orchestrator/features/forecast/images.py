@@ -1,0 +1,45 @@
+"""What becomes of images: those that only lost nodes keep, and those that a node could not fetch before its failover."""
+
+from collections.abc import Iterator, Sequence
+
+from swarm.rules.forecast_outcomes import NEEDS_PERSON, UNKNOWN
+from swarm.v1.overview_pb2 import Effect
+from swarm.v1.types_pb2 import Node, Service
+
+from orchestrator.core.images.catalog import kept_only_on
+from orchestrator.core.store.tables import node_name
+from orchestrator.core.volumes.failover_images import failover_volumes, images_of
+from orchestrator.features.forecast.playing import Play
+
+
+def image_effects(play: Play) -> Iterator[Effect]:
+    """The images with a name that only lost nodes keep."""
+    for name in sorted({name for name, _ in kept_only_on(play.before, set(filter(play.is_lost, play.node_ids)))}):
+        advice = "keep the means to build them again, or push them to a registry"
+        yield Effect(type="image", name=name, outcome=NEEDS_PERSON, reason="no other node keeps it", advice=advice)
+
+
+def failed_fetches(play: Play, services: Sequence[Service]) -> list[Effect]:
+    """The images of the services that a node has failed to fetch, if that node takes their volumes over."""
+    effects: dict[str, Effect] = {}
+    for service in services:
+        for node in _successors(play, service):
+            needed = {(service.id, image.name, image.digest) for image in images_of(play.before, service)}
+            for failure in node.description.failed_fetches:
+                if (failure.service_id, failure.name, failure.digest) in needed:
+                    effects[failure.name] = Effect(
+                        type="image",
+                        name=failure.name,
+                        outcome=UNKNOWN,
+                        reason=f"{node_name(node)} needs it for {service.spec.name}, but could not fetch it: {failure.error}",
+                        advice="remove the cause; the node tries again within five minutes",
+                    )
+    return list(effects.values())
+
+
+def _successors(play: Play, service: Service) -> list[Node]:
+    """The nodes that become the primary nodes of the service's volumes."""
+    leaving = (each for each in failover_volumes(play.before, service) if each.home.node_id in play.node_ids)
+    moved = filter(None, (play.after.volumes.get(each.id) for each in leaving))
+    node_ids = {each.home.node_id for each in moved}.difference(play.node_ids)
+    return list(filter(None, map(play.before.nodes.get, sorted(node_ids))))
