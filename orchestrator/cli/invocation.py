@@ -125,7 +125,7 @@ def for_each(references: Iterable[str], action: Callable[[str], None]) -> None:
             output.alert("Error", str(error))
             failed = failed or error
     if failed is not None:
-        raise typer.Exit(failed.exit_code)
+        raise typer.Exit(failed.exit_code) from failed
 
 
 def inspect_each[T](

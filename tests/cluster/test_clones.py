@@ -177,7 +177,8 @@ def test_a_preview_has_the_data_and_no_way_out_and_backups_are_rehearsed(shop: S
     assert b"release first<" in shop.site.request("/").body
     shop.sql("DELETE FROM shop_order", "pr1")
     assert shop.orders() == orders and not (shop.directory / "backups" / "volumes" / "pr1_ext_orders").exists()
-    assert "No difference" in lab.swarmctl("stack", "diff", "-c", file, "pr1")
+    found = json.loads(lab.swarmctl("stack", "diff", "--format=json", "-c", file, "pr1"))
+    assert not found["changes"] and not found["refusals"]
 
     def connects(service: str, address: str) -> bool:
         return lab.run("exec", service, "python3", "-c", CONNECTS, address, "80").returncode == 0

@@ -170,3 +170,23 @@ def test_no_row_lacks_its_file_after_the_host_of_both_volumes_has_died(lab: Test
         assert "later writes" not in " ".join((forecast + lab.run("status").stdout).split())
     finally:
         lab.start("w1")
+
+
+def test_the_nodes_with_copies_that_fail_over_get_each_new_image_and_keep_it(lab: TestLab, tmp_path: Path) -> None:
+    others = len(lab.layout.hosts) - 1
+    (tmp_path / "compose.yaml").write_text(
+        "services: {db: {build: ., command: sh -c 'date >/data/log; exec httpd -f', volumes: ['data:/data']}}\n"
+        f"volumes: {{data: {{x-copies: {{count: {others}, every: 2s, failover: 30s}}}}}}\n"
+    )
+
+    def hosts_with(image_id: str) -> set[str]:
+        names = (host.name for host in lab.layout.hosts)
+        return {name for name in names if not lab.run("image", "inspect", image_id, node=name).returncode}
+
+    for version in ("one", "two"):
+        (tmp_path / "Dockerfile").write_text(f"FROM web\nLABEL version={version}\n")
+        deploy = ("stack", "deploy", "--format=json", "-c", str(tmp_path / "compose.yaml"), "warm")
+        (image,) = json.loads(lab.swarmctl(*deploy, timeout=180))["images"]
+        eventually(lambda image=image: len(hosts_with(image["digest"])) == len(lab.layout.hosts), timeout=90)
+    for name in hosts_with(image["digest"]) - {task.node for task in lab.running("warm_db")}:
+        eventually(lambda name=name: "keeps the image" in lab.run("image", "rm", image["digest"], node=name).stderr)

@@ -85,7 +85,9 @@ class ServiceCalls(TrustCalls):
     ) -> control_pb2.CheckImagesResponse:
         default = require_cluster(self.store.snapshot()).spec.default_registry
         own = self._own_resolver([], for_team=is_team_member(current_peer()))
-        lookup = ImageLookup(lambda image: self.resolve(image, ""), default, own, self._similar)
+        lookup = ImageLookup(
+            lambda image: self.resolve(image, ""), default, own, self._similar, asks_registry=not request.only_in_swarm
+        )
         response = await lookup.check(request.images)
         if request.HasField("routed"):
             spec, request.routed.dry_run = request.routed.spec, True

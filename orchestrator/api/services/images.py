@@ -78,7 +78,10 @@ class ImageLookup:
     async def _check(self, image: str) -> CheckImagesResponse:
         digest = parse_image_reference(image).digest
         try:
-            found = (await self.own(image, digest) if self.own else None) or await self._ask(image)
+            found = await self.own(image, digest) if self.own else None
+            if found is None and not self.asks_registry:
+                return CheckImagesResponse()
+            found = found or await self._ask(image)
         except PermissionDenied:
             return CheckImagesResponse(refused=[image])
         except SwarmError as error:

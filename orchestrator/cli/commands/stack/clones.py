@@ -2,6 +2,7 @@
 
 import re
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Annotated
@@ -182,12 +183,18 @@ def tag_builds(stack: Stack, current: CurrentObjects, *, builds: bool = True) ->
 
 
 def follow_rehearsal(
-    managers: Managers, submitted: control.ReleaseProgress, flags: WaitFlags
+    managers: Managers,
+    submitted: control.ReleaseProgress,
+    flags: WaitFlags,
+    observe: Callable[[stacks.Release], None] = lambda _: None,
 ) -> control.ReleaseProgress | None:
-    """Prints the report. Returns the release to wait for, if there is one. Exits if the rehearsal fails."""
+    """Prints the report. Returns the release to wait for, if there is one. Exits if the rehearsal fails.
+
+    `observe` gets the first and the last state of the rehearsal."""
     begun, name = submitted.release, submitted.release.stack
     if not begun.HasField("rehearsal"):
         return submitted
+    observe(begun)
     background = (
         f"Rehearsal {begun.number} continues in the background; `swarmctl stack history {name}` shows its outcome."
     )
@@ -202,6 +209,7 @@ def follow_rehearsal(
         if isinstance(end, SwarmError) and begun.request:  # so `deploy || stack rollback` keeps the good release
             record_failure(managers, name, f"it stopped waiting for request {begun.request}")
         raise
+    observe(rehearsal)
     if rehearsal.rehearsal.failed_task_id and not flags.quiet:
         last_lines.of_task(managers, rehearsal.rehearsal.failed_task_id)
     if is_waiting(rehearsal):

@@ -1,6 +1,7 @@
 """`swarmctl stack deploy`: its flags, and the order of its steps."""
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from typing import Annotated
@@ -17,8 +18,16 @@ from orchestrator.cli.commands.stack.clones import CloneFlags, as_planned, clone
 from orchestrator.cli.commands.stack.empty_volumes import confirm_empty_volumes
 from orchestrator.cli.commands.stack.files import FileFlags, ProjectName, read_stack
 from orchestrator.cli.commands.stack.following import Deadline, Follower
-from orchestrator.cli.commands.stack.images import Built, build_images, check_images, check_pinning, note_build
+from orchestrator.cli.commands.stack.images import (
+    Built,
+    build_images,
+    check_images,
+    check_pinning,
+    note_build,
+    require_built,
+)
 from orchestrator.cli.commands.stack.manual_changes import undone_changes
+from orchestrator.cli.commands.stack.results import DeploymentResult, printing_json
 from orchestrator.cli.commands.stack.submitting import (
     WITHOUT_REGISTRY,
     DeploymentAttempt,
@@ -73,8 +82,12 @@ class DeployFlags(CloneFlags, FileFlags, WaitFlags):
         typer.Option("--with-registry-auth", help="Nodes pull the images with your registry credentials"),
     ] = False
     yes: AcceptsEmpty = False
+    format: Annotated[
+        str, typer.Option("--format", metavar="text|json", help="Output format; with json, progress goes to stderr")
+    ] = "text"
 
     def __post_init__(self) -> None:
+        output.check_format(self.format, ("text", "json"))
         if self.resolve_image not in ("always", "changed", "never"):
             raise typer.BadParameter(
                 f"{self.resolve_image!r} is not always, changed or never", param_hint="'--resolve-image'"
@@ -87,13 +100,16 @@ def deploy(context: typer.Context, name: ProjectName = "", *, options: DeployFla
 
     A service starts when those that it depends on run and are healthy.
     """
-    attempt = DeploymentAttempt(name)
-    with recording_failure(context, attempt, is_request=not options.rehearse_only):
+    attempt, result = DeploymentAttempt(name), DeploymentResult()
+    with (
+        printing_json(result, attempt) if options.format == "json" else nullcontext(),
+        recording_failure(context, attempt, is_request=not options.rehearse_only),
+    ):
         wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
         stack = read_stack(
             context, options, name, builds=not options.no_build, on_name=partial(setattr, attempt, "stack")
         )
-        deploy_stack(context, stack, options, attempt, needs_registry=not context.find_root().obj.unattended)
+        deploy_stack(context, stack, options, attempt, result, needs_registry=not context.find_root().obj.unattended)
 
 
 def deploy_stack(
@@ -101,11 +117,12 @@ def deploy_stack(
     stack: Stack,
     options: DeployFlags,
     attempt: DeploymentAttempt | None = None,
+    result: DeploymentResult | None = None,
     *,
     needs_registry: bool = False,
 ) -> None:
     """Deploys a stack whose files have been read. `needs_registry` is as in `DeployStackRequest`."""
-    attempt = attempt or DeploymentAttempt()
+    attempt, result = attempt or DeploymentAttempt(), result or DeploymentResult()
     attempt.failure = "it was refused"
     asked, made = clone_request(options, stack), session(context)
     managers = made.control()
@@ -120,9 +137,9 @@ def deploy_stack(
     first = plan(stack, current, prune=options.prune)
     refuse(first.refusals, NOTHING_DEPLOYED)
     is_release, builds = takes_release(stack, current), stack.builds and not options.no_build
-    refuse(line_refusals(asked.joined_commands), NOTHING_DEPLOYED)
-    if asked.ByteSize() and not is_release:
-        raise FailedPrecondition("the managers cannot clone, rehearse or expire this stack; split it")
+    _check_request(asked, is_release=is_release)
+    if options.no_build:
+        require_built(managers, stack, current, cluster, resolves=options.resolve_image == "always")
     # The managers check a release anyway, but nobody wants to wait for a build first.
     if builds or not is_release or stack.has_manifests:
         _check_first(managers, stack, first, current, builds=bool(builds))
@@ -154,14 +171,20 @@ def deploy_stack(
     if is_release:
         begun = submit(managers, stack, resolving, logins, _pruning(options), options=asked)
         attempt.failure = failure_of(begun)
-        is_new = _follow(managers, begun, options, show_notes)
+        is_new = _follow(managers, begun, options, show_notes, result)
         if is_new and not (options.quiet or options.detach or is_temporary):
             note_forecast(made.overview(), stack.name)
     else:
         target = RemoteTarget(managers, show_warnings, resolving, logins, leave_timeout(stack, current), needs_registry)
         retry_lookups(partial(check_pinning, target, stack, current, unresolved), WITHOUT_REGISTRY)
         attempt.failure = ""
-        _deploy_from_here(target, stack, options, show_notes)
+        _deploy_from_here(target, stack, options, show_notes, result)
+
+
+def _check_request(asked: DeployStackRequest, *, is_release: bool) -> None:
+    refuse(line_refusals(asked.joined_commands), NOTHING_DEPLOYED)
+    if asked.ByteSize() and not is_release:
+        raise FailedPrecondition("the managers cannot clone, rehearse or expire this stack; split it")
 
 
 def _asks(context: typer.Context, options: DeployFlags) -> bool:
@@ -169,12 +192,18 @@ def _asks(context: typer.Context, options: DeployFlags) -> bool:
     return not (options.yes or context.find_root().obj.unattended)
 
 
-def _follow(managers: Managers, begun: ReleaseProgress, options: DeployFlags, show_notes: Callable[..., None]) -> bool:
+def _follow(
+    managers: Managers,
+    begun: ReleaseProgress,
+    options: DeployFlags,
+    show_notes: Callable[..., None],
+    result: DeploymentResult,
+) -> bool:
     """Waits for the rehearsal and the release. Returns whether there is a new release."""
-    released = follow_rehearsal(managers, begun, options)
+    released = follow_rehearsal(managers, begun, options, result.observe)
     if released is None:
         return False
-    follower = Follower(managers, released, options)
+    follower = Follower(managers, released, options, result.observe if released.is_new else lambda _: None)
     follower.until_written()
     show_notes(follower.roles())
     follower.until_finished()
@@ -246,7 +275,10 @@ def _pruning(options: DeployFlags) -> stacks.Pruning.ValueType:
     return stacks.PRUNING_WHEN_WRITTEN if options.detach else stacks.PRUNING_WHEN_SERVED
 
 
-def _deploy_from_here(target: RemoteTarget, stack: Stack, options: DeployFlags, show_notes: Callable[[], None]) -> None:
+def _deploy_from_here(
+    target: RemoteTarget, stack: Stack, options: DeployFlags, show_notes: Callable[[], None], result: DeploymentResult
+) -> None:
+    result.without_release = "updating" if options.detach else "served"
     managers = target.managers
 
     def attempt() -> None:

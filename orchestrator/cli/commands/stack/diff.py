@@ -9,17 +9,16 @@ import typer
 from swarm.basics.errors import PermissionDenied
 from swarm.basics.names import CLONE_LABEL
 from swarm.basics.packing import unpacked
-from swarm.text.escaping import visible
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import stacks_pb2 as stacks
 
 from orchestrator.cli.commands.stack.clones import as_planned, stored_stack, tag_builds
+from orchestrator.cli.commands.stack.comparison import POLICY, Change, Comparison
 from orchestrator.cli.commands.stack.files import FileFlags, ProjectName, read_stack
 from orchestrator.cli.commands.stack.images import replica_refusals
 from orchestrator.cli.commands.stack.manual_changes import undone_changes
 from orchestrator.cli.commands.stack.releases import note_drift
 from orchestrator.cli.formatting import output
-from orchestrator.cli.formatting.spec_diff import shown_differences
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes
@@ -29,7 +28,7 @@ from orchestrator.stacks.hooks import drop_phases, keep_order
 from orchestrator.stacks.model import KINDS, CurrentObjects, Kind, Stack
 from orchestrator.stacks.plan import Create, Remove, StackPlan, Step, Update, plan, removals
 from orchestrator.stacks.replicas import keep_replicas
-from orchestrator.wording.spec_diff import changed_fields
+from orchestrator.wording.spec_diff import changed_fields, differences
 
 # `inspect --pretty` shows only a part of these fields, under these titles.
 _SHOWN_IN_PART = {"task.networks": "Networks", "task.pre_start": "Pre-start step"}
@@ -39,6 +38,13 @@ _POLICY_KEYS = {"egress": "allow-egress", "prove_backups": "prove-backups"}
 @dataclass
 class DiffFlags(FileFlags):
     prune: Annotated[bool, typer.Option("--prune", help="Show what `deploy --prune` would change")] = False
+    format: Annotated[str, typer.Option("--format", metavar="text|json", help="Output format")] = "text"
+    exit_code: Annotated[
+        bool, typer.Option("--exit-code", help="Exit with 1 if something differs, or was not compared")
+    ] = False
+
+    def __post_init__(self) -> None:
+        output.check_format(self.format, ("text", "json"))
 
 
 @takes(DiffFlags)
@@ -57,6 +63,8 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
         tag_builds(stack, current)
     keep_order(stack, current)
     checked = _checked(managers, stack, plan(stack, current, prune=options.prune))
+    unseen = [] if checked else [spec.name for spec in stack.secrets if spec.name in current.by_name("secret")]
+    checked = checked or control.CheckStackResponse()
     current = replace(current, same_content=set(_same_content(managers, stack, current, checked)))
     planned = plan(stack, current, prune=options.prune)
     show_warnings([*planned.warnings, *undone_changes(managers, stack, planned, current)])
@@ -68,37 +76,40 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
     refusals += line_refusals(stack.joined_commands)
     with suppress(PermissionDenied):  # viewers may not ask
         refusals += [each for each in replica_refusals(managers, stack, current) if each not in refusals]
-    lines = [visible(f"Refused: {refusal}") for refusal in refusals]
     steps = [*planned.changes, *([] if options.prune else removals(stack, current))]
-    for step in sorted(steps, key=lambda step: KINDS.index(step.kind)):
-        lines += _lines(step, names, prune=options.prune)
+    steps.sort(key=lambda step: KINDS.index(step.kind))
+    changes = [change for step in steps for change in _changes(step, names, prune=options.prune)]
     if stored is not None and takes_policy:
-        lines += _policy_lines(stored, stack.policy or stacks.ReleasePolicy())
-    for line in lines or ("No difference",):
-        output.finished_line(line)
+        changes += _policy_changes(stored, stack.policy or stacks.ReleasePolicy())
+    found = Comparison(stack.name, list(map(str, refusals)), changes, [each.image for each in stack.builds], unseen)
+    _print(found, options.format)
     for note in kept:
         output.note(note)
     note_drift(managers, stack.name)
-    if stack.builds:
-        output.note("Source files were not compared; `stack deploy` builds the images again.")
+    if options.exit_code and not found.is_same:
+        raise typer.Exit(1)
 
 
-def _policy_lines(stored: stacks.Stack, new: stacks.ReleasePolicy) -> Iterator[str]:
-    """The lines about a changed release policy. They have no values, because a check may have a password."""
+def _print(found: Comparison, form: str) -> None:
+    if form == "json":
+        output.print_json(found.document())
+        return
+    for line in found.lines():
+        output.finished_line(line)
+
+
+def _policy_changes(stored: stacks.Stack, new: stacks.ReleasePolicy) -> Iterator[Change]:
+    """The change of the release policy, if there is one. It has no values, because a check may have a password."""
     if new != stored.policy:
-        yield f"{'Changed' if new.ByteSize() else 'Removed'} release policy"
-        for field in changed_fields(stored.policy, new):
-            yield f"  ~ {_POLICY_KEYS.get(field, field)}"
+        fields = [_POLICY_KEYS.get(field, field) for field in changed_fields(stored.policy, new)]
+        yield Change("update" if new.ByteSize() else "remove", POLICY, fields=fields)
 
 
-def _checked(managers: Managers, stack: Stack, planned: StackPlan) -> control.CheckStackResponse:
-    """The managers' check of the stack. If the user may not ask for it, secrets count as unchanged."""
-    try:
+def _checked(managers: Managers, stack: Stack, planned: StackPlan) -> control.CheckStackResponse | None:
+    """The managers' check of the stack. None if the user may not ask for it."""
+    with suppress(PermissionDenied):
         return check_with_managers(managers, stack, planned)
-    except PermissionDenied:
-        if stack.secrets:
-            output.note("Warning: the contents of secrets were not compared: only administrators may ask for that")
-        return control.CheckStackResponse()
+    return None
 
 
 def _same_content(
@@ -117,20 +128,22 @@ def _same_content(
                 yield "config", spec.name
 
 
-def _lines(step: Step, names: Mapping[str, str], *, prune: bool) -> Iterator[str]:
-    """The lines that show one step of the plan. `names` has those of networks, by id."""
+def _changes(step: Step, names: Mapping[str, str], *, prune: bool) -> Iterator[Change]:
+    """The change that one step of the plan makes, if it makes one. `names` has those of networks, by id."""
     match step:
         case Create():
-            yield f"New {step.kind} {step.spec.name}"
+            yield Change("create", step.kind, step.spec.name)
         case Update(new_version=True):
-            yield f"Changed {step.kind} {step.spec.name}: it has new content, and the tasks that use it are replaced"
+            yield Change("update", step.kind, step.spec.name, has_new_content=True)
         case Update():
-            yield f"Changed {step.kind} {step.spec.name}"
-            shown = list(shown_differences(step.stored.spec, step.result, names)) if step.kind == "service" else []
-            yield from (f"  {line}" for line in shown)
-            for field in changed_fields(step.stored.spec, step.result):
-                if not shown or (field in _SHOWN_IN_PART and f" {_SHOWN_IN_PART[field]}: " not in "".join(shown)):
-                    yield f"  ~ {field}"
+            found = differences(step.stored.spec, step.result, names) if step.kind == "service" else ()
+            settings = [each for each in found if each.before or each.after or each.changed]
+            titles = {each.title.rpartition(": ")[2] for each in settings}
+            fields = [
+                field
+                for field in changed_fields(step.stored.spec, step.result)
+                if not settings or (field in _SHOWN_IN_PART and _SHOWN_IN_PART[field] not in titles)
+            ]
+            yield Change("update", step.kind, step.spec.name, settings, fields)
         case Remove() if not (step.kind == "service" and step.stored.removing):
-            subject = f"{step.kind} {step.stored.spec.name}"
-            yield f"Removed {subject}" if prune else f"Not in the files: {subject} (`stack deploy --prune` removes it)"
+            yield Change("remove" if prune else "left-over", step.kind, step.stored.spec.name)

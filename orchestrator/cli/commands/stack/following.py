@@ -49,9 +49,18 @@ class Deadline:
 
 
 class Follower:
-    """Follows a release, and shows its progress. Its methods raise a SwarmError or exit if the release fails."""
+    """Follows a release, and shows its progress. Its methods raise a SwarmError or exit if the release fails.
 
-    def __init__(self, managers: Managers, begun: control.ReleaseProgress, flags: WaitFlags) -> None:
+    `observe` gets each state of the release, and of its rollbacks."""
+
+    def __init__(
+        self,
+        managers: Managers,
+        begun: control.ReleaseProgress,
+        flags: WaitFlags,
+        observe: Callable[[stacks.Release], None] = lambda _: None,
+    ) -> None:
+        self._observe = observe
         self._managers, self._begun, self._flags, self._deadline = managers, begun, flags, Deadline(flags)
         self._release = stacks.Release()
         self._errors: dict[str, SwarmError] = {}  # those that were printed, by service
@@ -150,7 +159,7 @@ class Follower:
         elif has_served(release):
             self._note_what_stays()
         if first := next(iter(self._errors.values()), None):
-            raise typer.Exit(first.exit_code)
+            raise typer.Exit(first.exit_code) from first
 
     def _note_what_stays(self) -> None:
         """Explains the failure if the command fails because of services that the release did not change."""
@@ -218,6 +227,7 @@ class Follower:
 
     def _show(self, release: stacks.Release) -> None:
         known, self._release = self._release, release
+        self._observe(release)
         is_own = release.number == self._begun.release.number
         if is_own and known.number and not self._begun.is_new:
             return  # these are the lines of an earlier command

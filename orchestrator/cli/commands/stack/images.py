@@ -9,7 +9,7 @@ from typing import NamedTuple
 from swarm.basics.errors import FailedPrecondition, NotFound
 from swarm.specs.containers.task_parts import image_users
 from swarm.specs.https.routes import needs_default_port
-from swarm.specs.images.references import parse_image_reference
+from swarm.specs.images.references import parse_image_reference, swarm_name
 from swarm.specs.storage.replicas import may_share_volume
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -110,6 +110,35 @@ def note_build(spec: types.ServiceSpec, built: Mapping[str, Built], resolve: str
     if steps:
         return resolve
     return "never" if image.in_swarm else "always"  # a registry also knows the platforms
+
+
+def require_built(
+    managers: Managers, stack: Stack, current: CurrentObjects, cluster: types.Cluster, *, resolves: bool
+) -> None:
+    """Raises NotFound if the swarm lacks an image that the files build, and nodes would look for it in Docker Hub's `library/`.
+
+    Docker Hub is not asked, because its image of that name is another program. Unless the deployment `resolves` names
+    again, a service keeps the image that it has."""
+    built = {name for build in stack.builds for name in (build.image, *build.tags) if _is_in_library(name, cluster)}
+    needed: set[str] = set()
+    for spec in stack.services:
+        stored = current.by_name("service").get(spec.name, types.Service()).spec
+        kept = {each.image for each in image_users(stored.task) if each.image_in_swarm and not resolves}
+        needed |= built.intersection(each.image for each in image_users(spec.task)) - kept
+    if not needed:
+        return
+    request = control.CheckImagesRequest(images=sorted(needed), only_in_swarm=True)
+    found = managers.call(lambda stub: stub.CheckImages, request, timeout=RESOLVE_TIMEOUT).found
+    if missing := sorted(needed - {each.reference for each in found}):
+        advice = "leave out --no-build to build it, or set `image:` to a name from `swarmctl image ls --swarm`"
+        lines = (f'image "{image}" is not in the swarm; {advice}' for image in missing)
+        raise NotFound("\n".join([*lines, NOTHING_DEPLOYED]))
+
+
+def _is_in_library(image: str, cluster: types.Cluster) -> bool:
+    """Whether the name means Docker Hub's `library/NAME` unless the swarm has an image with it."""
+    name = swarm_name(image)
+    return takes_images(cluster) and bool(name) and "/" not in name
 
 
 def check_images(

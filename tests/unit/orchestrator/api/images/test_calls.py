@@ -419,3 +419,38 @@ def test_a_builder_that_does_not_answer_is_a_reason_to_try_again(swarm: Swarm) -
     swarm.served.commit([Update(builder)])
     with pytest.raises(Unavailable, match='node "w1" does not answer'):
         swarm.publish("web", ONE)
+
+
+def deploy_without_build(swarm: Swarm, directory: Path, service: str, *flags: str) -> int:
+    (file := directory / "compose.yaml").write_text(f"services: {{web: {{build: ., {service}}}}}")
+    return main.run(["-H", swarm.served.host, "stack", "deploy", "-d", "--no-build", *flags, "-c", str(file), "shop"])
+
+
+@pytest.mark.parametrize(
+    ("service", "resolve"), [("", "always"), ("image: 'redis:8'", "never"), ("image: library/redis", "changed")]
+)
+def test_no_build_takes_nothing_from_docker_hubs_library(
+    swarm: Swarm, tmp_path: Path, capsys: pytest.CaptureFixture[str], service: str, resolve: str
+) -> None:
+    assert deploy_without_build(swarm, tmp_path, service, "--resolve-image", resolve) == NotFound.exit_code
+    assert "is not in the swarm; leave out --no-build" in capsys.readouterr().err
+    snapshot = swarm.api.snapshot
+    assert not swarm.api.asked and not snapshot.services and not snapshot.networks.by_name("shop_default")
+
+
+def test_no_build_takes_the_swarms_image_also_after_it_has_lost_its_name(swarm: Swarm, tmp_path: Path) -> None:
+    swarm.publish("shop-web", ONE)
+    assert deploy_without_build(swarm, tmp_path, "") == 0
+    swarm.served.call("UnpublishImage", messages.UnpublishImageRequest(name="shop-web", force=True))
+    assert deploy_without_build(swarm, tmp_path, "") == NotFound.exit_code
+    assert deploy_without_build(swarm, tmp_path, "", "--resolve-image", "changed") == 0
+    assert pinned(swarm.api.snapshot.services.by_name("shop_web")) == (ONE, True, ["amd64"])
+
+
+@pytest.mark.parametrize(("service", "registry"), [("", "registry.test"), ("image: ann/web", "")])
+def test_no_build_takes_images_from_other_repositories(
+    swarm: Swarm, tmp_path: Path, service: str, registry: str
+) -> None:
+    swarm.set_registry(registry)
+    assert deploy_without_build(swarm, tmp_path, service) == 0
+    assert pinned(swarm.api.snapshot.services.by_name("shop_web"))[:2] == (DIGEST, False)

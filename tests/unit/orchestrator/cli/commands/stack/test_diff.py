@@ -58,7 +58,8 @@ def test_another_change_does_not_hide_those_of_aliases_and_steps(stack: Run) -> 
 
 def test_diff_says_that_it_does_not_compare_builds(stack: Run, tmp_path: Path) -> None:
     (tmp_path / "Dockerfile").write_text("FROM scratch\n")
-    assert stack("diff", COMPOSE.replace("image: x", "image: x, build: ."))[-1].startswith("Source files were not")
+    (line,) = stack("diff", COMPOSE.replace("image: x", "image: x, build: ."))
+    assert line.startswith("Not compared: the source files of x;")
 
 
 @pytest.mark.parametrize(

@@ -544,11 +544,13 @@ def test_a_pipe_is_no_mounted_file(tmp_path: Path) -> None:
         find_files(str(tmp_path / "pipe"))
 
 
-@pytest.mark.parametrize("missing", [[], ['image "s-web" was not found; if it was built on a worker']])
+@pytest.mark.parametrize("missing", [[], ['image "ann/web" was not found; if it was built on a worker']])
 def test_an_image_that_was_never_built_needs_a_build(
     swarmctl: Run, script: Script, compose: Path, missing: list[str]
 ) -> None:
-    compose.write_text("services: {web: {build: {context: ., secrets: [a]}}}\nsecrets: {a: {environment: NOT_SET}}")
+    compose.write_text(
+        "services: {web: {image: ann/web, build: {context: ., secrets: [a]}}}\nsecrets: {a: {environment: NOT_SET}}"
+    )
     script.answers = swarm(CheckImages=control.CheckImagesResponse(missing=missing))
     deploy = ("stack", "deploy", "--detach", "-c", str(compose), "s")
     done = swarmctl(*deploy, "--no-build")
