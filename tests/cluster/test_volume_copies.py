@@ -188,5 +188,7 @@ def test_the_nodes_with_copies_that_fail_over_get_each_new_image_and_keep_it(lab
         deploy = ("stack", "deploy", "--format=json", "-c", str(tmp_path / "compose.yaml"), "warm")
         (image,) = json.loads(lab.swarmctl(*deploy, timeout=180))["images"]
         eventually(lambda image=image: len(hosts_with(image["digest"])) == len(lab.layout.hosts), timeout=90)
-    for name in hosts_with(image["digest"]) - {task.node for task in lab.running("warm_db")}:
-        eventually(lambda name=name: "keeps the image" in lab.run("image", "rm", image["digest"], node=name).stderr)
+    (task,) = lab.running("warm_db")
+    for host in (each for each in lab.layout.hosts if each.name != task.node):
+        held = host.state_directory / "images-held"
+        eventually(lambda held=held: json.loads(held.read_text()).get(image["digest"].removeprefix("sha256:")))
