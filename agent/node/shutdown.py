@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING
 from swarm.basics.names import RUN_DIRECTORY
 from swarm.host.durable import write_atomically
 from swarm.host.paths import exists
+from swarm.specs.containers.stopping import SHUTDOWN_LIMIT
 
 from agent.host import systemd
 from agent.node import children, leaving
@@ -50,7 +51,7 @@ class Timeouts:
     recovery: float = 20.0  # for a daemon that has just started to adopt its tasks
     manager: float = 5.0  # for the managers to confirm, and for a lost session to return; covers an election
     replacement: float = 35.0  # the managers stop a task 30 s after they began to replace it
-    stop: float = 20 * 60.0  # whatever the grace periods; systemd forces a reboot after 30 minutes
+    stop: float = SHUTDOWN_LIMIT  # whatever the grace periods
     copies: float = 120.0  # for the last copies of volumes
 
 

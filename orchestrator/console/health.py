@@ -33,7 +33,8 @@ def badge_of(task: types.Task, node_problem: str = "") -> Badge:
     if node_problem:
         return Badge(BAD, "?", "node down")
     if state == types.TASK_STATE_RUNNING:
-        return _running(task.status.health)
+        is_stopping = task.desired_state > types.TASK_STATE_RUNNING
+        return Badge(WAIT, "…", "stopping") if is_stopping else _running(task.status.health)
     if state > types.TASK_STATE_RUNNING:
         return _FINISHED.get(state) or Badge(BAD, "✕", enum_word(types.TaskState.DESCRIPTOR, state))
     return _starting(task)

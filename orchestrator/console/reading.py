@@ -163,6 +163,7 @@ def read_cluster(connections: Managers, curves: CurveReader, usage: Usage, now: 
             statuses = manager_statuses(page)
     services = read_services(managers)
     tasks = without_past_runs(_tasks(managers, control.Filter(key="desired-state", value="running")))
+    tasks += _stopping_on(managers, [node.id for node in nodes if node.spec.availability == types.AVAILABILITY_DRAIN])
     findings = read_findings(connections)
     drawn, teams = curves.read(managers, now), list_teams(managers)
     forecast = _forecast(connections) if findings is not None and all(each.note for each in findings) else ""
@@ -213,6 +214,7 @@ def read_node(connections: Managers, reference: str, usage: Usage) -> NodeDetail
     tasks = _tasks(
         managers, control.Filter(key="node", value=node.id), control.Filter(key="desired-state", value="running")
     )
+    tasks += _stopping_on(managers, [node.id])
     status = manager_statuses(members).get(node.id, "")
     only_here = _only_on(connections, node.id) if members.leader_id and connections.rights.sees_all else ""
     return NodeDetails(node, status, without_past_runs(tasks), connections.rights, usage, only_here)
@@ -280,6 +282,15 @@ def read_services(managers: Caller[ControlStub], *filters: control.Filter) -> li
 def _tasks(managers: Caller[ControlStub], *filters: control.Filter) -> list[NamedTask]:
     pages = task_pages(managers, filters, with_exited=True)
     return [NamedTask(*pair) for page in pages for pair in zip(page.tasks, page.names, strict=True)]
+
+
+def _stopping_on(managers: Caller[ControlStub], node_ids: Sequence[str]) -> list[NamedTask]:
+    """The tasks that are marked for shutdown, and still run on those of these nodes that are up."""
+    filters = [control.Filter(key="node", value=id_) for id_ in node_ids]
+    running = _tasks(managers, *filters, control.Filter(key="current-state", value="running")) if filters else []
+    return [
+        each for each in running if each.task.desired_state > types.TASK_STATE_RUNNING and not each.names.node_problem
+    ]
 
 
 def _health(managers: Caller[ControlStub], *service_ids: str) -> dict[str, Points]:

@@ -50,3 +50,15 @@ def test_a_replica_takes_its_own_volume_of_a_shared_name_along(lab: TestLab) -> 
     lab.swarmctl("service", "update", "--constraint-add", f"node.hostname!={other}", "db", timeout=150)
     after = first_lines(lab, "db", 2)
     assert other not in after and sorted(after.values()) == sorted(before.values())
+
+
+def test_a_drain_returns_only_after_a_worker_has_finished_its_job(lab: TestLab) -> None:
+    job = "trap 'sleep 8; echo finished; exit' TERM; echo started; while :; do sleep 0.2; done"
+    options = ("--update-monitor", "0s", "--stop-grace-period", "2m", "--update-order", "start-first")
+    lab.swarmctl("service", "create", "--name", "worker", *options, "web", "sh", "-c", job)
+    (task,) = lab.wait_running("worker", 1)
+    done = lab.run("node", "drain", task.node, timeout=120)
+    assert done.returncode == 0 and "Waiting for worker.1 to stop (at most 2m" in done.stderr, done.stderr
+    assert "finished" in lab.swarmctl("service", "logs", "--all", "worker")
+    assert f"node {task.node} is drained and gets no tasks" in lab.run("status").stdout
+    lab.swarmctl("node", "update", "--availability", "active", task.node)

@@ -9,7 +9,6 @@ from tests.soak import faults
 from tests.soak.limits import CONVERGENCE
 from tests.soak.plan import HOSTS, STEADY, Fault, Kind
 from tests.support.lab import TestLab, isolate
-from tests.support.waiting import eventually
 
 BUSY_DAEMONS = 3  # of a host: the agent, the manager and wireguard-go
 
@@ -64,8 +63,7 @@ class Maintenance:
 
     def _drain(self, host: str) -> None:
         self._run("node", "drain", host)
-        states = "node", "ps", "--format={{.CurrentState}}", host
-        eventually(lambda: "Running" not in self._run(*states), timeout=CONVERGENCE, period=1)
+        assert "Running" not in self._run("node", "ps", "--format={{.CurrentState}}", host)
 
     def _run(self, *arguments: str) -> str:
         return self._lab.swarmctl(*arguments, node=STEADY, timeout=CONVERGENCE)

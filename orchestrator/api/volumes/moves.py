@@ -7,9 +7,11 @@ carries it out.
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
+from swarm.basics.clock import duration
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.basics.ids import IdSource
 from swarm.rules.stay_causes import why_stays
+from swarm.specs.containers.stopping import timeout_for
 from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.templates import in_slot
 from swarm.text.advice import swarmctl
@@ -24,6 +26,7 @@ from orchestrator.core.objects.volumes import check_one_primary
 from orchestrator.core.queries.advice import reference
 from orchestrator.core.queries.lookup import find_node, find_service, find_task, name_of_task
 from orchestrator.core.queries.node_filters import Refusals, explain_one, whole_demand
+from orchestrator.core.queries.stopping_tasks import describe_deadline, grace_period_of, stopping_on
 from orchestrator.core.queries.tallies import tally
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Change, Snapshot
@@ -146,12 +149,15 @@ def _move_groups(
 
 
 def list_departures(snapshot: Snapshot, name: str, now: float) -> control_pb2.ListDeparturesResponse:
-    """Says for each volume of a node whether it would leave in a drain, and which tasks a drain has not replaced yet.
+    """Says for each volume of a node whether it would leave in a drain, and which tasks have not left it yet.
 
     Raises NotFound."""
     response, node = control_pb2.ListDeparturesResponse(), find_node(snapshot, name)
     for task, why, *_ in drained_tasks(snapshot, node, now):
         response.tasks.add(name=name_of_task(task), service=task.service_name, why_stays=why)
+    for task in stopping_on(snapshot, node.id):
+        timeout = duration(timeout_for(grace_period_of(snapshot, task)))
+        response.stopping.add(name=name_of_task(task), limit=describe_deadline(snapshot, task, now), timeout=timeout)
     for each in departures(snapshot, node):
         response.departures.add(
             name=each.name,

@@ -56,7 +56,10 @@ def _drain(session: Session, node: types.Node, _: Form) -> Plan:
     warnings = [" → ".join(filter(None, (statement(each), each.advice))) for each in findings if not each.note]
     return Plan(
         f"Drain {name_of(node)}?",
-        ["It gets no new tasks, and its tasks move if another node can take them"],
+        [
+            "It gets no new tasks, and its tasks move if another node can take them",
+            "Its page shows each task until that has stopped. Wait for that before you switch the host off",
+        ],
         partial(_make_available, session, node, types.AVAILABILITY_DRAIN),
         warnings=[*warnings, *volumes.staying("Would stay")],
         outlook=[*(statement(each) for each in findings if each.note), *volumes.would_move()],

@@ -1,7 +1,7 @@
 """Says which tasks a drain is still replacing, and which it leaves running. Pure. `slots` replaces them.
 
 A task keeps running on a drained node until its successor can take over. It stays if that successor cannot start, or if
-another slot keeps it from stopping (`disruption`). Tasks of global services have no successors, and just stop.
+another slot keeps it from stopping (`disruption`). Tasks of global services need no successors.
 """
 
 from collections.abc import Collection, Iterator
@@ -39,7 +39,7 @@ class DrainedTask(NamedTuple):
 
 
 def drained_tasks(snapshot: Snapshot, node: Node, now: float) -> list[DrainedTask]:
-    """The tasks that wait for their successors, by name. Those whose volumes move are left out.
+    """The tasks that are not marked for shutdown yet, by name. Sidecars, and those whose volumes move, are left out.
 
     `now` is the wall-clock time."""
     services = filter(None, map(snapshot.services.get, {task.service_id for task in snapshot.tasks.on_node(node.id)}))
@@ -72,6 +72,12 @@ def drain_hold(snapshot: Snapshot, service: Service, now: float, node_ids: Colle
     )
 
 
+def is_being_replaced(snapshot: Snapshot, task: Task) -> bool:
+    """Whether a newer task of its slot is on its way, and has no problem."""
+    newest = snapshot.tasks.in_slot(task.service_id, slot_key(task))[-1]
+    return newest.id != task.id and is_live(newest) and not is_stuck(newest)
+
+
 def _of_service(snapshot: Snapshot, service: Service, node: Node, now: float) -> Iterator[DrainedTask]:
     is_drained = node.spec.availability == AVAILABILITY_DRAIN and node.status.state == NODE_STATE_READY
     revision = snapshot.revisions.get(service.revision_id)
@@ -79,12 +85,12 @@ def _of_service(snapshot: Snapshot, service: Service, node: Node, now: float) ->
         return
     state = ServiceState(snapshot, service, revision, now)
     disruptions = Disruptions(state)
-    here = (task for task in snapshot.tasks.on_node(node.id) if task.service_id == service.id and task.slot)
+    here = (task for task in snapshot.tasks.on_node(node.id) if task.service_id == service.id)
     for slot in state.slots({slot_key(task) for task in here if is_live(task)}):
         task = next(each for each in slot.current if each.node_id == node.id and is_live(each))
-        if state.node_condition(task) is not NodeCondition.DRAINING or state.must_leave(task):
+        if state.node_condition(task) is not NodeCondition.DRAINING:
             continue
-        why = _why_no_successor(slot)
+        why = _why_no_successor(slot) if task.slot and not state.must_leave(task) else ""
         missed = next((each.name for each in disruptions.holding(task) if each.is_lasting), "")
         yield DrainedTask(task, why or (missed and f"{missed} does not serve"), bool(why), missed)
 

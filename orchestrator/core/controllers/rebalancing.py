@@ -89,6 +89,18 @@ def plan_moves(
     return plan
 
 
+def moves_away(snapshot: Snapshot, tasks: Sequence[Task], now: float) -> list[Move]:
+    """The best other node for each of these tasks that may move, even if the load gets less even."""
+    tallies, moves = _settled_tallies(snapshot) if tasks else {}, []
+    for service in filter(None, map(snapshot.services.get, sorted({task.service_id for task in tasks}))):
+        movable = _Movable.of(snapshot, service, tallies, now)
+        for task in tasks:
+            if movable is not None and (move := movable.away(task)) is not None:
+                movable.apply(move)
+                moves.append(move)
+    return moves
+
+
 def _settled_tallies(snapshot: Snapshot) -> dict[str, NodeTally]:
     """What each node runs once the running replacements are over: of several tasks in a slot, only the newest counts."""
     tallies = {node.id: tally(snapshot, node) for node in snapshot.nodes}
@@ -229,6 +241,16 @@ class _Movable:
                 if better and self.demand.dynamic_refusal(target, tasks[-1], Refusals()) is None:
                     found = change, source, target.node.id
         return None if found is None else Move(self.tasks[found[1]][-1], found[2])
+
+    def away(self, task: Task) -> Move | None:
+        """The move of this task that harms the balance least. None if it cannot move, or belongs to another service."""
+        if task not in self.tasks.get(task.node_id, ()):
+            return None
+        branches, source = self._branches(), self.tallies[task.node_id]
+        others = (each for each in self.targets if each is not source)
+        able = (each for each in others if self.demand.dynamic_refusal(each, task, Refusals()) is None)
+        best = min(able, key=lambda each: (self._dislikes(each), self._change(branches, source, each)), default=None)
+        return None if best is None else Move(task, best.node.id)
 
     def _dislikes(self, target: NodeTally) -> bool:
         return bool(target.conflicts(self.service.spec.name, self.demand.avoid, preferred=True))

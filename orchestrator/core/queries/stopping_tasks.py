@@ -48,8 +48,19 @@ def describe_deadline(snapshot: Snapshot, task: Task, now: float) -> str:
     return f"at most {duration(longest)}, until {datetime.fromtimestamp(deadline, UTC):%H:%M:%S} UTC"
 
 
-def _longest_stop(snapshot: Snapshot, task: Task) -> float:
+def stopping_on(snapshot: Snapshot, node_id: str) -> list[Task]:
+    """The tasks of a node that are still stopping, by name."""
+    found = (task for task in snapshot.tasks.on_node(node_id) if is_still_stopping(snapshot, task))
+    return sorted(found, key=lambda task: (task.service_name, task.slot))
+
+
+def grace_period_of(snapshot: Snapshot, task: Task) -> float:
+    """Seconds between the task's stop signal and SIGKILL."""
     revision = snapshot.revisions.get(task.revision_id)
-    grace = DEFAULT_GRACE_PERIOD if revision is None else grace_period(revision.spec.task.container)
+    return DEFAULT_GRACE_PERIOD if revision is None else grace_period(revision.spec.task.container)
+
+
+def _longest_stop(snapshot: Snapshot, task: Task) -> float:
+    grace = grace_period_of(snapshot, task)
     longest = 2 * grace if AWAITS_CONNECTIONS in task.status.message else grace
     return min(longest, DEFAULT_GRACE_PERIOD) if task.has_short_grace else longest

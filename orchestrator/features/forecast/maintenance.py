@@ -5,22 +5,25 @@ It counts ready tasks, so it also protects a database that replicates itself, wh
 
 from collections.abc import Iterator, Sequence
 
+from swarm.basics.clock import duration
 from swarm.basics.names import some_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
-from swarm.v1.overview_pb2 import Maintenance, Shortage
+from swarm.v1.overview_pb2 import Maintenance, Shortage, SlowTask
 
 from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.controllers.disruption import BlockingSlot, holding_on
-from orchestrator.core.controllers.drains import drained_tasks
+from orchestrator.core.controllers.drains import drained_tasks, is_being_replaced
 from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.rebalancing import moves_away
 from orchestrator.core.images import catalog
 from orchestrator.core.images.holders import missing_holders
 from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.queries.priority import has_low_priority
+from orchestrator.core.queries.stopping_tasks import describe_deadline, grace_period_of, is_still_stopping
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.store.states import is_ended
+from orchestrator.core.store.states import is_ended, is_live
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.copies import can_receive
 from orchestrator.core.volumes.homes import copies_of, is_lost, report_of
@@ -29,6 +32,8 @@ from orchestrator.core.volumes.refusals import why_not_replace
 from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.cluster.managers import lost_managers, voters
 from orchestrator.features.forecast.report import loss_of
+
+LONG_GRACE_PERIOD = 60.0  # seconds; with a longer one, a task should not keep its host's other services down
 
 
 def maintenance_of(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now: float) -> Maintenance:
@@ -42,7 +47,26 @@ def maintenance_of(snapshot: Snapshot, node: types.Node, consensus: ConsensusSta
         is_up=node.status.state == types.NODE_STATE_READY and not node.description.shutting_down,
         voters=sorted(set(voters(consensus)) - lost_managers(consensus)),
         refusal=why_not_replace(snapshot, node),
+        slow_tasks=_slow_tasks(snapshot, node, now),
     )
+
+
+def _slow_tasks(snapshot: Snapshot, node: types.Node, now: float) -> Iterator[SlowTask]:
+    tasks = () if node.status.state == types.NODE_STATE_DOWN else snapshot.tasks.on_node(node.id)
+    running = (task for task in tasks if task.status.state == types.TASK_STATE_RUNNING)
+    slow = sorted((task for task in running if grace_period_of(snapshot, task) > LONG_GRACE_PERIOD), key=name_of_task)
+    targets = {move.task.id: move.node_id for move in moves_away(snapshot, list(filter(is_live, slow)), now)}
+    for task in slow:
+        is_stopping = is_still_stopping(snapshot, task)
+        yield SlowTask(
+            id=task.id,
+            name=name_of_task(task),
+            service=task.service_name,
+            grace_period=duration(grace_period_of(snapshot, task)),
+            is_leaving=is_stopping or is_being_replaced(snapshot, task),
+            limit=describe_deadline(snapshot, task, now) if is_stopping else "",
+            target_id=targets.get(task.id, ""),
+        )
 
 
 def _missing_tasks(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
@@ -126,6 +150,8 @@ def _remains(snapshot: Snapshot, node: types.Node, now: float) -> Iterator[str]:
         if each.must_leave:
             yield f"{each.type} {each.name} is still on {node_name(node)}"
     for task in snapshot.tasks.on_node(node.id):
-        if task.status.state >= types.TASK_STATE_ASSIGNED and not is_ended(task):
+        if is_still_stopping(snapshot, task):
+            yield f"{name_of_task(task)} is still stopping on {node_name(node)} ({describe_deadline(snapshot, task, now)})"
+        elif task.status.state >= types.TASK_STATE_ASSIGNED and not is_ended(task):
             why = f", because {staying[task.id]}" if staying.get(task.id) else ""
             yield f"{name_of_task(task)} still runs on {node_name(node)}{why}"

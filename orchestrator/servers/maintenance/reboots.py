@@ -1,6 +1,7 @@
 """Reboots hosts in turn. The next one waits until the swarm has all that it had before.
 
 It drains nothing: a host that shuts down has its tasks replaced by itself. So an interruption leaves nothing to undo.
+Only the tasks with a long grace period leave before the shutdown (`finishing`).
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -14,6 +15,7 @@ from swarm.v1.overview_pb2 import Forecast, Maintenance, Shortage
 
 from orchestrator.servers.maintenance import boots
 from orchestrator.servers.maintenance.boots import Boot
+from orchestrator.servers.maintenance.finishing import Finishing
 from orchestrator.servers.maintenance.shortages import new_shortages
 from orchestrator.servers.maintenance.waiting import SETTLE_TIME, Waiter
 from orchestrator.servers.remote import Server
@@ -66,6 +68,7 @@ class Reboots:
     state: Callable[[str], Maintenance]
     forecast: Callable[[str], Forecast]
     accepted: Collection[str]  # the services and domains whose downtime the user has seen
+    finishing: Finishing
     waiter: Waiter
     unlock_key: str = ""
     force: bool = False
@@ -95,10 +98,12 @@ class Reboots:
         self.waiter.until_done(node.name, partial(self._booting, node))
 
     def _hold(self, node: ListedNode) -> str:
-        holds = list(self.state(node.id).holds)
+        state = self.state(node.id)
+        holds = list(state.holds)
         if not holds and (more := sorted(set(down_with(self.forecast(node.id))) - set(self.accepted))):
             holds = [f"{some_of(more)} would be down too"]
-        return f"Waiting: {holds[0]} (--force does not wait)" if holds else ""
+        hold = holds[0] if holds else self.finishing.advance(state.slow_tasks)
+        return f"Waiting: {hold} (--force does not wait)" if hold else ""
 
     def _booting(self, node: ListedNode) -> str:
         try:

@@ -1,4 +1,5 @@
-"""`swarmctl node drain`. The managers decide what moves; this command follows that, and names what stays."""
+"""`swarmctl node drain`. The managers decide what moves; this command follows that until the tasks have stopped,
+and names what stays."""
 
 import time
 from collections.abc import Sequence
@@ -8,6 +9,7 @@ from functools import cache, partial
 from typing import Annotated
 
 import typer
+from swarm.basics.clock import seconds_of
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, PermissionDenied
 from swarm.basics.names import some_of
 from swarm.text.advice import swarmctl
@@ -46,8 +48,9 @@ class DrainFlags(WaitFlags):
 def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
     """Move all tasks and volumes away from a node, and wait for that.
 
-    A task keeps running there until its successor can start. The command names what stays, and exits with 10 if that is data
-    or a task. If the task must stop now, stop its service, or shut the host down.
+    A task keeps running there until its successor can start. Then it gets its grace period, and the command waits until it has
+    stopped. The command names what stays, and exits with 10 if that is data or a task. If the task must stop now, stop its
+    service, or shut the host down.
     `swarmctl node update --availability active NODE` ends the drain.
     """
     managers, seconds = session(context).control(), wait_seconds(options)
@@ -106,9 +109,12 @@ class _Watch:
     quiet: bool
     departures: Sequence[control.VolumeDeparture] = ()
     tasks: Sequence[control.TaskDeparture] = ()
+    stopping: Sequence[control.StoppingTask] = ()
     begun: dict[str, types.Volume] = field(default_factory=dict)  # as each was last seen moving
     services: set[str] = field(default_factory=set)  # of those
     _shown: dict[str, str] = field(default_factory=dict)  # the progress of the moves that are under way
+    _announced: set[tuple[str, str]] = field(default_factory=set)  # names of tasks, each with what was said of it
+    _stops_due: float = 0.0  # the monotonic time by which the stopping tasks must have stopped
 
     def await_beginning(self) -> None:
         deadline = time.monotonic() + BEGIN_TIMEOUT
@@ -118,13 +124,19 @@ class _Watch:
             self._look()
 
     def await_end(self, deadline: float) -> None:
-        """Raises DeadlineExceeded, and FailedPrecondition if a user ends the drain."""
+        """Raises DeadlineExceeded, and FailedPrecondition if a user ends the drain, or if a task does not stop."""
         try:
-            while leaving := self.leaving() or self._replaced_tasks():
+            while leaving := self._awaited():
+                self._announce()
                 if self.node.spec.availability != types.AVAILABILITY_DRAIN:
-                    raise FailedPrecondition(f"the drain of {self.name} was ended, so {some_of(leaving)} did not move")
+                    raise FailedPrecondition(f"the drain of {self.name} was ended before {some_of(leaving)} had left")
                 if time.monotonic() > deadline:
                     raise DeadlineExceeded(f"{some_of(leaving)} did not leave {self.name} yet; the drain continues")
+                if self.stopping and time.monotonic() > self._stops_due:
+                    raise FailedPrecondition(
+                        f"{self.name} is drained, but has not stopped {some_of(_names(self.stopping))} within the grace "
+                        f"period; `{swarmctl('node ps {}', self.name)}` or the log of its swarmd may say why"
+                    )
                 time.sleep(POLL_INTERVAL)
                 self._look()
         except KeyboardInterrupt:
@@ -142,13 +154,38 @@ class _Watch:
     def leaving(self) -> list[str]:
         return Departures(self.node, self.name, self.departures).leaving()
 
-    def _replaced_tasks(self) -> list[str]:
-        """The tasks whose successors are about to take over. If the others would stay, it first watches them briefly."""
+    def _awaited(self) -> list[str]:
+        """The volumes and tasks that are on their way. If the other tasks would stay, it first watches them briefly."""
         deadline = time.monotonic() + SETTLE_TIMEOUT
-        while self.tasks and all(each.why_stays for each in self.tasks) and time.monotonic() < deadline:
+        while True:
+            awaited = [*self.leaving(), *self._replaced_tasks(), *_names(self.stopping)]
+            if awaited or not self.tasks or time.monotonic() >= deadline:
+                return awaited
             time.sleep(POLL_INTERVAL)
             self._look()
-        return self.leaving() or [each.name for each in self.tasks if not each.why_stays]
+
+    def _replaced_tasks(self) -> list[str]:
+        return [each.name for each in self.tasks if not each.why_stays]
+
+    def _announce(self) -> None:
+        """Says once what it waits for. Tasks with the same time limit share a line."""
+        waits = [(name, "to leave") for name in self._replaced_tasks()]
+        waits += [(each.name, f"to stop ({each.limit})") for each in self.stopping]
+        lines: dict[str, list[str]] = {}
+        for name, text in waits:
+            if (name, text) not in self._announced and not self.quiet:
+                lines.setdefault(text, []).append(name)
+        self._announced.update(waits)
+        for text, names in lines.items():
+            output.note(f"Waiting for {some_of(names)} {text}")
+
+    def _follow_stops(self, stopping: Sequence[control.StoppingTask]) -> None:
+        """Each change starts the timeout again, because a sidecar begins to stop only after its main task."""
+        if _names(stopping) != _names(self.stopping):
+            self._stops_due = time.monotonic() + max((seconds_of(each.timeout) for each in stopping), default=0.0)
+        if self.stopping and not stopping and self.node.status.state == types.NODE_STATE_DOWN:
+            output.note(f"{self.name} is down, so it is unknown whether {some_of(_names(self.stopping))} could finish")
+        self.stopping = stopping
 
     def _look(self) -> None:
         node_of = cache(partial(get_node, self.managers))
@@ -156,6 +193,7 @@ class _Watch:
         listed = self.managers.call(lambda stub: stub.ListDepartures, request)
         self.departures, self.tasks = listed.departures, listed.tasks
         self.node = node_of(self.node.id)
+        self._follow_stops(listed.stopping)
         moving = {each.name: each for each in self.departures if each.HasField("moving")}
         for name in sorted(self._shown.keys() - moving.keys()):
             del self._shown[name]
@@ -173,6 +211,10 @@ class _Watch:
             if is_news and not self.quiet:
                 output.note(f"volume {name}: {state}")
             self._shown[name] = state
+
+
+def _names(tasks: Sequence[control.StoppingTask]) -> list[str]:
+    return [each.name for each in tasks]
 
 
 def _has_problem(node: types.Node, name: str) -> bool:

@@ -50,7 +50,8 @@ def replace(
     """Give another host the role and labels of a live or dead node, and remove that node.
 
     Run the command again to continue after an interruption."""
-    timeout, client = options.timeout(), session(context)
+    options.timeout()  # reports an invalid --wait-timeout before anything changes
+    client = session(context)
     if not client.may_change():
         raise PermissionDenied("only administrators can replace nodes")
     swarm, reference = read_swarm(client.control()), resolve_self(client.control(), old)
@@ -59,9 +60,10 @@ def replace(
     else:
         new = _join(context, swarm, reference, host, options)
     node = replacement.find_old(swarm.nodes, reference, new)
-    before = replacement.tolerated(node, read_state(context, (node or new).id))
+    state = read_state(context, (node or new).id)
+    before = replacement.tolerated(node, state)
     with HostProgress([old, name_of(new)]) as progress:
-        waiter = Waiter(progress.say, timeout)
+        waiter = Waiter(progress.say, options.timeout(state.slow_tasks))
         if node is not None:
             name = context.find_root().obj.context_name
             if node.role == types.NODE_ROLE_MANAGER:  # the context must lead to the new manager before the old one goes

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from swarm.basics.clock import is_ahead, seconds_of
-from swarm.basics.names import DISK_FULL, MEMORY_RAN_OUT, NO_MEMORY_RESERVE
+from swarm.basics.names import DISK_FULL, MEMORY_RAN_OUT, NO_MEMORY_RESERVE, some_of
 from swarm.rpc.silence import SilenceCause
 from swarm.rules.task_causes import has_left, has_only_lost_tunnels, is_out_of_service
 from swarm.text.advice import swarmctl
@@ -13,8 +13,11 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.controllers.losses import FLAP_WINDOW, FLAPS
 from orchestrator.core.queries.advice import reference, reported_advice
+from orchestrator.core.queries.lookup import name_of_task
+from orchestrator.core.queries.stopping_tasks import describe_deadline, stop_deadline, stopping_on
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.history import EventHistory
+from orchestrator.core.store.states import holds_place, is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.node_data import listed, only_on
 from orchestrator.features.findings.cluster.addresses import if_moved
@@ -48,10 +51,10 @@ def node_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterato
         with observed.own_faults.guard(STEP, kinds.NODE, node.id):
             if node.id not in lost and (state := node_state(snapshot, node, now, observed.silences.get(node.id))):
                 yield state
-            yield from _of_node(snapshot, observed, node)
+            yield from _of_node(snapshot, observed, node, now)
 
 
-def _of_node(snapshot: Snapshot, observed: Observed, node: types.Node) -> Iterator[Finding]:
+def _of_node(snapshot: Snapshot, observed: Observed, node: types.Node, now: float) -> Iterator[Finding]:
     yield from _host_problems(snapshot, node, observed.problems.get(node.id, ()))
     if node.status.state == types.NODE_STATE_READY:
         yield from _port_conflicts(node)
@@ -64,16 +67,32 @@ def _of_node(snapshot: Snapshot, observed: Observed, node: types.Node) -> Iterat
                 f"was lost {observed.losses[node.id]} times in the last hour",
                 f"look at its host and network, or drain it: {drain}",
             )
-    if node.spec.availability in (types.AVAILABILITY_DRAIN, types.AVAILABILITY_PAUSE):
-        drained = node.spec.availability == types.AVAILABILITY_DRAIN
-        yield finding(
-            "node",
-            node_name(node),
-            "drained" if drained else "paused",
-            "is drained and gets no tasks" if drained else "is paused and gets no new tasks",
-            swarmctl("node update --availability active {}", reference(snapshot, node)),
-            severity=NOTE,
-        )
+    if node.spec.availability == types.AVAILABILITY_DRAIN:
+        yield _drained(snapshot, node, now)
+    elif node.spec.availability == types.AVAILABILITY_PAUSE:
+        problem = "is paused and gets no new tasks"
+        yield finding("node", node_name(node), "paused", problem, _to_activate(snapshot, node), severity=NOTE)
+
+
+def _drained(snapshot: Snapshot, node: types.Node, now: float) -> Finding:
+    """Names the tasks that are still there, because the operator may be about to switch the host off."""
+    facts, problem, advice = [], "is drained and gets no tasks", _to_activate(snapshot, node)
+    tasks = () if node.status.state == types.NODE_STATE_DOWN else snapshot.tasks.on_node(node.id)
+    if running := sorted(name_of_task(task) for task in tasks if holds_place(task) and is_wanted(task)):
+        facts.append(f"runs {some_of(running)}")
+    if stopping := stopping_on(snapshot, node.id):
+        last = max(stopping, key=lambda task: stop_deadline(snapshot, task))
+        names = some_of([name_of_task(task) for task in stopping])
+        facts.append(f"waits for {names} to stop ({describe_deadline(snapshot, last, now)})")
+    if facts:
+        problem = f"is drained, but still {' and '.join(facts)}"
+        wait = swarmctl("node drain {}", reference(snapshot, node))
+        advice = f"before you switch it off, wait with `{wait}`. To end the drain: {advice}"
+    return finding("node", node_name(node), "drained", problem, advice, severity=NOTE)
+
+
+def _to_activate(snapshot: Snapshot, node: types.Node) -> str:
+    return swarmctl("node update --availability active {}", reference(snapshot, node))
 
 
 def node_state(snapshot: Snapshot, node: types.Node, now: float, silence: SilenceCause | None = None) -> Finding | None:

@@ -10,6 +10,7 @@ from urllib.parse import urlencode
 
 import pytest
 from swarm.http.messages import Request, sent
+from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 from swarm.v1.sources_pb2 import Source, SourceSpec
 from swarm.v1.stacks_pb2 import RELEASE_STATE_WAITING
@@ -19,7 +20,10 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.console.changes import services
 from orchestrator.console.changes.confirmation import CHANGES, SHOWN
+from orchestrator.console.pages.overview import cells
+from orchestrator.console.reading import CurveReader, Managers, read_cluster, read_node
 from orchestrator.console.site import UserSite
+from orchestrator.console.usage import Usage
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.stacks.states import is_finished
 from tests.support.confirmations import answer, ask, confirm, fields_of, get, text
@@ -225,6 +229,18 @@ async def test_a_drain_has_the_warnings_of_its_dry_run(swarm: Swarm, sites: tupl
     assert "Drain" not in swarm.run("node ls")
     await confirm(site, "drain", "host1")
     assert "Drain" in swarm.run("node ls")
+
+
+def test_a_drained_node_shows_the_tasks_that_are_still_stopping(swarm: Swarm) -> None:
+    node = copy_of(swarm.api.snapshot.nodes["m1"])
+    node.spec.availability, node.status.state = types.AVAILABILITY_DRAIN, types.NODE_STATE_READY
+    task = types.Task(id="t1", service_id="s1", service_name="worker", slot=1, node_id="m1")
+    task.desired_state, task.status.state = types.TASK_STATE_SHUTDOWN, types.TASK_STATE_RUNNING
+    swarm.served.commit([Update(node), Create(task)])
+    with closing(Session(Target(host=swarm.served.host).find())) as client:
+        managers = Managers.of(client)
+        pages = read_node(managers, "m1", Usage()), read_cluster(managers, CurveReader(), Usage(), 0.0)
+    assert all("worker.1: stopping" in str(cells(each.tasks, labelled=True)) for each in pages)
 
 
 async def test_a_rotation_says_that_it_ends_a_canary(swarm: Swarm, sites: tuple[UserSite, UserSite]) -> None:

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 from swarm.basics.errors import FailedPrecondition
 from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import SlowTask
 
 from orchestrator.cli import main
 from orchestrator.cli.commands.maintenance import reboot, replace
@@ -118,6 +119,12 @@ def test_a_reboot_says_which_node_a_destination_is(
     code = main.run(["--host", managers.host, "node", "reboot", "w1", "--ssh", ssh])
     assert (code, reached) == ((10, []) if error else (0, ["id-w1"]))
     assert error in " ".join(capsys.readouterr().err.split())
+
+
+def test_only_the_default_timeout_grows_with_the_grace_periods() -> None:
+    slow = [SlowTask(grace_period={"seconds": 3600})]
+    assert reboot.RebootFlags().timeout() == 15 * 60 and reboot.RebootFlags().timeout(slow) > 2 * 3600
+    assert reboot.RebootFlags(wait_timeout="1m").timeout(slow) == 60
 
 
 def test_a_given_host_must_prove_that_it_is_the_manager(

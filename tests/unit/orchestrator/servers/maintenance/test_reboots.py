@@ -3,10 +3,11 @@ from unittest.mock import Mock
 
 import pytest
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, Unavailable
-from swarm.v1.overview_pb2 import Forecast, Maintenance, Shortage
+from swarm.v1.overview_pb2 import Forecast, Maintenance, Shortage, SlowTask
 
 from orchestrator.servers.maintenance import boots, reboots
 from orchestrator.servers.maintenance.boots import Boot
+from orchestrator.servers.maintenance.finishing import Finishing
 from orchestrator.servers.maintenance.reboots import Reboots, in_order
 from orchestrator.servers.maintenance.waiting import Waiter
 from orchestrator.servers.upgrade.plan import InspectedHost, ListedNode
@@ -24,6 +25,8 @@ class Site:
         self.locked: set[str] = set()
         self.records: set[str] = set()
         self.holds: list[str] = []
+        self.slow_tasks: list[SlowTask] = []
+        self.move = Mock()
         self.forecast, self.serving_after = Forecast(), SERVING
 
     def _age(self, name: str) -> float:
@@ -52,7 +55,11 @@ class Site:
         shortages += [Shortage(id="db", missing=1, problem="db lacks one", involves_node=True) for _ in self._unready()]
         holds = self.holds + [f"{each} is shutting down" for each in self.rebooted if self._age(each) < BOOTED]
         return Maintenance(
-            shortages=shortages, holds=holds, voters=set("abc") - self.locked, is_up=self._age(name) >= BOOTED
+            shortages=shortages,
+            holds=holds,
+            slow_tasks=self.slow_tasks,
+            voters=set("abc") - self.locked,
+            is_up=self._age(name) >= BOOTED,
         )
 
     def sleep(self, seconds: float) -> None:
@@ -63,7 +70,9 @@ class Site:
     def run(self, *accepted: str, force: bool = False) -> None:
         found, servers = {name: self.read_boot(name) for name in "abc"}, {name: name for name in "abc"}
         waiter = Waiter(lambda *_: None, 100, lambda: self.now, self.sleep)
-        work = Reboots(servers, found, self.state, lambda _: self.forecast, accepted, waiter, "key", force)
+        work = Reboots(
+            servers, found, self.state, lambda _: self.forecast, accepted, Finishing(self.move), waiter, "key", force
+        )
         work.run(in_order(NODES, found, if_required=False))
 
 
@@ -104,6 +113,22 @@ def test_only_force_passes_a_hold(site: Site) -> None:
     assert not site.rebooted
     site.run(force=True)
     assert len(site.rebooted) == 3
+
+
+def test_only_force_reboots_a_host_while_a_worker_finishes(site: Site) -> None:
+    site.slow_tasks = [SlowTask(name="worker.1", is_leaving=True, limit="at most 1h")]
+    with pytest.raises(DeadlineExceeded, match=r"worker.1 is finishing its work \(at most 1h\)"):
+        site.run()
+    assert not site.rebooted
+    site.run(force=True)
+    assert len(site.rebooted) == 3
+
+
+def test_a_move_that_is_refused_is_not_repeated(site: Site) -> None:
+    site.slow_tasks = [SlowTask(id="t1", name="worker.1", target_id="c")]
+    site.move.side_effect = FailedPrecondition("node c is full")
+    site.run()
+    assert (site.move.call_count, len(site.rebooted)) == (1, 3)
 
 
 def test_only_downtime_that_was_named_happens(site: Site) -> None:
