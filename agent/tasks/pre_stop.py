@@ -48,13 +48,19 @@ async def run_pre_stop(hook: types.PreStop, container: Container, backends: Back
 
 
 async def drain_connections(
-    task_id: str, host: TaskHost, grace_period: float, rng: random.Random, show: Callable[[str], Awaitable[None]]
+    task_id: str,
+    host: TaskHost,
+    grace_period: float,
+    rng: random.Random,
+    show: Callable[[str], Awaitable[None]],
+    *,
+    may_drop: Callable[[], bool],
 ) -> None:
     """Waits until no connection to the task is in use. `show` gets a remark about a long wait, and "" when that is over."""
     clock = host.backends.clock
     began, is_shown = clock.monotonic(), False
     for wait in DRAIN_POLLS.delays(rng):
-        if not await _is_in_use(task_id, host):
+        if may_drop() or not await _is_in_use(task_id, host):
             break
         waited = clock.monotonic() - began
         if waited >= grace_period or host.is_unfit():  # its connections would never finish, and a successor may wait

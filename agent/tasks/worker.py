@@ -431,7 +431,14 @@ class TaskWorker:
             if not await self._host.watermark.reached(self._stop_index, is_announced=is_announced):
                 log.warning("task %s is stopped although not all nodes confirmed its withdrawal", self.task_id)
             await self._pre_stop()  # first, because it may be what makes the clients leave
-            await drain_connections(self.task_id, self._host, self.grace_period, self._rng, self._show_drain)
+            await drain_connections(
+                self.task_id,
+                self._host,
+                self.grace_period,
+                self._rng,
+                self._show_drain,
+                may_drop=lambda: self.task.drops_connections,
+            )
         elif (partner := self._others.worker(self.task.partner_id)) is not None and partner.should_stop:
             await partner.drained.wait()  # this sidecar may be what serves those connections
         self._post(events.Drained())

@@ -1,21 +1,26 @@
-"""The leader's look at the responses of new tasks, while a routed service, or one behind it, has an update or a canary.
+"""The leader's look at the proxies' responses, while a routed service or one of its stack changes.
 
-`controllers.judging` decides. The verdicts go to the tasks in the store, where the controllers find them. The agents keep the
-figures, so a new leader judges the same. A proxy that does not answer adds no requests, and too few requests pass a task.
+`controllers.judging` decides about new tasks, and `controllers.site_judging` about whole updates. The verdicts go to the store,
+where the controllers find them. The agents keep the figures, so a new leader judges the same. A proxy that does not answer adds
+no requests, and too few requests pass a version.
 
-A verdict on the service would change its version, and clients' updates would conflict. Without a verdict an update
-continues after 10 seconds: a broken proxy must not block a repair.
+Each write to a service changes its version, with which a client's update may conflict. So the verdicts on tasks go to the
+tasks, and the service is written only when its watch begins and ends. Without a verdict an update continues after a while: a
+broken proxy must not block a repair.
 """
 
 import asyncio
 import logging
+from collections import defaultdict
+from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import astuple, dataclass, field, replace
 from functools import partial
 
 from swarm.basics.clock import Clock
 from swarm.basics.errors import DeadlineExceeded, SwarmError
+from swarm.basics.names import STACK_LABEL
 from swarm.v1.traffic_pb2 import TrafficRequest
-from swarm.v1.types_pb2 import Service
+from swarm.v1.types_pb2 import Node, Service
 
 from orchestrator.api.nodes.agents import MAX_CONCURRENT, AgentChannel
 from orchestrator.api.traffic import call_proxies, read_traffic
@@ -29,7 +34,18 @@ from orchestrator.core.controllers.judging import (
     trial_of,
     verdicts,
 )
-from orchestrator.core.store import Store, Transactions, kinds
+from orchestrator.core.controllers.recovery import serving_nodes
+from orchestrator.core.controllers.site_judging import (
+    RECENT,
+    beside,
+    judge_by_site,
+    may_need_look,
+    sites_of,
+    windows_for,
+)
+from orchestrator.core.queries.update_status import is_rollback
+from orchestrator.core.services.site_watch import watch_ends_at, watch_of
+from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, kinds
 
 log = logging.getLogger(__name__)
 
@@ -44,35 +60,49 @@ class Look:
     finished: frozenset[str] = frozenset()  # as in `Trial`
 
 
+@dataclass(frozen=True)
+class SiteLook:
+    at: float = float("-inf")  # monotonic time
+    stage: Hashable = None
+
+
+def _may_need_judge(service: Service) -> bool:
+    return is_judged(service) or may_need_look(service)
+
+
 @dataclass(eq=False)
 class Judge:
     store: Store
     transactions: Transactions
     agent_channel: AgentChannel
     clock: Clock
-    _looks: dict[str, Look] = field(default_factory=dict)  # the last one, by service id
+    _looks: dict[str, Look] = field(default_factory=dict)  # the last one at new tasks, by service id
+    _site_looks: dict[str, SiteLook] = field(default_factory=dict)  # the last one at the sites, by service id
 
     async def run(self) -> None:
-        """Judges the new tasks of services when that is due, until cancelled."""
+        """Judges new tasks and updates when that is due, until cancelled."""
         while True:
             await self._until_needed()
             snapshot, now = self.store.snapshot(), self.clock.wall()
-            services = list(filter(is_judged, snapshot.services))
+            services = list(filter(_may_need_judge, snapshot.services))
             self._looks = {each.id: self._looks.get(each.id, Look()) for each in services}
-            trials = filter(None, (trial_of(snapshot, service, now) for service in services))
-            await asyncio.gather(*(self._look(trial) for trial in trials if self._is_due(trial)))
-            await asyncio.sleep(
-                TICK + TICK_PER_TASK * sum(snapshot.tasks.count_of_service(each.id) for each in services)
+            self._site_looks = {each.id: self._site_looks.get(each.id, SiteLook()) for each in services}
+            trials = filter(None, (trial_of(snapshot, service, now) for service in filter(is_judged, services)))
+            await asyncio.gather(
+                *(self._look(trial) for trial in trials if self._is_due(trial)),
+                *(self._look_at_sites(snapshot, due) for due in self._due_by_stack(services, now)),
             )
+            judged = filter(is_judged, services)
+            await asyncio.sleep(TICK + TICK_PER_TASK * sum(snapshot.tasks.count_of_service(each.id) for each in judged))
 
     async def _until_needed(self) -> None:
         snapshot, watch = self.store.watch(kinds.SERVICE)
         with watch:
-            is_needed = any(map(is_judged, snapshot.services))
+            is_needed = any(map(_may_need_judge, snapshot.services))
             while not is_needed:
                 events = await watch.next()
                 changed = (change.new for change in events.changes or () if isinstance(change.new, Service))
-                is_needed = any(map(is_judged, events.snapshot.services if events.changes is None else changed))
+                is_needed = any(map(_may_need_judge, events.snapshot.services if events.changes is None else changed))
 
     def _is_due(self, trial: Trial) -> bool:
         last, interval = self._looks[trial.service_id], REPEAT if trial.finished else INTERVAL
@@ -85,16 +115,56 @@ class Judge:
         reads = map(read, astuple(trial.windows))
         traffic = Windows(*(each.services[routed_id] for each in await asyncio.gather(*reads)))
         if failures(trial, traffic):
-            trial = replace(trial, is_disturbed=await self._is_disturbed(trial))
-        if changes := verdicts(self.store.snapshot(), trial, traffic):
-            try:
-                await self.transactions.commit(changes)
-            except SwarmError as error:  # for example, a task has changed meanwhile; the next look repeats it
-                log.info("a verdict on new tasks was not stored: %s", error)
+            nodes = neighbours(self.store.snapshot(), trial, self.clock.wall())
+            trial = replace(trial, is_disturbed=await self._any_is_silent(nodes, routed_id))
+        await self._commit(verdicts(self.store.snapshot(), trial, traffic))
 
-    async def _is_disturbed(self, trial: Trial) -> bool:
+    def _due_by_stack(self, services: Sequence[Service], now: float) -> Iterable[list[Service]]:
+        """The services of each stack in which any is due. They share one look at the stack's sites."""
+        groups, due = defaultdict(list), set()
+        for service in services:
+            groups[key := service.spec.labels.get(STACK_LABEL) or service.id].append(service)
+            last, stage = self._site_looks[service.id], _stage_of(service, now)
+            needs_baseline = watch_of(service) is None and not is_rollback(service)
+            if stage != last.stage or self.clock.monotonic() - last.at >= (INTERVAL if needs_baseline else RECENT):
+                due.add(key)
+        return [group for key, group in groups.items() if key in due]
+
+    async def _look_at_sites(self, snapshot: Snapshot, services: Sequence[Service]) -> None:
+        for service in services:
+            self._site_looks[service.id] = SiteLook(self.clock.monotonic(), _stage_of(service, self.clock.wall()))
+        if not (windows := sorted({window for each in services for window in windows_for(snapshot, each)})):
+            return
+        site_ids = [each.id for each in sites_of(snapshot, services[0])]
+        read = partial(read_traffic, snapshot, self.agent_channel, service_ids=site_ids)
+        traffic = dict(zip(windows, await asyncio.gather(*map(read, windows)), strict=True))
+
+        def judge() -> list[Service]:
+            current, now = self.store.snapshot(), self.clock.wall()
+            stored = filter(None, (current.services.get(each.id) for each in services))
+            return list(filter(None, (judge_by_site(current, each, traffic, now) for each in stored)))
+
+        has_failed = any(each.site_watch.verdict.failure for each in judge())
+        if has_failed and await self._any_is_silent(
+            serving_nodes(snapshot, beside(snapshot, services[0])), site_ids[0]
+        ):
+            return
+        await self._commit([Update(each) for each in judge() if has_failed or not each.site_watch.verdict.failure])
+
+    async def _any_is_silent(self, nodes: Sequence[Node], service_id: str) -> bool:
         """Asks the nodes, because the managers detect a dead one only after a monitor period may have ended."""
-        nodes = neighbours(self.store.snapshot(), trial, self.clock.wall())[:MAX_CONCURRENT]
-        request = TrafficRequest(seconds=1, service_ids=[trial.service_id])
-        responses, missing = await call_proxies(nodes, self.agent_channel, request)
+        request = TrafficRequest(seconds=1, service_ids=[service_id])
+        responses, missing = await call_proxies(nodes[:MAX_CONCURRENT], self.agent_channel, request)
         return bool(missing) or any(isinstance(each, DeadlineExceeded) for _, each in responses)
+
+    async def _commit(self, changes: Sequence[Change]) -> None:
+        try:
+            if changes:
+                await self.transactions.commit(changes)
+        except SwarmError as error:  # for example, a task has changed meanwhile; the next look repeats it
+            log.info("a verdict was not stored: %s", error)
+
+
+def _stage_of(service: Service, now: float) -> Hashable:
+    """Changes when the service needs a look at once: its update or rollback has begun, or its watch is over."""
+    return service.revision_id, is_rollback(service), now >= watch_ends_at(service)

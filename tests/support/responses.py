@@ -16,6 +16,8 @@ class Responses:
         found = ServiceTraffic()
         for (at, task_id, revision_id, digit), number in self._counts.items():
             if now - seconds < at <= now:
-                found.tasks[task_id].classes[digit] += number
-                found.revisions[revision_id].classes[digit] += number
+                found.routes["/"].classes[digit] += number
+                if task_id:  # otherwise the proxy has answered
+                    found.tasks[task_id].classes[digit] += number
+                    found.revisions[revision_id].classes[digit] += number
         return found

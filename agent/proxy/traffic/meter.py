@@ -24,7 +24,7 @@ from agent.proxy.traffic.counters import Series
 log = logging.getLogger(__name__)
 
 STEP = 5.0  # seconds between two readings
-FINE_STEP = 1.0  # the same while a service has two revisions, because a release is judged within seconds
+FINE_STEP = 1.0  # the same during a release, because that is judged within seconds
 MAX_AGE = 0.5  # seconds for which a reading serves further callers
 
 
@@ -67,6 +67,9 @@ class Meter:
         self._routes: dict[str, _Route] = {}  # by backend
         self._revisions: dict[str, str] = {}  # by task id
         self._releasing: set[str] = set()  # ids of the services with two revisions
+        self._watched_until = (
+            -math.inf
+        )  # the leader asks for short windows while it judges a service behind the routed ones
         self._steps: dict[str, deque[_Step]] = {}  # by service id, the oldest first
         self._totals: dict[str, Responses] = {}  # by backend
         self._untaken: dict[str, Responses] = {}  # by service id
@@ -75,7 +78,7 @@ class Meter:
     async def run(self) -> None:
         while True:
             await self.read(MAX_AGE)
-            await sleep_about(FINE_STEP if self._releasing else STEP)
+            await sleep_about(FINE_STEP if self._releasing or self._clock.monotonic() < self._watched_until else STEP)
 
     async def read(self, max_age: float = 0.0) -> None:
         """Adds what HAProxy has counted since the last reading, unless that is younger than `max_age` seconds."""
@@ -93,6 +96,8 @@ class Meter:
 
     async def traffic(self, seconds: float, service_ids: Collection[str] = ()) -> Traffic:
         """The responses of the last `seconds`. A step counts if its middle is within them."""
+        if seconds < STEP:
+            self._watched_until = self._clock.monotonic() + 2 * STEP
         await self.read(MAX_AGE)
         now, seconds = self._clock.monotonic(), min(seconds, MAX_WINDOW)
         found = Traffic(seconds=min(seconds, now - self._born))
@@ -183,7 +188,7 @@ class Meter:
     def _step(self, service_id: str, now: float) -> _Step:
         """The step that ends now. Frequent readings share one, which bounds the memory."""
         steps = self._steps.setdefault(service_id, deque())
-        length = FINE_STEP if service_id in self._releasing else STEP
+        length = FINE_STEP if service_id in self._releasing or now < self._watched_until else STEP
         if not steps or (steps[-1].ended != now and now - steps[-1].began > length):
             steps.append(_Step(max(self._read_at, now - STEP), now, Counter()))
         steps[-1].ended = now

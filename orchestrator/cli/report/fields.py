@@ -42,6 +42,8 @@ _TEXTS = {
         "Service": "id revision_id previous_revision_id",
         "ServiceSpec": "name",
         "ServiceSummary": "problem",
+        "SiteBaseline": "service_id",
+        "SiteWatch": "revision_id",
         "Task": "id service_id service_name revision_id node_id",
         "TaskStatus": "message error",
         "UpdateStatus": "message",

@@ -18,7 +18,7 @@ from orchestrator.core.controllers.service_view import ServiceView, Slot
 from orchestrator.core.controllers.slots import is_quiet
 from orchestrator.core.controllers.updates import is_watched
 from orchestrator.core.queries.update_status import is_paused
-from orchestrator.core.services.update_defaults import config_of, parallelism
+from orchestrator.core.services.update_defaults import slots_at_once
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.collector import acyclic
 from orchestrator.core.store.states import is_healthy
@@ -63,7 +63,7 @@ class Agenda:
             self.idle, self._open, self._outdated, self._first_awake = set(), set(), [], 1
             return None
         if self._outdated and not is_paused(service := snapshot.services[service_id]):
-            for key in reversed(self._outdated[: parallelism(config_of(service), len(self._outdated))]):
+            for key in reversed(self._outdated[: slots_at_once(service, len(self.idle) + len(self._open))]):
                 self.wake(key)
         keys, self._open = self._open, set()
         return keys

@@ -8,22 +8,21 @@ A quiet site gets too few requests in the monitor period to rule out chance. If 
 *suspects*, and their verdict waits for more requests.
 
 Proxies do not see the tasks of an application behind a routed service such as nginx, its *front*. These are judged by the
-front's responses before and after they began to serve.
+front's responses before and after they began to serve. `site_judging` watches all updates of a stack for longer.
 """
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from math import exp, lgamma
-from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import STACK_LABEL
-from swarm.rules.traffic import MAX_WINDOW, count, errors
+from swarm.rules.traffic import MAX_WINDOW
 from swarm.specs.scheduling.modes import canary_percent
-from swarm.v1.traffic_pb2 import Responses, ServiceTraffic
+from swarm.v1.traffic_pb2 import ServiceTraffic
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_STATE_UPDATING, Node, Service, Task
 
 from orchestrator.core.controllers.canaries import canary_state
+from orchestrator.core.controllers.error_rates import ENOUGH, MIN_ERRORS, Rate
 from orchestrator.core.controllers.pace import VERDICT_TIMEOUT, awaits_verdict, gets_verdict
 from orchestrator.core.controllers.service_view import ServiceState
 from orchestrator.core.queries.stacks import services_of
@@ -34,52 +33,8 @@ from orchestrator.core.store.states import is_serving
 INTERVAL = 5.0  # seconds until the first look at a task, and between looks
 RECENT = 2.0  # seconds that count as "now"
 BEFORE = 10.0  # seconds before the new tasks started, in which the old ones may have begun to fail
-MIN_ERRORS = 5
-MIN_INCREASE = 0.05  # of the rate of errors
-ENOUGH = 20  # requests that show that a task works
-SIGNIFICANCE = 1e-5  # small, because a canary is looked at again and again
 SUSPICIOUS = 0.25  # share of errors; one error in a handful of requests delays no update
 EXTENSION = VERDICT_TIMEOUT - 2.0  # seconds that suspects are watched longer; the rest is for storing the verdict
-
-
-class Rate(NamedTuple):
-    errors: int
-    requests: int
-
-    @classmethod
-    def of(cls, *parts: Responses | None) -> Rate:
-        found = [part for part in parts if part is not None]
-        return cls(sum(map(errors, found)), sum(map(count, found)))
-
-    @property
-    def share(self) -> float:
-        return self.errors / max(1, self.requests)
-
-    def without(self, part: Rate) -> Rate:
-        return Rate(max(0, self.errors - part.errors), max(0, self.requests - part.requests))
-
-    def exceeds(self, old: Rate) -> bool:
-        """Whether it is clearly higher: by 5 points, and with twice the errors or half the successes."""
-        return self.share >= max(old.share + MIN_INCREASE, min(2 * old.share, (1 + old.share) / 2))
-
-    def __str__(self) -> str:
-        return f"{self.errors} of {self.requests} ({round(100 * self.share, 1):g} %)"
-
-
-def chance(new: Rate, old: Rate) -> float:
-    """The probability that the new tasks get at least this many of all errors by chance: Fisher's exact test, one-sided."""
-
-    def ways(total: int, chosen: int) -> float:
-        return lgamma(total + 1) - lgamma(chosen + 1) - lgamma(total - chosen + 1)
-
-    failed = new.errors + old.errors
-    everything, found = ways(new.requests + old.requests, failed), 0.0
-    for number in range(new.errors, min(failed, new.requests) + 1):
-        term = exp(ways(new.requests, number) + ways(old.requests, failed - number) - everything)
-        found += term
-        if term <= found * 1e-6 and new.share > old.share:  # the terms only shrink from here
-            break
-    return found
 
 
 @dataclass(frozen=True)
@@ -206,11 +161,11 @@ def failures(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
     if trial.front_id:
         return _failures_behind_front(trial, traffic)
     usual = _usual(trial, traffic)
-    others = [usual, *_excuses(trial, traffic)]
+    excuses = list(_excuses(trial, traffic))
 
     def is_worse(rate: Rate, recent: Rate) -> bool:
-        is_clear = rate.errors >= MIN_ERRORS and all(map(rate.exceeds, others)) and not _has_warmed_up(recent, usual)
-        return trial.has_share and is_clear and chance(rate, usual) < SIGNIFICANCE
+        is_unexplained = all(map(rate.exceeds, excuses)) and not _has_warmed_up(recent, usual)
+        return trial.has_share and is_unexplained and rate.is_clearly_above(usual)
 
     whole, recent = _of_new(trial, traffic.during), _of_new(trial, traffic.recent)
     found, all_worse = {}, is_worse(whole, recent)
@@ -230,8 +185,7 @@ def _failures_behind_front(trial: Trial, traffic: Windows[ServiceTraffic]) -> di
     usual = _usual(trial, traffic)
     is_new = not trial.old_serve or during.exceeds(lately.without(during))
     lasts = recent.exceeds(usual) or (trial.old_serve and recent.requests < ENOUGH)
-    is_clear = during.errors >= MIN_ERRORS and during.exceeds(usual) and lasts and is_new
-    if not is_clear or chance(during, usual) >= SIGNIFICANCE:
+    if not (lasts and is_new and during.is_clearly_above(usual)):
         return {}
     return {
         task.id: f"5xx responses of the site: {during} with the new revision, {usual} before" for task in trial.tasks

@@ -15,7 +15,7 @@ from orchestrator.core.controllers.disruption import Disruptions, serves
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceView, Slot
 from orchestrator.core.queries.update_status import is_paused
 from orchestrator.core.services.crashes import crash_loop
-from orchestrator.core.services.update_defaults import config_of, monitor_period, parallelism
+from orchestrator.core.services.update_defaults import awaited_period, config_of, parallelism
 from orchestrator.core.store import earliest
 from orchestrator.core.store.states import is_ended, is_healthy, needs_old_address
 
@@ -37,7 +37,7 @@ def awaits_verdict(service: Service, task: Task) -> bool:
 
 def outlived_at(service: Service, task: Task) -> float:
     """The wall-clock time at which a running task has outlived its monitor period."""
-    end = seconds_of(task.status.recorded_at) + monitor_period(config_of(service))
+    end = seconds_of(task.status.recorded_at) + awaited_period(service)
     return end + VERDICT_TIMEOUT if awaits_verdict(service, task) else end
 
 

@@ -62,6 +62,7 @@ from orchestrator.core.queries.pods import main_of, pod_of
 from orchestrator.core.queries.restarts import exited_by_itself, restart_at
 from orchestrator.core.queries.stopping_tasks import describe_deadline, is_finishing
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
+from orchestrator.core.services.site_watch import why_watched
 from orchestrator.core.services.update_defaults import monitor_period
 from orchestrator.core.services.verdicts import start_failure
 from orchestrator.core.services.watching import WHY_WATCHED
@@ -221,7 +222,8 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
     done = 0 if main is None else mode.completed(snapshot, main)  # these pods have no sidecars any more
     lacks_node = not service.stopped and expected > desired
     if not progress.pending and len(slots) + done + len(progress.vacant) == desired and not lacks_node:
-        progress.stable_in = max(_stable_in(service, progress.arrived, now), (state.watched_until or now) - now)
+        monitored = [] if in_rollback and service.update_status.hurries else progress.arrived
+        progress.stable_in = max(_stable_in(service, monitored, now), (state.watched_until or now) - now)
     progress.outcome, progress.message = _conclusion(state, slots, progress, before, now)
     if not progress.outcome and (old := _awaited_stop(state, all_slots, lacks_slots=len(slots) < desired)):
         progress.stopping_task_id = old.id
@@ -262,7 +264,8 @@ def _conclusion(
         return outcome, hold
     if state.watched_until:
         return outcome, f"the new version {WHY_WATCHED}"
-    return outcome, stall_reason(state.snapshot, state.service, now) or _remark(state, slots) or _no_node(state)
+    reason = stall_reason(state.snapshot, state.service, now) or _remark(state, slots)
+    return outcome, reason or why_watched(state.service) or _no_node(state)
 
 
 def _vacant(snapshot: Snapshot, service: Service, now: float, *, in_rollback: bool) -> list[Task]:

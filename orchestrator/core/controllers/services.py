@@ -20,6 +20,7 @@ from orchestrator.core.controllers.service_view import ServiceView, Slot
 from orchestrator.core.controllers.slots import reconcile_slot
 from orchestrator.core.controllers.updates import UpdateDecision, reconcile_update
 from orchestrator.core.queries.pods import main_of
+from orchestrator.core.services.update_defaults import is_hurrying
 from orchestrator.core.store import Create, Decision, Snapshot, Update, copy_of, earliest
 from orchestrator.core.volumes.anonymous import mark_interchangeable, pass_over
 
@@ -66,12 +67,24 @@ def _reconcile(view: ServiceView, agenda: Agenda) -> Decision:
         return Decision((Update(released),))  # the next round deploys the service
     if (
         renewed := shorten_grace(view, slots)
+        or _drop_connections(service, slots)
         or _pass_on_project_paths(service, slots)
         or _mark_interchangeable(view, slots)
     ):
         agenda.reopen(slots)
         return Decision(tuple(renewed))
     return _reconcile_pod(view, slots, agenda)
+
+
+def _drop_connections(service: Service, slots: list[Slot]) -> list[Update]:
+    """Lets the tasks that a hurrying rollback stops get their stop signal at once. Their callers would keep failing."""
+    leaving = (task for slot in slots for task in slot.leaving) if is_hurrying(service) else ()
+    tasks = [
+        copy_of(task) for task in leaving if task.revision_id != service.revision_id and not task.drops_connections
+    ]
+    for task in tasks:
+        task.drops_connections = True
+    return list(map(Update, tasks))
 
 
 def _mark_interchangeable(view: ServiceView, slots: list[Slot]) -> list[Update]:

@@ -13,7 +13,8 @@ after its last slot. A rollback is complete even if some slots are vacant (`disr
 
 While the first new tasks of a worker are watched (`services.watching`), only slots that do not work get new tasks.
 
-An update also fails if that of another service of its quorum fails before this one has replaced its members.
+An update also fails if that of another service of its quorum fails before this one has replaced its members, or if the visitors
+of its stack get errors (`site_judging`).
 """
 
 from collections.abc import Sequence
@@ -39,7 +40,7 @@ from orchestrator.core.controllers.disruption import is_vacant, serves
 from orchestrator.core.controllers.majority import failure_of_peer
 from orchestrator.core.controllers.modes.global_mode import keeps_old_tasks, kept_nodes
 from orchestrator.core.controllers.overlaps import delays_update, order_in_force
-from orchestrator.core.controllers.pace import awaits_verdict, outlived_at
+from orchestrator.core.controllers.pace import VERDICT_TIMEOUT, awaits_verdict, outlived_at
 from orchestrator.core.controllers.pods.updates import after_pod_failure, failed_in_pod
 from orchestrator.core.controllers.service_view import ServiceState, ServiceView, Slot
 from orchestrator.core.controllers.slots import begin_update
@@ -48,7 +49,8 @@ from orchestrator.core.queries.quorums import forms_quorum, majority_of
 from orchestrator.core.queries.restarts import restart_at
 from orchestrator.core.queries.update_status import IN_PROGRESS, complete, is_rollback, set_status
 from orchestrator.core.services.failure_actions import keeping_later_edits
-from orchestrator.core.services.update_defaults import config_of, parallelism
+from orchestrator.core.services.site_watch import MAX_EXTENSION, find_last_stop, watch_ends_at, watch_of
+from orchestrator.core.services.update_defaults import config_of, slots_at_once
 from orchestrator.core.services.verdicts import is_held_back, is_retried, unready_until, update_failure
 from orchestrator.core.store import Change, Decision, Update, copy_of, earliest
 from orchestrator.core.store.states import (
@@ -146,7 +148,8 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
         changes = [*changes, Update(service)]
     config, total = config_of(service), len(slots) + len(view.idle)
     progress = _measure(view, service, config, slots)
-    reason = update_failure(service, progress.failed, total)
+    watch = watch_of(service)
+    reason = update_failure(service, progress.failed, total) or (watch.verdict.failure if watch else "")
     if not reason and (progress.dirty or progress.prepared):
         reason = failure_of_peer(view, service)
     if reason and not is_rollback(service) and is_from_original(view.snapshot, view.revision.meta):
@@ -159,7 +162,7 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
     wake_at = earliest([*progress.settling, view.watched_until])
     if progress.dirty:
         due = [slot for slot in progress.dirty if view.watched_until is None or not is_healthy(slot.newest)]
-        chosen = _chosen(view, _next_slots(view, slots, due), progress, parallelism(config, total))
+        chosen = _chosen(view, _next_slots(view, slots, due), progress, slots_at_once(service, total))
         if forms_quorum(view.snapshot, service):
             chosen = max(chosen, _for_majority(view, slots, due), key=len)
         for slot in chosen:
@@ -169,8 +172,20 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
     is_under_way = progress.unfinished > excused or progress.in_flight > progress.delayed
     if is_under_way or progress.watched or view.watched_until or kept_nodes(view.snapshot, service):
         return UpdateDecision(tuple(changes), earliest([wake_at, *progress.watched]))
-    changed = copy_of(service)
-    complete(changed, view.now)
+    return _finish(view, service, changes)
+
+
+def _finish(view: ServiceView, service: Service, changes: list[Change]) -> UpdateDecision:
+    """Completes an update that has replaced all tasks, once its watch of the stack's domains has a verdict."""
+    changed, watch = copy_of(service), watch_of(service)
+    if watch is None or watch.HasField("verdict"):
+        complete(changed, view.now)
+    elif not watch.HasField("old_stopped_at"):
+        changed.site_watch.old_stopped_at.CopyFrom(timestamp(find_last_stop(view.snapshot, service, view.now)))
+    elif (deadline := watch_ends_at(service) + MAX_EXTENSION + VERDICT_TIMEOUT) > view.now:
+        return UpdateDecision(tuple(changes), deadline)
+    else:
+        complete(changed, view.now)
     return UpdateDecision((Update(changed),))
 
 

@@ -42,8 +42,11 @@ def set_status(
 ) -> None:
     """Sets the update status of `service`, which must be a copy."""
     status = service.update_status
+    if status.state or state != types.UPDATE_STATE_UPDATING:  # an update that had to wait has its watch already
+        service.ClearField("site_watch")
     if state in IN_PROGRESS:
         status.started_at.CopyFrom(timestamp(now))
+        status.hurries = False
         status.ClearField("completed_at")
     else:
         status.completed_at.CopyFrom(timestamp(now))

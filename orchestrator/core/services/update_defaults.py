@@ -29,6 +29,7 @@ from orchestrator.core.store.states import is_serving
 from orchestrator.core.volumes.anonymous import written_path
 
 DEFAULT_MONITOR = 5.0  # seconds
+HURRIED_SLOTS = 4  # a rollback that hurries takes this many slots at once, or about this many rounds
 
 METRICS_PORTS = range(9100, 10000)  # of Prometheus's exporters; workers have them too
 
@@ -110,7 +111,11 @@ def serving_task(snapshot: Snapshot, service: types.Service) -> types.Task | Non
 
 def open_ports(snapshot: Snapshot, service: types.Service) -> set[int]:
     """The TCP ports on which the service accepts connections now, except for metrics."""
-    task = serving_task(snapshot, service) or types.Task()
+    return client_ports(serving_task(snapshot, service) or types.Task())
+
+
+def client_ports(task: types.Task) -> set[int]:
+    """The TCP ports that the task has opened, except for metrics."""
     return {port for port in task.status.open_ports if port in DATABASE_PORTS or port not in METRICS_PORTS}
 
 
@@ -205,6 +210,25 @@ def to_set_parallelism(snapshot: Snapshot, service: Service, count: int) -> str:
 def monitor_period(config: UpdateConfig) -> float:
     """For how many seconds the failure of a new task counts as a failure of the update."""
     return seconds_of(config.monitor) if config.HasField("monitor") else DEFAULT_MONITOR
+
+
+def is_hurrying(service: Service) -> bool:
+    """Whether a rollback is under way while most requests fail."""
+    return service.update_status.hurries and service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED
+
+
+def awaited_period(service: Service) -> float:
+    """For how many seconds a new task must run before it replaces the old one."""
+    return 0.0 if is_hurrying(service) else monitor_period(config_of(service))
+
+
+def slots_at_once(service: Service, slots: int) -> int:
+    """In how many slots the update or rollback in force may prepare or start new tasks at the same time.
+
+    A rollback that hurries takes several, unless the user has chosen a number. Their old tasks may still run, so not all."""
+    config = config_of(service)
+    may_widen = is_hurrying(service) and not config.parallelism and not service.spec.ordered
+    return max(parallelism(config, slots), max(HURRIED_SLOTS, slots // HURRIED_SLOTS) if may_widen else 1)
 
 
 def parallelism(config: UpdateConfig, slots: int) -> int:

@@ -11,6 +11,7 @@ from typing import Any
 
 from swarm.basics.errors import ResourceExhausted, Unavailable, kind_named
 
+from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.backups.release_snapshots import ReleaseSnapshots
 from orchestrator.core.store import Change
 from orchestrator.core.store.changes import to_action
@@ -22,6 +23,7 @@ from orchestrator.features.delivery.requests.keeping import keep_requests
 from orchestrator.features.delivery.sources.budget import Workspaces
 from orchestrator.features.delivery.sources.follower import SourceFollower
 from orchestrator.features.delivery.sources.workers import Workers
+from orchestrator.manager.judge import Judge
 from tests.simulation.control_plane.meters import MeteredAutoscaler, Meters
 from tests.support.supervision import StrictSupervisor
 from tests.support.virtual_time import VirtualLoop
@@ -72,6 +74,7 @@ class Leader:
         self.nodes: Nodes | None = None  # with them, the next leader also keeps copies
         self.meters: Meters | None = None  # with them, it also autoscales
         self.workers: Workers | None = None  # with them, it also follows sources
+        self.agent_channel: AgentChannel | None = None  # with it, it also judges updates
         self.is_replaced = True
         RUNNING.add(self)
         self._turn()
@@ -109,6 +112,8 @@ class Leader:
                 loops.append(ReleaseSnapshots(carrier, self.nodes).run(StrictSupervisor()))
             if self.meters is not None:
                 loops.append(MeteredAutoscaler(world, self, self.meters).run())
+            if self.agent_channel is not None:
+                loops.append(Judge(world.store, self, self.agent_channel, world.clock).run())
             if self.workers is not None:
                 workspaces = Workspaces(world.store, Path(gettempdir()))
                 follower = SourceFollower(world.store, self, world.clock, world.new_id, self.workers, workspaces)

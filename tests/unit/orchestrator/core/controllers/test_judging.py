@@ -8,7 +8,8 @@ from math import comb
 import pytest
 from swarm.v1.types_pb2 import Task
 
-from orchestrator.core.controllers.judging import Rate, Trial, Windows, chance, failures
+from orchestrator.core.controllers.error_rates import Rate, chance
+from orchestrator.core.controllers.judging import Trial, Windows, failures
 from tests.support.responses import Responses
 
 RUNS = 100

@@ -1,0 +1,56 @@
+"""Compares two rates of 5xx responses. Pure."""
+
+from math import exp, lgamma
+from typing import NamedTuple
+
+from swarm.rules.traffic import count, errors
+from swarm.v1.traffic_pb2 import Responses
+
+MIN_ERRORS = 5
+MIN_INCREASE = 0.05  # of the rate of errors
+ENOUGH = 20  # requests that show that a task works
+SIGNIFICANCE = 1e-5  # small, because a canary is looked at again and again
+
+
+class Rate(NamedTuple):
+    errors: int
+    requests: int
+
+    @classmethod
+    def of(cls, *parts: Responses | None) -> Rate:
+        found = [part for part in parts if part is not None]
+        return cls(sum(map(errors, found)), sum(map(count, found)))
+
+    @property
+    def share(self) -> float:
+        return self.errors / max(1, self.requests)
+
+    def without(self, part: Rate) -> Rate:
+        return Rate(max(0, self.errors - part.errors), max(0, self.requests - part.requests))
+
+    def exceeds(self, old: Rate) -> bool:
+        """Whether it is higher by 5 points, and with twice the errors or half the successes."""
+        return self.share >= max(old.share + MIN_INCREASE, min(2 * old.share, (1 + old.share) / 2))
+
+    def is_clearly_above(self, old: Rate) -> bool:
+        """Whether it exceeds the old rate, with so many errors that chance cannot explain them."""
+        return self.errors >= MIN_ERRORS and self.exceeds(old) and chance(self, old) < SIGNIFICANCE
+
+    def __str__(self) -> str:
+        return f"{self.errors} of {self.requests} ({round(100 * self.share, 1):g} %)"
+
+
+def chance(new: Rate, old: Rate) -> float:
+    """The probability that the new tasks get at least this many of all errors by chance: Fisher's exact test, one-sided."""
+
+    def ways(total: int, chosen: int) -> float:
+        return lgamma(total + 1) - lgamma(chosen + 1) - lgamma(total - chosen + 1)
+
+    failed = new.errors + old.errors
+    everything, found = ways(new.requests + old.requests, failed), 0.0
+    for number in range(new.errors, min(failed, new.requests) + 1):
+        term = exp(ways(new.requests, number) + ways(old.requests, failed - number) - everything)
+        found += term
+        if term <= found * 1e-6 and new.share > old.share:  # the terms only shrink from here
+            break
+    return found

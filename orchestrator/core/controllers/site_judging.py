@@ -1,0 +1,223 @@
+"""Judges the updates in a stack by what the visitors of its domains get. Pure. `manager.judge` gets the figures.
+
+Callers with long-lived connections stay with the old tasks until those stop, so `judging` passes a bad backend before it has
+got a request. Therefore each update in a stack with traffic has a `SiteWatch`:
+
+1. When the change is written, the watch gets a baseline: the rate of 5xx responses of each routed service. A service with
+   hardly any requests, or with an outage, has none. Without any baseline there is no watch, and the update waits for nothing.
+2. The update fails if one of these rates is clearly higher than its baseline, and has been for SUSTAINED seconds. So the few
+   requests that break when a connection moves fail nothing.
+3. It passes one monitor period after its last old task has stopped, unless requests are failing then (`services.site_watch`).
+
+Errors do not count while the stack recovers from a lost host or a planned restart (`recovery`).
+
+A rollback gets no verdict. But it hurries if most requests fail.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import pairwise
+from math import inf
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.names import STACK_LABEL
+from swarm.rules.traffic import MAX_WINDOW
+from swarm.specs.scheduling.modes import is_job
+from swarm.v1 import types_pb2 as types
+from swarm.v1.traffic_pb2 import ServiceTraffic, Traffic
+from swarm.v1.types_pb2 import Service
+
+from orchestrator.core.controllers.error_rates import ENOUGH, MIN_ERRORS, MIN_INCREASE, Rate
+from orchestrator.core.controllers.recovery import RECOVERY, recovered_at
+from orchestrator.core.queries.pods import main_of
+from orchestrator.core.queries.quorums import forms_quorum
+from orchestrator.core.queries.roles import is_database
+from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.services.site_watch import MAX_EXTENSION, watch_ends_at, watch_of
+from orchestrator.core.store import Snapshot, copy_of
+from orchestrator.core.store.states import is_live, is_serving
+
+RECENT, SUSTAINED = 2.0, 6.0  # seconds
+JUDGED = RECOVERY  # seconds whose errors are compared with the baseline; none of them is from before a recovery
+WINDOWS = (RECENT, 2 * RECENT, SUSTAINED, JUDGED)
+
+type SiteTraffic = Mapping[float, Traffic]  # the responses of the last seconds, by the number of these seconds
+
+
+def may_need_look(service: Service) -> bool:
+    """A quick test of the service alone. It holds for each service that `windows_for` gives any windows."""
+    is_under_way = service.update_status.state in (types.UPDATE_STATE_UPDATING, types.UPDATE_STATE_ROLLBACK_STARTED)
+    has_site = bool(service.spec.routes) or STACK_LABEL in service.spec.labels
+    is_delayed = service.waiting and bool(service.previous_revision_id)
+    return has_site and (is_under_way or is_delayed) and not (service.removing or service.stopped)
+
+
+def beside(snapshot: Snapshot, service: Service) -> list[Service]:
+    """The services of its stack, or else only itself."""
+    stack = service.spec.labels.get(STACK_LABEL)
+    return services_of(snapshot, stack) if stack else [service]
+
+
+def sites_of(snapshot: Snapshot, service: Service) -> list[Service]:
+    """The routed services whose visitors may depend on the service."""
+    return [each for each in beside(snapshot, service) if each.spec.routes]
+
+
+def windows_for(snapshot: Snapshot, service: Service) -> Sequence[float]:
+    """The windows of the traffic that `judge_by_site` needs for the service. Empty if there is nothing to decide."""
+    if not may_need_look(service) or not sites_of(snapshot, service):
+        return ()
+    if (watch := watch_of(service)) is not None:
+        return () if watch.HasField("verdict") or service.waiting else WINDOWS
+    if _needs_baseline(snapshot, service):
+        return (*WINDOWS, MAX_WINDOW)
+    return WINDOWS if _may_hurry(snapshot, service) else ()
+
+
+def judge_by_site(snapshot: Snapshot, service: Service, traffic: SiteTraffic, now: float) -> Service | None:
+    """A copy of the service with a baseline, with a verdict, or with a rollback that hurries. None if nothing changes.
+
+    `snapshot` may be newer than `traffic`. `now` is the wall-clock time."""
+    windows = windows_for(snapshot, service)
+    if not windows or not all(window in traffic for window in windows):
+        return None
+    changed = copy_of(service)
+    if (watch := watch_of(service)) is not None:
+        if (verdict := _find_verdict(snapshot, service, watch, traffic, now)) is not None:
+            changed.site_watch.verdict.CopyFrom(verdict)
+    elif service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
+        changed.update_status.hurries = _most_requests_fail(snapshot, service, traffic)
+    elif baselines := list(_find_baselines(snapshot, service, traffic)):
+        begun = types.SiteWatch(revision_id=service.revision_id, began_at=timestamp(now), baselines=baselines)
+        changed.site_watch.CopyFrom(begun)
+    return None if changed == service else changed
+
+
+def _responses(traffic: SiteTraffic, window: float, site_id: str) -> ServiceTraffic:
+    return traffic[window].services.get(site_id) or ServiceTraffic()
+
+
+def _rate(traffic: SiteTraffic, window: float, site_id: str) -> Rate:
+    return Rate.of(*_responses(traffic, window, site_id).routes.values())
+
+
+# ------------------------------------------------------------------------------------------------------------ baselines
+
+
+def _is_changing(snapshot: Snapshot, service: Service) -> bool:
+    """Whether an update replaces its tasks, or waits to do so."""
+    if service.waiting and not service.update_status.state:
+        tasks = snapshot.tasks.of_service(service.id)
+        return any(is_live(task) and task.revision_id != service.revision_id for task in tasks)
+    return service.update_status.state == types.UPDATE_STATE_UPDATING
+
+
+def _needs_baseline(snapshot: Snapshot, service: Service) -> bool:
+    config = service.spec.update
+    can_fail = config.failure_action != types.FAILURE_ACTION_CONTINUE and config.max_failure_ratio < 1
+    has_own_update = not is_job(service.spec) and main_of(snapshot, service.id) is None
+    return can_fail and has_own_update and _is_changing(snapshot, service) and bool(_watched_sites(snapshot, service))
+
+
+def _watched_sites(snapshot: Snapshot, service: Service) -> list[Service]:
+    """The sites that judge the service.
+
+    If nothing else changes, its own domains are left to `judging`. That compares the new tasks with the old ones, so it can
+    tell a bad version from an outage that hits both."""
+    is_alone = not any(_changes_with(snapshot, other, service) for other in beside(snapshot, service))
+    return [site for site in sites_of(snapshot, service) if site.id != service.id or not is_alone]
+
+
+def _changes_with(snapshot: Snapshot, other: Service, service: Service) -> bool:
+    return other.id != service.id and (_is_changing(snapshot, other) or _has_run_for(snapshot, other, service))
+
+
+def _has_run_for(snapshot: Snapshot, job: Service, service: Service) -> bool:
+    """Whether a job without a schedule, such as a migration, has begun a run since the service was changed."""
+    changed_at = seconds_of(snapshot.revisions[service.revision_id].meta.created_at)
+    return not job.spec.HasField("schedule") and any(seconds_of(run.started_at) >= changed_at for run in job.runs)
+
+
+def _find_baselines(snapshot: Snapshot, service: Service, traffic: SiteTraffic) -> Iterator[types.SiteBaseline]:
+    for site in _watched_sites(snapshot, service):
+        usual, lately = (_rate(traffic, window, site.id) for window in (MAX_WINDOW, JUDGED))
+        current = (_rate(traffic, window, site.id) for window in (RECENT, SUSTAINED))
+        has_outage = any(rate.errors > 1 and rate.share >= usual.share + MIN_INCREASE for rate in current)
+        if usual.requests >= MIN_ERRORS and not has_outage:
+            worse = lately if lately.errors >= MIN_ERRORS and lately.share > usual.share else usual
+            yield types.SiteBaseline(service_id=site.id, errors=worse.errors, requests=worse.requests)
+
+
+# ------------------------------------------------------------------------------------------------------------- verdicts
+
+
+def _find_verdict(
+    snapshot: Snapshot, service: Service, watch: types.SiteWatch, traffic: SiteTraffic, now: float
+) -> types.Verdict | None:
+    """None while the watch goes on."""
+    failure, is_suspect = "", False
+    for baseline in watch.baselines:
+        if (site := snapshot.services.get(baseline.service_id)) is None:
+            continue
+        usual, rates = Rate(baseline.errors, baseline.requests), _counted_rates(snapshot, service, site, traffic)
+        has_recovered = rates[RECENT].requests >= ENOUGH and not rates[RECENT].exceeds(usual)
+        is_suspect |= rates[SUSTAINED].exceeds(usual) and not has_recovered
+        if rates[JUDGED].is_clearly_above(usual) and _is_sustained(rates, usual):
+            failure = f"5xx responses of {site.spec.name}: {rates[JUDGED]} during the update, {usual} before"
+    counts_from = recovered_at(snapshot, beside(snapshot, service), seconds_of(watch.began_at))
+    if failure and now >= counts_from and _may_be_cause(snapshot, service):
+        return types.Verdict(failure=failure)
+    extension = MAX_EXTENSION if is_suspect and counts_from < inf else 0.0
+    return types.Verdict() if now >= watch_ends_at(service) + extension else None
+
+
+def _counted_rates(snapshot: Snapshot, service: Service, site: Service, traffic: SiteTraffic) -> dict[float, Rate]:
+    """The site's rate in each window.
+
+    A migration may break the old version, and no rollback undoes it. So after a job, the site's old tasks do not count."""
+    follows_job = any(_has_run_for(snapshot, job, service) for job in beside(snapshot, service))
+    rates = {}
+    for window in WINDOWS:
+        by_revision = _responses(traffic, window, site.id).revisions
+        old = (part for id_, part in by_revision.items() if follows_job and id_ != site.revision_id)
+        rates[window] = _rate(traffic, window, site.id).without(Rate.of(*old))
+    return rates
+
+
+def _is_sustained(rates: Mapping[float, Rate], usual: Rate) -> bool:
+    """Whether each part of the last SUSTAINED seconds is bad. One of them may have had no request."""
+    totals = [Rate(0, 0), *(rates[window] for window in WINDOWS if window <= SUSTAINED)]
+    parts = [part for shorter, longer in pairwise(totals) if (part := longer.without(shorter)).requests]
+    return len(parts) > 1 and all(part.exceeds(usual) for part in parts)
+
+
+def _may_be_cause(snapshot: Snapshot, service: Service) -> bool:
+    """Whether the update has reached any caller. A database may be unable to go back, so other updates fail in its place."""
+    began = seconds_of(service.update_status.started_at)
+    tasks = snapshot.tasks.of_service(service.id)
+    if not any(is_serving(task) and seconds_of(task.meta.created_at) >= began for task in tasks):
+        return False
+    others = (each for each in beside(snapshot, service) if watch_of(each) and not each.waiting)
+    return not is_database(snapshot, service) or all(is_database(snapshot, each) for each in others)
+
+
+# ------------------------------------------------------------------------------------------------------------ rollbacks
+
+
+def _may_hurry(snapshot: Snapshot, service: Service) -> bool:
+    """Whether the service returns to a revision that has served. The members of a quorum need their time to catch up."""
+    status = service.update_status
+    if status.state != types.UPDATE_STATE_ROLLBACK_STARTED or status.hurries or forms_quorum(snapshot, service):
+        return False
+    return snapshot.revisions[service.revision_id].number in service.served_revisions
+
+
+def _most_requests_fail(snapshot: Snapshot, service: Service, traffic: SiteTraffic) -> bool:
+    """Looks at all domains of the stack together, and at the service's own."""
+
+    def summed(window: float, sites: Sequence[Service]) -> Rate:
+        return Rate.of(*(part for site in sites for part in _responses(traffic, window, site.id).routes.values()))
+
+    return any(
+        summed(JUDGED, sites).errors >= MIN_ERRORS and summed(SUSTAINED, sites).share > 1 / 2
+        for sites in (sites_of(snapshot, service), [service])
+    )

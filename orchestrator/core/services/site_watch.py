@@ -1,0 +1,49 @@
+"""Reads the watch of the stack's domains that an update may have. Pure. `controllers.site_judging` explains it.
+
+The judge writes the baseline and the verdict. The controllers note when the last old task has stopped, and await the verdict.
+"""
+
+from math import inf
+
+from swarm.basics.clock import seconds_of
+from swarm.v1.types_pb2 import Service, SiteWatch
+
+from orchestrator.core.services.update_defaults import monitor_period
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_ended
+
+MAX_EXTENSION = 40.0  # seconds that the watch goes on while requests fail; enough for a recovery and a verdict
+
+
+def watch_of(service: Service) -> SiteWatch | None:
+    """The watch of the service's current update, if it has one."""
+    return service.site_watch if service.site_watch.revision_id == service.revision_id else None
+
+
+def watch_ends_at(service: Service) -> float:
+    """The wall-clock time at which the watch ends if no request fails. Infinite while old tasks run."""
+    watch = service.site_watch
+    if not watch.HasField("old_stopped_at"):
+        return inf
+    return seconds_of(watch.old_stopped_at) + monitor_period(service.spec.update)
+
+
+def find_last_stop(snapshot: Snapshot, service: Service, now: float) -> float:
+    """When the last old task stopped that callers may have been connected to. `now` if the history has lost the old tasks."""
+    began = seconds_of(service.update_status.started_at)
+    ended = (task for task in snapshot.tasks.of_service(service.id) if is_ended(task))
+    old = [task for task in ended if seconds_of(task.status.recorded_at) >= began]
+    stops = (seconds_of(task.status.recorded_at) if task.status.open_ports else began for task in old)
+    return min(now, max(stops, default=now))
+
+
+def why_watched(service: Service) -> str:
+    """What an update waits for after it has replaced all tasks. Empty if it does not wait for the watch."""
+    watch = watch_of(service)
+    if watch is None or not watch.HasField("old_stopped_at") or watch.HasField("verdict"):
+        return ""
+    period = monitor_period(service.spec.update)
+    return (
+        f"the old tasks have stopped; watching the stack's domains for {period:g} s, "
+        f"or up to {period + MAX_EXTENSION:g} s if requests fail"
+    )
