@@ -178,6 +178,22 @@ async def test_a_long_drain_shows_in_the_status_while_it_lasts(agents: Agents, p
     assert "waits" not in host.sink.last("t1").message
 
 
+async def test_a_rollback_that_hurries_ends_the_wait_for_connections(agents: Agents) -> None:
+    host, tasks = agents.host, await agents.start()
+    container = types.ContainerSpec(image="web", stop_grace_period=duration(600))
+    tasks.apply(world(make_task(attached=True), container=container))
+    await host.sink.until("t1", RUNNING)
+    host.watermark.advance(9)
+    host.data_plane.open_connections = [1] * 1000
+    stopping = make_task(desired=SHUTDOWN, attached=True)
+    tasks.apply(world(stopping, container=container, index=2))
+    await until(lambda: len(host.data_plane.open_connections) < 1000)
+    stopping.drops_connections = True
+    tasks.apply(world(stopping, container=container, index=3))
+    await host.sink.until("t1", SHUTDOWN)
+    assert len(host.data_plane.open_connections) > 900
+
+
 async def test_an_unfit_node_waits_for_no_connections(agents: Agents) -> None:
     host, tasks = agents.host, await agents.start()
     tasks.apply(world(make_task(attached=True)))
