@@ -94,6 +94,17 @@ def test_responses_are_counted_by_route_task_and_revision(node: Node, one: int, 
 
 
 @pytest.mark.slow
+def test_short_windows_are_exact_while_the_leader_asks_for_them(node: Node, one: int) -> None:
+    metered = Metered(node)
+    metered.clock.advance(3600)
+    node.apply(snapshot([service("shop", "shop.test")], [task("shop", "a", one)]))
+    for path in ("/status/500", "/status/500", "/status/500", "/", "/"):
+        statuses(node, "shop.test", path)
+        found = metered.of("shop", seconds=2)
+    assert found.routes["shop.test"].classes == {2: 2}
+
+
+@pytest.mark.slow
 def test_requests_that_wait_in_vain_count_for_no_task_and_become_a_finding(node: Node) -> None:
     metered = Metered(node)
     metered.clock.advance(3600)

@@ -184,14 +184,23 @@ async def test_a_rollback_that_hurries_ends_the_wait_for_connections(agents: Age
     tasks.apply(world(make_task(attached=True), container=container))
     await host.sink.until("t1", RUNNING)
     host.watermark.advance(9)
-    host.data_plane.open_connections = [1] * 1000
-    stopping = make_task(desired=SHUTDOWN, attached=True)
+    stopping, hurried, polls = (
+        make_task(desired=SHUTDOWN, attached=True),
+        make_task(desired=SHUTDOWN, attached=True),
+        [],
+    )
+    hurried.drops_connections = True
+
+    async def connections(task_id: str) -> int:
+        polls.append(task_id)
+        if len(polls) == 3:
+            tasks.apply(world(hurried, container=container, index=3))
+        return 1
+
+    host.data_plane.connections = connections
     tasks.apply(world(stopping, container=container, index=2))
-    await until(lambda: len(host.data_plane.open_connections) < 1000)
-    stopping.drops_connections = True
-    tasks.apply(world(stopping, container=container, index=3))
     await host.sink.until("t1", SHUTDOWN)
-    assert len(host.data_plane.open_connections) > 900
+    assert len(polls) == 3
 
 
 async def test_an_unfit_node_waits_for_no_connections(agents: Agents) -> None:
