@@ -37,12 +37,12 @@ from orchestrator.core.controllers.judging import (
 from orchestrator.core.controllers.recovery import serving_nodes
 from orchestrator.core.controllers.site_judging import (
     RECENT,
-    beside,
     judge_by_site,
     may_need_look,
     sites_of,
     windows_for,
 )
+from orchestrator.core.queries.stacks import services_beside
 from orchestrator.core.queries.update_status import is_rollback
 from orchestrator.core.services.site_watch import watch_ends_at, watch_of
 from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, kinds
@@ -146,7 +146,7 @@ class Judge:
 
         has_failed = any(each.site_watch.verdict.failure for each in judge())
         if has_failed and await self._any_is_silent(
-            serving_nodes(snapshot, beside(snapshot, services[0])), site_ids[0]
+            serving_nodes(snapshot, services_beside(snapshot, services[0])), site_ids[0]
         ):
             return
         await self._commit([Update(each) for each in judge() if has_failed or not each.site_watch.verdict.failure])

@@ -24,8 +24,10 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_STATE_UPDATING, Node, Ser
 from orchestrator.core.controllers.canaries import canary_state
 from orchestrator.core.controllers.error_rates import ENOUGH, MIN_ERRORS, Rate
 from orchestrator.core.controllers.pace import VERDICT_TIMEOUT, awaits_verdict, gets_verdict
+from orchestrator.core.controllers.recovery import recovered_at, restarted_at
 from orchestrator.core.controllers.service_view import ServiceState
-from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.queries.stacks import services_beside, services_of
+from orchestrator.core.services.site_watch import watch_of
 from orchestrator.core.services.update_defaults import monitor_period
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.states import is_serving
@@ -65,7 +67,7 @@ class Trial:
     new_pods: frozenset[str] = (
         frozenset()
     )  # if only sidecars changed: ids of the revision's tasks that have the new ones
-    is_disturbed: bool = False  # one of its `neighbours` does not respond, which may be the cause of the errors
+    is_disturbed: bool = False  # the errors may have another cause, as when one of its `neighbours` does not respond
 
     @property
     def windows(self) -> Windows[float]:
@@ -98,21 +100,33 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
     tasks = [task for task in due if gets_verdict(service, task) and _is_on_trial(state, task)]
     if not tasks:
         return None
-    has_old = any(task.id not in new for task in serving)
+    old_serve = any(task.id not in new for task in serving) and canary_percent(service) < 100
     return Trial(
         service.id,
         state.revision.id,
         tasks,
         finished=frozenset(task.id for task in tasks if ages[task.id] >= monitor and not task.HasField("verdict")),
         seconds=max(ages[task.id] for task in tasks),
-        old_serve=has_old and canary_percent(service) < 100,
+        old_serve=old_serve,
         is_sticky=any(route.sticky for route in service.spec.routes),
         has_share=not state.is_canary or canary_percent(service) > 0,
         front_id=tasks[0].expected.front_id,
         rejected=_rejected_revisions(snapshot, service, serving),
         extendable=frozenset(task.id for task in tasks if ages[task.id] < monitor + EXTENSION and not state.is_canary),
         new_pods=new if has_old_pods else frozenset(),
+        is_disturbed=_has_other_cause(snapshot, service, tasks[0].expected.front_id, old_serve, now),
     )
+
+
+def _has_other_cause(snapshot: Snapshot, service: Service, front_id: str, old_serve: bool, now: float) -> bool:
+    """Whether errors may come from an earlier outage, or from a recovery of the stack. Old tasks that serve would show that."""
+    stack, began = services_beside(snapshot, service), seconds_of(service.update_status.started_at)
+    if front_id:
+        watch = watch_of(service)
+        has_baseline = watch is not None and any(each.service_id == front_id for each in watch.baselines)
+        return not has_baseline or now < recovered_at(snapshot, stack, began)
+    others = (each for each in stack if each.id != service.id)
+    return not old_serve and not service.HasField("canary") and now < restarted_at(snapshot, others, began)
 
 
 def _new_tasks(snapshot: Snapshot, service: Service, state: ServiceState) -> tuple[frozenset[str], bool]:

@@ -4,7 +4,7 @@ There are two such reasons: a host is lost or returns, or a service has no servi
 Callers then need some time to notice that their connections are dead, and to open new ones. A crash is no such reason.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from math import inf
 
 from swarm.basics.clock import seconds_of
@@ -24,7 +24,14 @@ def recovered_at(snapshot: Snapshot, services: Sequence[Service], watched_since:
     """The wall-clock time from which errors count again. It is infinite while one of the services is still away.
 
     A service that was away long before `watched_since` does not count, because the stack has worked without it."""
-    return max((at for service in services for at in _recoveries(snapshot, service, watched_since)), default=0.0)
+    node_ids = {task.node_id for service in services for task in _tasks_that_ran(snapshot, service)}
+    changes = (seconds_of(node.status.since) + RECOVERY for node in filter(None, map(snapshot.nodes.get, node_ids)))
+    return max([*changes, restarted_at(snapshot, services, watched_since)])
+
+
+def restarted_at(snapshot: Snapshot, services: Iterable[Service], watched_since: float) -> float:
+    """Like `recovered_at`, but only for services that had no serving task."""
+    return max((_recovery_from_gap(snapshot, service, watched_since) for service in services), default=0.0)
 
 
 def serving_nodes(snapshot: Snapshot, services: Sequence[Service]) -> list[Node]:
@@ -33,21 +40,22 @@ def serving_nodes(snapshot: Snapshot, services: Sequence[Service]) -> list[Node]
     return [node for node in map(snapshot.nodes.get, sorted(ids)) if node and node.status.state != NODE_STATE_DOWN]
 
 
-def _recoveries(snapshot: Snapshot, service: Service, watched_since: float) -> Iterator[float]:
-    if is_job(service.spec) or service.stopped:
-        return
-    ran = [task for task in snapshot.tasks.of_service(service.id) if task.status.HasField("running_since")]
-    nodes = filter(None, map(snapshot.nodes.get, {task.node_id for task in ran}))
-    yield from (seconds_of(node.status.since) + RECOVERY for node in nodes)
+def _tasks_that_ran(snapshot: Snapshot, service: Service) -> list[Task]:
+    tasks = () if is_job(service.spec) or service.stopped else snapshot.tasks.of_service(service.id)
+    return [task for task in tasks if task.status.HasField("running_since")]
+
+
+def _recovery_from_gap(snapshot: Snapshot, service: Service, watched_since: float) -> float:
+    """When its callers have recovered, if its last old task left before any new one served. Otherwise 0."""
+    ran = _tasks_that_ran(snapshot, service)
     has_clients = bool(service.spec.routes) or any(map(client_ports, ran))
-    serving = [seconds_of(task.status.recorded_at) for task in ran if _left_at(snapshot, task, has_clients) == inf]
-    back_at = min(serving, default=inf)
-    earlier = [task for task in ran if _left_at(snapshot, task, has_clients) < inf]
-    last = max(earlier, key=lambda task: _left_at(snapshot, task, has_clients), default=None)
+    left = {task.id: _left_at(snapshot, task, has_clients) for task in ran}
+    last = max((task for task in ran if left[task.id] < inf), key=lambda task: left[task.id], default=None)
     if last is None or has_crashed(last) or last.status.state == TASK_STATE_COMPLETE:
-        return
-    if watched_since - RECOVERY <= _left_at(snapshot, last, has_clients) <= back_at:
-        yield back_at + (RECOVERY if has_clients else SHORT_RECOVERY)
+        return 0.0
+    back_at = min((seconds_of(task.status.recorded_at) for task in ran if left[task.id] == inf), default=inf)
+    has_gap = watched_since - RECOVERY <= left[last.id] <= back_at
+    return back_at + (RECOVERY if has_clients else SHORT_RECOVERY) if has_gap else 0.0
 
 
 def _left_at(snapshot: Snapshot, task: Task, has_clients: bool) -> float:

@@ -31,7 +31,7 @@ from orchestrator.core.controllers.recovery import RECOVERY, recovered_at
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.roles import is_database
-from orchestrator.core.queries.stacks import services_of
+from orchestrator.core.queries.stacks import services_beside
 from orchestrator.core.services.site_watch import MAX_EXTENSION, watch_ends_at, watch_of
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.states import is_live, is_serving
@@ -51,15 +51,9 @@ def may_need_look(service: Service) -> bool:
     return has_site and (is_under_way or is_delayed) and not (service.removing or service.stopped)
 
 
-def beside(snapshot: Snapshot, service: Service) -> list[Service]:
-    """The services of its stack, or else only itself."""
-    stack = service.spec.labels.get(STACK_LABEL)
-    return services_of(snapshot, stack) if stack else [service]
-
-
 def sites_of(snapshot: Snapshot, service: Service) -> list[Service]:
     """The routed services whose visitors may depend on the service."""
-    return [each for each in beside(snapshot, service) if each.spec.routes]
+    return [each for each in services_beside(snapshot, service) if each.spec.routes]
 
 
 def windows_for(snapshot: Snapshot, service: Service) -> Sequence[float]:
@@ -123,7 +117,7 @@ def _watched_sites(snapshot: Snapshot, service: Service) -> list[Service]:
 
     If nothing else changes, its own domains are left to `judging`. That compares the new tasks with the old ones, so it can
     tell a bad version from an outage that hits both."""
-    is_alone = not any(_changes_with(snapshot, other, service) for other in beside(snapshot, service))
+    is_alone = not any(_changes_with(snapshot, other, service) for other in services_beside(snapshot, service))
     return [site for site in sites_of(snapshot, service) if site.id != service.id or not is_alone]
 
 
@@ -163,7 +157,7 @@ def _find_verdict(
         is_suspect |= rates[SUSTAINED].exceeds(usual) and not has_recovered
         if rates[JUDGED].is_clearly_above(usual) and _is_sustained(rates, usual):
             failure = f"5xx responses of {site.spec.name}: {rates[JUDGED]} during the update, {usual} before"
-    counts_from = recovered_at(snapshot, beside(snapshot, service), seconds_of(watch.began_at))
+    counts_from = recovered_at(snapshot, services_beside(snapshot, service), seconds_of(watch.began_at))
     if failure and now >= counts_from and _may_be_cause(snapshot, service):
         return types.Verdict(failure=failure)
     extension = MAX_EXTENSION if is_suspect and counts_from < inf else 0.0
@@ -174,7 +168,7 @@ def _counted_rates(snapshot: Snapshot, service: Service, site: Service, traffic:
     """The site's rate in each window.
 
     A migration may break the old version, and no rollback undoes it. So after a job, the site's old tasks do not count."""
-    follows_job = any(_has_run_for(snapshot, job, service) for job in beside(snapshot, service))
+    follows_job = any(_has_run_for(snapshot, job, service) for job in services_beside(snapshot, service))
     rates = {}
     for window in WINDOWS:
         by_revision = _responses(traffic, window, site.id).revisions
@@ -196,7 +190,7 @@ def _may_be_cause(snapshot: Snapshot, service: Service) -> bool:
     tasks = snapshot.tasks.of_service(service.id)
     if not any(is_serving(task) and seconds_of(task.meta.created_at) >= began for task in tasks):
         return False
-    others = (each for each in beside(snapshot, service) if watch_of(each) and not each.waiting)
+    others = (each for each in services_beside(snapshot, service) if watch_of(each) and not each.waiting)
     return not is_database(snapshot, service) or all(is_database(snapshot, each) for each in others)
 
 

@@ -14,6 +14,12 @@ def services_of(snapshot: Snapshot, stack: str) -> list[Service]:
     return sorted(found, key=lambda service: service.spec.name)
 
 
+def services_beside(snapshot: Snapshot, service: Service) -> list[Service]:
+    """The services of its stack, or only itself if it has no stack."""
+    stack = service.spec.labels.get(STACK_LABEL)
+    return services_of(snapshot, stack) if stack else [service]
+
+
 def stack_names(snapshot: Snapshot) -> set[str]:
     """The names of the stacks that have services, a history or a source."""
     stored = [each.spec.name for each in snapshot.table(kinds.STACK)]

@@ -57,7 +57,9 @@ class ReleaseWorld(World):
             if trial is not None and (trial.finished or self.now % INTERVAL < STEP):
                 traffic = Windows(*(responses.last(seconds, self.now) for seconds in astuple(trial.windows)))
                 asked = neighbours(self.snapshot, trial, self.now)
-                trial = replace(trial, is_disturbed=not all(self.agents[node.id].reachable for node in asked))
+                trial = replace(
+                    trial, is_disturbed=trial.is_disturbed or not all(self.agents[node.id].reachable for node in asked)
+                )
                 if changes := verdicts(self.snapshot, trial, traffic):
                     assert not self.commit("judge", changes).error_kind
         self.after(STEP, self._step)
