@@ -137,9 +137,9 @@ def mark_interchangeable(snapshot: Snapshot, service: Service, wanted: Sequence[
 
 
 def pass_over(tasks: Sequence[Task]) -> Iterator[Change]:
-    """Marks the successors that were stopped before they took over, so that no later task inherits from them."""
+    """Marks the successors that were stopped before they took over, so that no later task continues with their files."""
     holder = holder_of(tasks) if len(tasks) > 1 else None
-    if holder is not None and is_wanted(holder) and holder.status.anonymous_volumes:
+    if holder and is_wanted(holder) and (holder.status.anonymous_volumes or holder.status.changed_directories):
         for task in tasks[tasks.index(holder) + 1 :]:
             if not is_wanted(task) and has_used_volumes(task) and not task.passed_over:
                 marked = copy_of(task)

@@ -128,5 +128,7 @@ def _remnants(snapshot: Snapshot, node: Node) -> Iterator[NodeData]:
     for volume in snapshot.table(kinds.VOLUME):
         if volume.home.node_id and (volume.home.node_id not in snapshot.nodes or is_gone(snapshot, volume)):
             found = [each for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
-            if {each.node_id for each in found} - {""} == {node.id} and not _outlasts(snapshot, volume, node):
+            counted = (each for each in found if each.is_own or volume.spec.copies.count)  # not a part of a move
+            is_last = {node.id} >= {each.node_id for each in counted} - {""}
+            if is_last and any(each.node_id == node.id for each in found) and not _outlasts(snapshot, volume, node):
                 yield NodeData(volume.spec.name, node.id, is_remnant=True)

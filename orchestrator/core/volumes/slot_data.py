@@ -1,8 +1,8 @@
 """The record of where a slot's data is: its named volumes, and the directories of its host.
 
-Tasks show most of it: the last one that ran with a volume, or that changed a directory, tells the node. The reaper keeps these
-tasks. What no task can show is stored in `Service.slot_data`: that the node was removed, and that a user has released the slot.
-A stored entry holds until another task of the slot uses that data.
+Tasks show most of it: the last one that ran with a volume, or that changed a directory, tells the node, unless it
+never took over from an older one. The reaper keeps these tasks. What no task can show is stored in `Service.slot_data`: that
+the node was removed, and that a user has released the slot. A stored entry holds until another task of the slot uses that data.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -34,7 +34,8 @@ def data_of(snapshot: Snapshot, task: Task) -> list[SlotData]:
     past = {key: each.past_tasks for key, each in found.items()}
     for other in tasks_of_slot(snapshot, task):
         for each in _shown_by(snapshot, other):
-            if other.id not in past.get(key := (each.kind, each.name), ()):
+            key = each.kind, each.name
+            if other.id not in past.get(key, ()) and not (other.passed_over and key in found):
                 found.pop(key, None)
                 found[key] = each
     return list(found.values())

@@ -1,5 +1,7 @@
 """Random histories of ordinary commands. Planted defects show that the ledger notices a loss on each kind of storage."""
 
+import re
+
 import pytest
 
 from tests.simulation.volumes.ordinary.defects import DEFECTS, planted
@@ -30,6 +32,18 @@ def test_the_volumes_of_a_slot_move_from_two_nodes_to_a_third() -> None:
 def test_the_last_replica_of_a_database_finds_the_volume_that_no_other_replica_has_taken() -> None:
     story = "\n".join(play(13500134).story)
     assert "scale to 1 s_mongo3" in story and "mongo:4) starts on n4" in story
+
+
+@pytest.mark.slow
+def test_what_an_unfinished_move_has_sent_does_not_let_the_last_node_with_a_volume_go() -> None:
+    assert re.search(r"node rm n3\n.*refused: .*s_notebook-home", "\n".join(play(13600117).story))
+
+
+@pytest.mark.slow
+def test_a_successor_that_never_took_over_does_not_move_its_slot_by_a_late_write() -> None:
+    assert re.search(
+        r"node drain n2\n.*wiki.1 .* starts on n4\n.*wiki.1 .* ends on n4", "\n".join(play(13600242).story)
+    )
 
 
 @pytest.mark.slow
