@@ -29,7 +29,7 @@ from orchestrator.core.controllers.modes.global_mode import kept_nodes
 from orchestrator.core.queries.singletons import awaited_predecessor
 from orchestrator.core.queries.stopping_tasks import describe_deadline, is_finishing, is_still_stopping
 from orchestrator.core.queries.update_status import is_paused
-from orchestrator.core.services.update_defaults import config_of, monitor_period
+from orchestrator.core.services.update_defaults import awaited_period
 from orchestrator.core.services.watching import WATCH_PERIOD, watched_until
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_ended, is_wanted
@@ -85,7 +85,7 @@ def remark_on(snapshot: Snapshot, service: Service, tasks: Sequence[Task], now: 
         return f"starts after the old task has stopped: {new.stop_first_reason}"
     if old is None or new is None or new.desired_state != TASK_STATE_RUNNING or new.status.state != TASK_STATE_RUNNING:
         return ""
-    period = WATCH_PERIOD if watched_until(snapshot, service, now) else monitor_period(config_of(service))
+    period = WATCH_PERIOD if watched_until(snapshot, service, now) else awaited_period(service)
     return f"runs; the old task stops when it has run for {period:g} s"
 
 

@@ -4,7 +4,8 @@ import re
 from collections.abc import Iterable
 from posixpath import basename, normpath
 
-from swarm.basics.names import PROJECT_PATHS_LABEL
+from swarm.basics.names import DATABASE_LABEL, PROJECT_PATHS_LABEL
+from swarm.specs.scheduling.declarations import label_of
 from swarm.specs.storage.volumes import is_cache, volume_mounts
 from swarm.specs.templates import in_service
 from swarm.v1.types_pb2 import (
@@ -96,7 +97,8 @@ def writable_paths(spec: ServiceSpec) -> set[str]:
 
 
 def written_data(spec: ServiceSpec, *, is_database: bool = False) -> set[str]:
-    """The volumes and the paths on the host that hold data."""
+    """The volumes and the paths on the host that hold data. The label says that it is a database, or else the caller."""
+    is_database = is_database or label_of(spec, DATABASE_LABEL) is True
     volumes = (mount for mount in volume_mounts(spec.task) if _is_written(mount) and holds_data(mount))
     return {source_of(spec, mount) for mount in volumes} | written_paths(spec, is_database=is_database)
 

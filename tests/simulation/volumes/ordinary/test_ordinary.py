@@ -47,6 +47,16 @@ def test_a_successor_that_never_took_over_does_not_move_its_slot_by_a_late_write
 
 
 @pytest.mark.slow
+def test_a_renamed_database_stops_first_whatever_its_directory_is_called() -> None:
+    assert re.search(r"s_maria.2 .* ends on n5 *\n.*s_maria2.1 .* starts", "\n".join(play(13600379).story))
+
+
+@pytest.mark.slow
+def test_a_service_that_returns_waits_for_a_volume_that_its_node_never_reported() -> None:
+    assert re.search(r"n2 falls silent(.|\n)*stack rollback(.|\n)*s_etcd.1 .* starts", "\n".join(play(13600385).story))
+
+
+@pytest.mark.slow
 def test_a_seed_replays() -> None:
     assert play(3).story == play(3).story
 

@@ -338,7 +338,8 @@ class StorageWorld(ManyVolumes, LeasingWorld):
             task = self.snapshot.tasks.get(box.task.id)
             if not box.is_removed and task is not None and task.desired_state <= types.TASK_STATE_RUNNING:
                 replicas = services[box.task.service_id].spec.mode.replicated.replicas
-                box.is_one_of_several = table.are_interchangeable(box.program, replicas)
+                if replicas:  # scaling to 0 leaves no single replica
+                    box.is_one_of_several = table.are_interchangeable(box.program, replicas)
 
     def write(self, task_id: str, node_id: str) -> None:
         box, agent = self.boxes[task_id], self.hosts_ever[node_id]
