@@ -16,7 +16,6 @@ from swarm.specs.scheduling.modes import most_replicas
 from swarm.specs.storage.volumes import is_directory, volume_mounts
 from swarm.specs.templates import expanded, in_slot, is_for_slot, values_of
 from swarm.v1.types_pb2 import (
-    NODE_STATE_DOWN,
     NODE_STATE_READY,
     TASK_STATE_ASSIGNED,
     Node,
@@ -115,7 +114,7 @@ def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) ->
     name = expanded(source, values_of(task, service.spec if service else ServiceSpec(), NodeDescription()))
     place, holders = 0 if is_for_slot(source) else task.slot - 1, snapshot.nodes.with_volume(name)
     if place >= len(holders):
-        return None if place else _left_unreported(snapshot, name)
+        return None
     constraints, ignored = demand_of(spec).constraints, ignored_nodes(snapshot, name)
     outdated = {node.id for node in holders if conflict_on(snapshot, name, node)}
 
@@ -138,17 +137,6 @@ def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) ->
     others = ranked if service and has_siblings and sharing_of(snapshot, service) is Sharing.EXCLUSIVE else ()
     free = (node for node in (ranked[place], *others) if not is_taken(snapshot, task, source, node.id))
     return next((Primary(node.id, name) for node in free), None)
-
-
-def _left_unreported(snapshot: Snapshot, name: str) -> Primary | None:
-    """A node that went down after a task had run with the volume, and before it had reported that volume."""
-    for node_id in sorted(snapshot.nodes.ids_in(NODE_STATE_DOWN)):
-        for task in filter(has_run, snapshot.tasks.on_node(node_id)):
-            owner, revision = snapshot.services.get(task.service_id), snapshot.revisions.get(task.revision_id)
-            is_left = (owner is None or owner.removing) and not is_confirmed_stopped(task)
-            if revision and is_left and name in volume_names(revision.spec.task, task.service_name, task.slot):
-                return Primary(node_id, name)
-    return None
 
 
 def is_taken(snapshot: Snapshot, task: Task, source: str, node_id: str) -> bool:

@@ -47,6 +47,7 @@ class Data:
     service_id: str  # of its first write; empty if that service is long gone
     writes: set[int] = field(default_factory=set)
     slots: set[Slot] = field(default_factory=set)
+    numbers: set[int] = field(default_factory=set)  # of all slots that have written it
     may_be_lost: bool = False  # its host was silent for long enough
     is_left: bool = False  # its slot has continued without it
 
@@ -75,6 +76,7 @@ class Ledger:
             self.data.append(data)
         data.writes.add(write)
         data.slots.update(filter(None, [slot]))
+        data.numbers.update(each.number for each in data.slots)
         return data
 
     def among(self, files: Files) -> Data | None:
@@ -102,7 +104,8 @@ class Ledger:
     def check_new(self, slot: Slot, files: Files, replicas: int, *, must_share: bool) -> None:
         """The slot starts with these files. `must_share`: it needs the directory of the other replicas."""
         kept = [each for each in self.data if each.writes and not each.is_left]
-        if self.of(slot) or self.among(files):
+        is_for_others = self.storage is Storage.SLOT_VOLUME and all(slot.number not in each.numbers for each in kept)
+        if self.of(slot) or self.among(files) or is_for_others:
             return
         unused, in_use = sum(not each.slots for each in kept), {one for each in kept for one in each.slots}
         assert not unused or unused < replicas - len(in_use) + self.given_up, (

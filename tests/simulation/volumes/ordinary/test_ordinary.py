@@ -52,11 +52,6 @@ def test_a_renamed_database_stops_first_whatever_its_directory_is_called() -> No
 
 
 @pytest.mark.slow
-def test_a_service_that_returns_waits_for_a_volume_that_its_node_never_reported() -> None:
-    assert re.search(r"n2 falls silent(.|\n)*stack rollback(.|\n)*s_etcd.1 .* starts", "\n".join(play(13600385).story))
-
-
-@pytest.mark.slow
 def test_a_seed_replays() -> None:
     assert play(3).story == play(3).story
 

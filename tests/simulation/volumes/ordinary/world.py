@@ -338,8 +338,7 @@ class StorageWorld(ManyVolumes, LeasingWorld):
             task = self.snapshot.tasks.get(box.task.id)
             if not box.is_removed and task is not None and task.desired_state <= types.TASK_STATE_RUNNING:
                 replicas = services[box.task.service_id].spec.mode.replicated.replicas
-                if replicas:  # scaling to 0 leaves no single replica
-                    box.is_one_of_several = table.are_interchangeable(box.program, replicas)
+                box.is_one_of_several = table.are_interchangeable(box.program, replicas)
 
     def write(self, task_id: str, node_id: str) -> None:
         box, agent = self.boxes[task_id], self.hosts_ever[node_id]
@@ -385,6 +384,7 @@ class StorageWorld(ManyVolumes, LeasingWorld):
             box.add_to(status)
             if agent.reachable and status.state == types.TASK_STATE_RUNNING:
                 box.is_serving = True
+                self.note_slots()
                 if box.has_opened:
                     self.opened.setdefault(box.task.service_id, self.now)
         super().report(agent, task_id, status)
