@@ -119,14 +119,16 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
 
 
 def _has_other_cause(snapshot: Snapshot, service: Service, front_id: str, old_serve: bool, now: float) -> bool:
-    """Whether errors may come from an earlier outage, or from a recovery of the stack. Old tasks that serve would show that."""
+    """Whether errors may come from elsewhere in the stack. Only old tasks with a domain of their own would show that.
+
+    A front may also fail for an earlier outage, or for a moment when another backend's connections move."""
     stack, began = services_beside(snapshot, service), seconds_of(service.update_status.started_at)
-    if front_id:
-        watch = watch_of(service)
-        has_baseline = watch is not None and any(each.service_id == front_id for each in watch.baselines)
-        return not has_baseline or now < recovered_at(snapshot, stack, began)
-    others = (each for each in stack if each.id != service.id)
-    return not old_serve and not service.HasField("canary") and now < restarted_at(snapshot, others, began)
+    others = [each for each in stack if each.id != service.id]
+    if not front_id:
+        return not old_serve and not service.HasField("canary") and now < restarted_at(snapshot, others, began)
+    watch = watch_of(service)
+    has_baseline = watch is not None and any(each.service_id == front_id for each in watch.baselines)
+    return not has_baseline or any(map(_is_updating, others)) or now < recovered_at(snapshot, stack, began)
 
 
 def _new_tasks(snapshot: Snapshot, service: Service, state: ServiceState) -> tuple[frozenset[str], bool]:

@@ -190,7 +190,9 @@ class BackendWorld(StackWorld):
             connection.retry_at = self.now + self._clients.uniform(0, 1)
         connection.task_id, connection.silent_since = "", math.inf
         if self.now >= connection.retry_at:
-            if servers := self.serving(self.service(callee).id):
+            service_id = self.service(callee).id
+            last = (task for task in self.tasks(service_id) if task.id in self._stops_at and self._runs(task.id))
+            if servers := self.serving(service_id) or list(last):  # the last task serves until it exits
                 connection.task_id = self._clients.choice(servers).id
             else:
                 connection.retry_at = self.now + self._clients.uniform(0, self.shape.backoff)
