@@ -31,7 +31,7 @@ def discard_volumes(snapshot: Snapshot, now: float) -> Iterator[Change]:
     mounted = {each.source for one in snapshot.services if not one.removing for each in volume_mounts(one.spec.task)}
     gone = {*removing, *(id_ for node in snapshot.nodes.with_anonymous() for id_ in node.removed_services)}
     for volume in snapshot.volumes:
-        if volume.spec.name not in mounted and _is_abandoned(snapshot, volume, gone):
+        if volume.spec.name not in mounted and _is_abandoned(snapshot, volume, removing, gone):
             yield Remove(kinds.VOLUME, volume.id)
     yield from _tell_nodes(snapshot, removed, mounted, now)
 
@@ -46,13 +46,16 @@ def _removing_by_node(snapshot: Snapshot, removing: Sequence[str]) -> dict[str, 
     return removed
 
 
-def _is_abandoned(snapshot: Snapshot, volume: Volume, gone: Collection[str]) -> bool:
-    """Whether the volume is an anonymous one that its service no longer needs. `gone` has the ids of removed services."""
+def _is_abandoned(snapshot: Snapshot, volume: Volume, removing: Collection[str], gone: Collection[str]) -> bool:
+    """Whether the volume is an anonymous one that its service no longer needs. `gone` has the ids of removed services.
+
+    A host that has joined again does not know of them, and keeps their volumes. So a drain must be able to move these."""
     owner = owner_of_anonymous(volume.spec.name)
     if not owner:
         return False
     home = snapshot.nodes.get(volume.home.node_id) or Node()
-    if owner.service_id in gone or any(each.volume.name == volume.spec.name for each in home.set_aside):
+    is_removed = owner.service_id in ((*removing, *home.removed_services) if home.id else gone)
+    if is_removed or any(each.volume.name == volume.spec.name for each in home.set_aside):
         return not any(users_of(snapshot, volume))  # a rollback may be taking it back
     return _is_fresh(snapshot, owner.service_id) or _is_given_up(snapshot, volume)
 

@@ -87,12 +87,12 @@ def _scale_up(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], lac
 
 def _keeps_its_numbers(view: ServiceView) -> bool:
     """Whether a new task waits for a slot whose task is stopping, instead of taking a higher number."""
-    runs_once = any(is_singleton(each.spec) for each in (view.service, *view.sidecars))
+    runs_once = view.runs_once or any(is_singleton(each.spec) for each in view.sidecars)
     return view.service.spec.ordered or runs_once or keeps_data(view.whole_spec)
 
 
 def _may_leave_data(view: ServiceView, slot: Slot) -> bool:
-    return any(may_leave_data(view.snapshot, task) for task in slot.leaving)
+    return any(task.status.changed_directories or may_leave_data(view.snapshot, task) for task in slot.leaving)
 
 
 def _next_in_order(missing: Iterator[int], claimed: Sequence[Slot]) -> Iterator[int]:

@@ -163,7 +163,9 @@ class Operator:
             yield
         except FailedPrecondition as error:
             has_primary = Role.DATABASE in roles and "has a primary node" in str(error)  # so only one replica could run
-            if "{{.Task.Slot}}" in str(error) and not has_primary:
+            moved = (each.spec.name for each in self.world.snapshot.volumes if each.home.node_id)
+            is_moved_cache = not roles and any(f"the volume {name}," in str(error) for name in moved)  # see volumes.md
+            if "{{.Task.Slot}}" in str(error) and not has_primary and not is_moved_cache:
                 assert Role.UNDECLARED in roles, f"replicas are refused although the table allows them: {error}"
                 assert f"{DATABASE_LABEL}=false" in str(error)
             raise

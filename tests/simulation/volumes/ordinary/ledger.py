@@ -104,7 +104,8 @@ class Ledger:
     def check_new(self, slot: Slot, files: Files, replicas: int, *, must_share: bool) -> None:
         """The slot starts with these files. `must_share`: it needs the directory of the other replicas."""
         kept = [each for each in self.data if each.writes and not each.is_left]
-        is_for_others = self.storage is Storage.SLOT_VOLUME and all(slot.number not in each.numbers for each in kept)
+        is_by_number = self.storage in (Storage.SLOT_VOLUME, Storage.DIRECTORY)
+        is_for_others = is_by_number and all(slot.number not in each.numbers for each in kept)
         if self.of(slot) or self.among(files) or is_for_others:
             return
         unused, in_use = sum(not each.slots for each in kept), {one for each in kept for one in each.slots}

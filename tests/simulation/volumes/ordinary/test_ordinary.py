@@ -52,6 +52,18 @@ def test_a_renamed_database_stops_first_whatever_its_directory_is_called() -> No
 
 
 @pytest.mark.slow
+def test_a_drain_ends_if_a_host_has_joined_again_with_the_volume_of_a_removed_service() -> None:
+    assert re.search(r"n2 joins again(.|\n)*node drain n6\n", "\n".join(play(13700007).story))
+
+
+@pytest.mark.slow
+def test_a_database_that_is_scaled_up_again_waits_for_its_stopping_task() -> None:
+    assert re.search(
+        r"scale to 0(.|\n)*s_maria.1 .* ends on n2 *\n.*s_maria.1 .* starts", "\n".join(play(13700015).story)
+    )
+
+
+@pytest.mark.slow
 def test_a_seed_replays() -> None:
     assert play(3).story == play(3).story
 
