@@ -13,6 +13,7 @@ from swarm.specs.networking.networks import RESERVED
 from swarm.specs.scheduling.modes import is_job, mode_name
 from swarm.specs.storage.replacements import left_mounts, unmounted_warnings
 from swarm.specs.storage.replication import by_host_name, lookalikes
+from swarm.specs.storage.roles import database_port
 from swarm.specs.storage.volumes import asks_to_spread, binds, is_cache_path, plugin_of
 from swarm.specs.templates import in_service
 from swarm.v1 import types_pb2 as types
@@ -143,7 +144,7 @@ def second_writers(stack: Stack, current: CurrentObjects, *, prune: bool) -> Ite
     for holder, held in stored.items():
         if not stack.owns(held) or holder in handled:
             continue
-        for source, spec in taken_data(held, stack.services, stored):
+        for source, spec in taken_data(held, stack.services, stored, with_logs=bool(database_port(held, ()))):
             yield AlreadyExists(
                 f'service "{spec.name}" would write to {source} while service "{holder}" still does; '
                 "the files no longer name that one, so --prune stops it first. If both should, deploy them together"

@@ -8,6 +8,7 @@ A volume has a holder too: the service that writes to it and gives it up. Its ta
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from ipaddress import IPv4Network
 
 from swarm.basics.names import UNFINISHED_DEPLOY
@@ -60,20 +61,26 @@ def port_conflicts(
 
 
 def taken_data(
-    holder: types.ServiceSpec, wanted: Sequence[types.ServiceSpec], stored: Mapping[str, types.ServiceSpec]
+    holder: types.ServiceSpec,
+    wanted: Sequence[types.ServiceSpec],
+    stored: Mapping[str, types.ServiceSpec],
+    *,
+    with_logs: bool,
 ) -> Iterator[tuple[str, types.ServiceSpec]]:
     """The volumes and paths that `holder` gives up, each with a service that begins to write to it.
 
+    `with_logs`: also paths that look like those of logs or caches, where a database may have its data.
     Jobs neither hold nor take data: they prepare it, or back it up."""
-    if not (held := written_data(holder)):
+    written = partial(written_data, is_database=True)
+    if not (held := written_data(holder, is_database=with_logs)):
         return
-    kept = {source for spec in wanted if spec.name == holder.name for source in written_data(spec)}
+    kept = {source for spec in wanted if spec.name == holder.name for source in written(spec)}
     if held <= kept:
         return
     for spec in wanted:
         if spec.name != holder.name and not (is_job(holder) or is_job(spec)):
-            had = written_data(stored.get(spec.name, types.ServiceSpec()))
-            yield from ((source, spec) for source in sorted((held & written_data(spec)) - had - kept))
+            had = written(stored.get(spec.name, types.ServiceSpec()))
+            yield from ((source, spec) for source in sorted((held & written(spec)) - had - kept))
 
 
 def overlap(first: str, second: str) -> bool:

@@ -229,7 +229,7 @@ def _handover(
 
     def vacate(holder: types.Service, takers: Entrances) -> Vacate | None:
         conflicts = [each for spec in takers.rivals_of(holder.spec) for each in route_conflicts(spec, [holder.spec])]
-        data = {source for source, _ in taken_data(holder.spec, ordered, stored)}
+        data = {source for source, _ in taken_data(holder.spec, ordered, stored, with_logs=True)}
         found = Vacate(holder, needed_ports(holder, takers), network_ids, conflicts, data)
         return found if found.ports or conflicts or found.stops_tasks else None
 

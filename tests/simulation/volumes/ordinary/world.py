@@ -309,7 +309,8 @@ class StorageWorld(ManyVolumes, LeasingWorld):
         created_at = seconds_of(box.task.meta.created_at)
         others = [each for each in self.running() if each.task.service_id == box.task.service_id]
         is_written = any(each.written.get(path, inf) < created_at for each in others)
-        is_together = len({each.host for each in others}) == 1
+        before = [each.host for each in self.boxes.values() if each.slot == box.slot and each is not box]
+        is_together = len({*before[-1:], *(each.host for each in others)}) == 1
         return role is Role.APPLICATION or (role is Role.UNDECLARED and is_written and is_together)
 
     def _lasting(self, box: Container) -> list[Ledger]:
