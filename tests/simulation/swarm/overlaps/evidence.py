@@ -75,7 +75,9 @@ class Containers:
 
     def is_complete(self, service, replicas, at=None):
         """`replicas` are the counts that users may have asked for."""
-        running = self.running(service, at)
+        return self.are_enough(service, replicas, self.running(service, at))
+
+    def are_enough(self, service, replicas, running):
         if service == COLLECTOR:
             return {each.container.host.name for each in running} == set(self._world.hosts)
         return len(running) >= (1 if service == CACHE else min(replicas))

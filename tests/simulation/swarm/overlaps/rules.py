@@ -70,6 +70,9 @@ class Round:
         containers, service, value = self._containers, setting[0], command.changes[setting]
         if setting[1] == "replicas":  # surplus containers may still be stopping
             return len(containers.running(service, at)) >= value
+        if "rollback" in command.words and setting[1] != "constraint":  # its old containers may still be stopping
+            new = [each for each in containers.running(service, at) if each.settings[setting[1]] == value]
+            return containers.are_enough(service, self._replicas(), new)
         return containers.values(setting, at) == {value} and containers.is_complete(service, self._replicas(), at)
 
     def _check_overtaken(self, command):
