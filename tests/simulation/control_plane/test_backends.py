@@ -7,6 +7,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.progress import measure
+from orchestrator.core.services.update_defaults import DEFAULT_MONITOR
 from tests.simulation.control_plane.backends import (
     PORTS,
     BackendWorld,
@@ -73,6 +74,24 @@ def test_a_finishing_worker_delays_no_verdict() -> None:
     assert world.images() == UNCHANGED and not world.failed_visits(since=world.now - 5)
 
 
+def test_a_good_update_stays_if_the_databases_host_dies_just_before_the_verdict() -> None:
+    world = BackendWorld(1, Shape(replicas=1, requests=40))
+    web, (database,) = world.service("web").id, world.serving(world.service("db").id)
+
+    def change(spec: types.ServiceSpec) -> None:
+        spec.task.container.image, spec.update.order = "v2", types.UPDATE_ORDER_STOP_FIRST
+        spec.task.placement.constraints.append(f"node.id!={database.node_id}")
+
+    world.update_service(web, change)
+    while world.images()["web"] != {"v2"}:
+        world.run(0.1)
+    world.run(DEFAULT_MONITOR - 2)  # the managers need longer than the rest to notice the loss
+    world.crash(database.node_id)
+    world.run(20)
+    assert len(world.failed_visits(since=world.now - 20)) > 50
+    assert world.service("web").update_status.state == types.UPDATE_STATE_COMPLETED
+
+
 def test_a_migration_that_breaks_only_the_old_site_fails_no_release() -> None:
     world = BackendWorld(1, Shape(has_migration=True))
     world.is_broken = lambda task: task.service_name == "shop_web" and world.image_of(task) == "v1" and has_migrated()
@@ -105,7 +124,7 @@ def test_a_requested_rollback_hurries_only_if_most_requests_fail(has_outage: boo
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", [*range(8), 34, 39])
 def test_no_good_release_is_undone_under_faults(seed: int) -> None:
     play_good_release(seed)
 

@@ -34,13 +34,6 @@ def test_a_random_history_keeps_the_rules(seed):
     assert_passes(seed)
 
 
-def test_a_good_release_stays_if_the_databases_host_dies_just_before_the_verdict():
-    story = simulation(620230).stdout
-    died_during_release = r"\): updating\n(?:(?!.*release \d+ \().*\n)*.*loses power\n.*the site is DOWN\n.*\): served"
-    assert re.search(died_during_release, story), f"the seed no longer has this history; find another\n{story}"
-    assert "1 passed" in story and "from the old one before" not in story, story
-
-
 @pytest.mark.parametrize("play", ["good-release", "bad-release"])
 def test_a_release_ends_the_same_wherever_the_leader_is_lost(play):
     assert_passes("--play", play, "--exit-first", 0, MAX_LOSSES)
