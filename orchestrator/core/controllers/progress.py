@@ -63,7 +63,7 @@ from orchestrator.core.queries.restarts import exited_by_itself, restart_at
 from orchestrator.core.queries.stopping_tasks import describe_deadline, is_finishing
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
 from orchestrator.core.services.site_watch import why_watched
-from orchestrator.core.services.update_defaults import monitor_period
+from orchestrator.core.services.update_defaults import is_hurrying, monitor_period
 from orchestrator.core.services.verdicts import start_failure
 from orchestrator.core.services.watching import WHY_WATCHED
 from orchestrator.core.store import Snapshot
@@ -222,7 +222,7 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
     done = 0 if main is None else mode.completed(snapshot, main)  # these pods have no sidecars any more
     lacks_node = not service.stopped and expected > desired
     if not progress.pending and len(slots) + done + len(progress.vacant) == desired and not lacks_node:
-        monitored = [] if in_rollback and service.update_status.hurries else progress.arrived
+        monitored = [] if is_hurrying(service) or (in_rollback and service.update_status.hurries) else progress.arrived
         progress.stable_in = max(_stable_in(service, monitored, now), (state.watched_until or now) - now)
     progress.outcome, progress.message = _conclusion(state, slots, progress, before, now)
     if not progress.outcome and (old := _awaited_stop(state, all_slots, lacks_slots=len(slots) < desired)):

@@ -86,7 +86,7 @@ def remark_on(snapshot: Snapshot, service: Service, tasks: Sequence[Task], now: 
     if old is None or new is None or new.desired_state != TASK_STATE_RUNNING or new.status.state != TASK_STATE_RUNNING:
         return ""
     period = WATCH_PERIOD if watched_until(snapshot, service, now) else awaited_period(service)
-    return f"runs; the old task stops when it has run for {period:g} s"
+    return f"runs; the old task stops when it has run for {period:g} s" if period else ""
 
 
 def _reason(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float) -> str:

@@ -88,7 +88,7 @@ class Follower:
                 self._report()
             return
         try:
-            turns = Turns(self._release.services)
+            turns = Turns(filter(self._needs_wait, self._release.services))
             for entry in turns:
                 if not self._is_replaced():
                     self._wait_for(entry, turns)
@@ -109,12 +109,16 @@ class Follower:
     def _is_replaced(self) -> bool:
         return self._release.state in (stacks.RELEASE_STATE_ROLLED_BACK, stacks.RELEASE_STATE_SUPERSEDED)
 
+    def _known_outcome(self, entry: stacks.ReleasedService) -> control.ServiceProgress | None:
+        return next((each for each in self._begun.converged if each.summary.service.id == entry.id), None)
+
+    def _needs_wait(self, entry: stacks.ReleasedService) -> bool:
+        """False for a service that is unchanged, and runs."""
+        return self._known_outcome(entry) is None or (entry.decides and self._begun.is_new)
+
     def _wait_for(self, entry: stacks.ReleasedService, turns: Turns[stacks.ReleasedService]) -> None:
         service = types.Service(id=entry.id, spec=types.ServiceSpec(name=entry.name), update_status=entry.before)
         service.meta.version = self._release.meta.created_index
-        known = next((each for each in self._begun.converged if each.summary.service.id == entry.id), None)
-        if known and not (entry.decides and self._begun.is_new):
-            return  # it is unchanged, and runs
         left = self._deadline.left(f"service {entry.name}")
         if not self._flags.quiet:
             output.line(f"Waiting for service {entry.name}")
@@ -124,7 +128,7 @@ class Follower:
                 service,
                 quiet=self._flags.quiet,
                 timeout=left,
-                known=known,
+                known=self._known_outcome(entry),
                 explains=False,
                 release=self._release.number,
                 turns=turns,

@@ -89,6 +89,14 @@ def test_the_progress_and_the_list_of_tasks_say_it() -> None:
     assert reason_of(snapshot(service(), slow), slow, NOW) == "its health check has not succeeded yet"
 
 
+def test_a_rollback_that_hurries_announces_no_monitor_period() -> None:
+    subject, updating = service(1), types.UpdateStatus(state=types.UPDATE_STATE_UPDATING)
+    subject.update_status.CopyFrom(types.UpdateStatus(state=types.UPDATE_STATE_ROLLBACK_STARTED, hurries=True))
+    old, new = task(1, id_="a", revision="r1"), task(1, id_="b", age=0)
+    assert not measured(subject, old, new, before=updating).message
+    assert measured(subject, new, before=updating).stable_in == 0
+
+
 def test_a_slot_with_two_tasks_says_what_the_old_one_stays_for() -> None:
     old, new = task(1, id_="a", revision="r1"), task(1, id_="b", age=2)
     assert measured(service(1), old, new).message == "web.1 runs; the old task stops when it has run for 5 s"

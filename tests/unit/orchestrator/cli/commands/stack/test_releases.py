@@ -143,6 +143,14 @@ def test_a_finishing_worker_shows_its_deadline_and_hides_no_other_service(
 
 
 @pytest.mark.slow
+def test_the_only_changed_service_is_announced_once(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stopping_tasks, "LONG_STOP", 0.0)
+    swarm.deploy(COMPOSE.replace("app:1", "busy"), "")
+    printed = swarm.deploy(COMPOSE, "--wait-timeout 2s", code=7)
+    assert "has finished its work" in printed and printed.count("Waiting for service") == 1
+
+
+@pytest.mark.slow
 def test_an_automatic_rollback_names_the_worker_that_it_waits_for(
     swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
