@@ -43,6 +43,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.queries.pods import main_of, sidecars_of
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.states import has_run, is_ended, is_live, is_wanted
+from orchestrator.core.store.tables import anonymous_volumes
 from orchestrator.core.store.task_table import SlotKey, slot_key
 
 SILENCE = 60.0  # seconds that a slot waits for a node that is down
@@ -237,11 +238,20 @@ def not_passed_on(snapshot: Snapshot, service: Service) -> Iterator[str]:
 def dispensable_on(snapshot: Snapshot, node: Node) -> set[str]:
     """The names of the node's anonymous volumes that are discarded or set aside, or will be when their tasks stop."""
     names = {*node.discarded, *(each.volume.name for each in node.set_aside)}
-    if any(each.binds for each in node.set_aside):  # a rollback may wait for some
-        recreated = (service for service in snapshot.services if service.predecessor_id)
+    removed = {*node.removed_services, *(service.id for service in snapshot.services.being_removed())}
+    left = {name for name, owner in anonymous_volumes(node).items() if owner.service_id in removed} if removed else ()
+    names.update(name for name in left if not _is_mounted(snapshot, name))
+    if left or any(each.binds for each in node.set_aside):  # a rollback may wait for some
+        recreated = (service for service in snapshot.services if service.predecessor_id and not service.removing)
         names.difference_update(each.name for service in recreated for each in of_service(snapshot, service))
     owners = {task.service_id for task in snapshot.tasks.on_node(node.id) if task.status.anonymous_volumes}
     return names.union(*(not_passed_on(snapshot, each) for each in map(snapshot.services.get, owners) if each))
+
+
+def _is_mounted(snapshot: Snapshot, name: str) -> bool:
+    """Whether a service mounts an anonymous volume by its name. Then it stays like any named one."""
+    users = (service for service in snapshot.services.may_mount(name) if not service.removing)
+    return any(mount.source == name for service in users for mount in service.spec.task.container.mounts)
 
 
 def has_anonymous_data(snapshot: Snapshot, service: Service) -> bool:

@@ -134,7 +134,8 @@ def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) ->
     ranked = sorted(holders, key=rank, reverse=True)
     # Another replica of a database may have taken the volume of this rank, also one that the service no longer has.
     has_siblings = any(slot != task.slot for slot, _ in snapshot.tasks.slots(task.service_id))
-    others = ranked if service and has_siblings and sharing_of(snapshot, service) is Sharing.EXCLUSIVE else ()
+    is_exclusive = service is not None and has_siblings and sharing_of(snapshot, service) is Sharing.EXCLUSIVE
+    others = sorted(ranked, key=lambda node: has_no_files(snapshot, node, name)) if is_exclusive else ()
     free = (node for node in (ranked[place], *others) if not is_taken(snapshot, task, source, node.id))
     return next((Primary(node.id, name) for node in free), None)
 

@@ -65,6 +65,18 @@ def test_a_database_that_is_scaled_up_again_waits_for_its_stopping_task() -> Non
 
 
 @pytest.mark.slow
+def test_a_drain_ends_while_the_tasks_of_a_removed_service_still_stop() -> None:
+    assert re.search(r"service rm s_redis\n.*node drain n4\n", "\n".join(play(13900001).story))
+
+
+@pytest.mark.slow
+def test_a_replica_of_a_database_prefers_a_volume_with_files_to_an_empty_one() -> None:
+    assert re.search(
+        r"create --replicas 2 s_gallery(.|\n)*s_gallery.2 .* starts on n3", "\n".join(play(13900246).story)
+    )
+
+
+@pytest.mark.slow
 def test_a_seed_replays() -> None:
     assert play(3).story == play(3).story
 
