@@ -80,7 +80,7 @@ def judge_by_site(snapshot: Snapshot, service: Service, traffic: SiteTraffic, no
             changed.site_watch.verdict.CopyFrom(verdict)
     elif service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
         changed.update_status.hurries = _most_requests_fail(snapshot, service, traffic)
-    elif baselines := list(_find_baselines(snapshot, service, traffic)):
+    elif baselines := list(_find_baselines(snapshot, service, traffic, now)):
         begun = types.SiteWatch(revision_id=service.revision_id, began_at=timestamp(now), baselines=baselines)
         changed.site_watch.CopyFrom(begun)
     return None if changed == service else changed
@@ -131,14 +131,30 @@ def _has_run_for(snapshot: Snapshot, job: Service, service: Service) -> bool:
     return not job.spec.HasField("schedule") and any(seconds_of(run.started_at) >= changed_at for run in job.runs)
 
 
-def _find_baselines(snapshot: Snapshot, service: Service, traffic: SiteTraffic) -> Iterator[types.SiteBaseline]:
+def _find_baselines(
+    snapshot: Snapshot, service: Service, traffic: SiteTraffic, now: float
+) -> Iterator[types.SiteBaseline]:
+    """A site that fails now and then gets the worse of its rates. The errors of an earlier bad version set no standard."""
+    clean_for = now - _last_bad_version_at(snapshot, service)
+    windows = [window for window in (JUDGED, MAX_WINDOW) if window <= clean_for] or [SUSTAINED]
     for site in _watched_sites(snapshot, service):
-        usual, lately = (_rate(traffic, window, site.id) for window in (MAX_WINDOW, JUDGED))
+        lately, usual = (_rate(traffic, window, site.id) for window in (windows[0], windows[-1]))
         current = (_rate(traffic, window, site.id) for window in (RECENT, SUSTAINED))
-        has_outage = any(rate.errors > 1 and rate.share >= usual.share + MIN_INCREASE for rate in current)
+        standard = usual.share if clean_for >= JUDGED else 0.0
+        has_outage = any(rate.errors > 1 and rate.share >= standard + MIN_INCREASE for rate in current)
         if usual.requests >= MIN_ERRORS and not has_outage:
             worse = lately if lately.errors >= MIN_ERRORS and lately.share > usual.share else usual
             yield types.SiteBaseline(service_id=site.id, errors=worse.errors, requests=worse.requests)
+
+
+def _last_bad_version_at(snapshot: Snapshot, service: Service) -> float:
+    """When the stack's last task stopped whose revision has been replaced without having served. 0 if there is none."""
+    stops = [0.0]
+    for each in services_beside(snapshot, service):
+        for revision in snapshot.revisions.of_service(each.id) if each.served_revisions else ():
+            if revision.id != each.revision_id and revision.number not in each.served_revisions:
+                stops += (seconds_of(task.status.recorded_at) for task in snapshot.tasks.of_revision(revision.id))
+    return max(stops)
 
 
 # ------------------------------------------------------------------------------------------------------------- verdicts

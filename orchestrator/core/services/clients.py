@@ -45,14 +45,16 @@ _IN_CONFIGS: dict[str, tuple[Config, Addresses]] = {}  # by id
 
 
 def clients_at(snapshot: Snapshot, service: Service, ports: Collection[int]) -> Iterator[Service]:
-    """The other services of its stack that depend on it, or that name it as in `web:8000` or `http://web/`. One may repeat.
+    """The other services of its stack that depend on it, or that name it as in `web:8000` or `http://web/`.
 
-    `ports` are those on which it accepts connections. Without any, it has no clients."""
+    Its name after `tasks.` counts too. A client may repeat. `ports` are those on which it accepts connections.
+    Without any, it has no clients."""
     spec, stack = service.spec, service.spec.labels.get(STACK_LABEL)
     if not stack or not ports:
         return
     mapped = (one.port for each in spec.task.networks for one in each.port_mappings if one.target_port in ports)
-    for other in _users(snapshot, stack, spec.name, service_names(spec), {NO_PORT, *ports, *mapped}):
+    hosts = [f"{prefix}{name}" for name in service_names(spec) for prefix in ("", "tasks.")]
+    for other in _users(snapshot, stack, spec.name, hosts, {NO_PORT, *ports, *mapped}):
         if other.id != service.id:
             yield other
 

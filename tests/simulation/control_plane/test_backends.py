@@ -66,6 +66,16 @@ def test_only_a_stack_with_traffic_is_watched_after_its_last_old_task(requests: 
     assert any("watching the stack's domains for 5 s" in each for each in said) == is_watched
 
 
+def test_the_errors_of_a_bad_release_do_not_let_the_next_ones_fail_for_longer() -> None:
+    world = BackendWorld(1, Shape(backend_replicas=1))
+    for _ in range(4):
+        began = world.now
+        assert world.roll_out(pricing="broken").state == stacks.RELEASE_STATE_ROLLED_BACK
+        failed = world.failed_visits(since=began)
+        assert failed[-1] - failed[0] < 20
+        world.run(8)
+
+
 def test_a_finishing_worker_delays_no_verdict() -> None:
     world = BackendWorld(1, Shape(backend_replicas=1))
     world.job_length = 600

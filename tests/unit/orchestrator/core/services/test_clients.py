@@ -29,6 +29,7 @@ def snapshot_of(config: bytes, *services: Service) -> Snapshot:
     ("text", "is_named"),
     [
         *((text, True) for text in ("web:8000", "A=web:8000,b", "http://web", "http://web/a", "tcp://u:p@api:8000/")),
+        ("dns:///tasks.web:8000", True),
         *((text, False) for text in ("web", "web:80", "web:80000", "web:8000a", "my-web:8000", "a.web:8000", ":8000")),
         *((text, False) for text in ("http://web:81", "http://webshop", "http://web.example.com")),
     ],
