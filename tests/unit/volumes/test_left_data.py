@@ -95,4 +95,4 @@ def test_data_passes_only_to_a_new_writer_at_the_same_path(mount: str, is_risk: 
 
 def test_a_directory_is_handed_over_whatever_the_images_are_called() -> None:
     old, new = spec("s_db", "/srv/db:/data", image="s_db"), spec("s_pg", "/srv/db:/data", image="s_pg")
-    assert list(taken_data(old, [new], {old.name: old})) == [("/srv/db", new)]
+    assert list(taken_data(old, [new], {old.name: old}, with_logs=False)) == [("/srv/db", new)]

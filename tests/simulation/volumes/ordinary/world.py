@@ -417,7 +417,10 @@ class StorageWorld(ManyVolumes, LeasingWorld):
         directories = [*self.server.values(), *(each for disk in disks for each in disk.directories.values())]
         directories += (files for _, files in volumes)
         named: list[list[str]] = []  # one name of each list
+        unopened = [self.program_of(each.spec) for each in self.snapshot.services if each.id not in self.opened]
         for ledger in self.ledgers.values():
+            if ledger.program in unopened and table.is_cache_volume(ledger.program, ledger.path, has_opened=False):
+                self.cached |= ledger.forget_unused()
             if ledger.storage not in WITH_COPIES:  # a copy lets its node go
                 assert list(ledger.held_in(directories)) == ledger.data, f"no node has all writes to {ledger}"
             named += ([name for name, files in volumes if each.writes <= files] for each in ledger.data if each.is_left)
