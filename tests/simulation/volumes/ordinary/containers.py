@@ -51,6 +51,7 @@ class Container:
     successor: Container | None = None  # that task
     is_removed: bool = False  # with its slot
     is_one_of_several: bool = False
+    was_replaced_as_undeclared: bool = False
 
     def __post_init__(self) -> None:
         for each in self.spec.task.container.mounts:

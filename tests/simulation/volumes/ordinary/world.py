@@ -295,6 +295,10 @@ class StorageWorld(ManyVolumes, LeasingWorld):
     def _check_beside(self, box: Container, other: Container) -> None:
         """A database stops first, and its replicas have their own volumes. A single-writer volume has one writer."""
         is_database = table.role(box.program, has_opened=self._was_open(box)) is Role.DATABASE
+        is_cut_off = other.task.node_id not in self.up()
+        if not is_database and is_cut_off and any(box.shares(path, other) for path in box.program.paths):
+            other.was_replaced_as_undeclared = True  # as on Docker; a later wait would protect nothing
+        is_database &= not (is_cut_off and other.was_replaced_as_undeclared)
         for path in table.paths_with_data(box.program):
             storage = box.program.paths[path]
             is_replica = other.slot != box.slot and storage is Storage.DIRECTORY
