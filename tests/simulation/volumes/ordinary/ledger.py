@@ -105,6 +105,7 @@ class Ledger:
         """The slot starts with these files. `must_share`: it needs the directory of the other replicas."""
         kept = [each for each in self.data if each.writes and not each.is_left]
         is_by_number = self.storage in (Storage.SLOT_VOLUME, Storage.DIRECTORY)
+        is_by_number |= not must_share and all(each.service_id == slot.service_id for each in kept)
         is_for_others = is_by_number and all(slot.number not in each.numbers for each in kept)
         if self.of(slot) or self.among(files) or is_for_others:
             return
