@@ -59,9 +59,7 @@ class FailoverFetcher:
         self._report, self._rng = report, rng
         self._needs: set[_Need] = set()  # at the last check
         self._stored: set[_Need] = set()
-        self._fetched: set[_Need] = (
-            set()
-        )  # a stored image does not count before that, because its team may lack the right
+        self._fetched: set[_Need] = set()  # being stored is not enough: its team may lack the right
         self._errors: dict[_Need, str] = {}
         self._checked = Pulse()
 

@@ -67,9 +67,7 @@ class Meter:
         self._routes: dict[str, _Route] = {}  # by backend
         self._revisions: dict[str, str] = {}  # by task id
         self._releasing: set[str] = set()  # ids of the services with two revisions
-        self._watched_until = (
-            -math.inf
-        )  # the leader asks for short windows while it judges a service behind the routed ones
+        self._watched_until = -math.inf  # the leader asks for short windows while it judges a backend
         self._steps: dict[str, deque[_Step]] = {}  # by service id, the oldest first
         self._totals: dict[str, Responses] = {}  # by backend
         self._untaken: dict[str, Responses] = {}  # by service id

@@ -24,6 +24,7 @@ These are all exceptions, each with the words of the manual that allow it:
     published, open, or in the image's `EXPOSE`" (data.md). The earlier files must stay.
 12. A successor that starts first has its own anonymous volume. If it fails and the old task stays, the slot continues with the
     old volume: "If a task runs without its earlier files, `status` names the volume that has them" (volumes.md).
+13. Until a node has seen a database's port, it is undeclared (data.md). So it is replaced beside a task that is cut off.
 """
 
 from collections.abc import Collection, Iterable, Iterator
