@@ -114,18 +114,18 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
         rejected=_rejected_revisions(snapshot, service, serving),
         extendable=frozenset(task.id for task in tasks if ages[task.id] < monitor + EXTENSION and not state.is_canary),
         new_pods=new if has_old_pods else frozenset(),
-        is_disturbed=_has_other_cause(snapshot, service, tasks[0].expected.front_id, old_serve, now),
+        is_disturbed=_has_other_cause(snapshot, service, tasks[0].expected.front_id, now),
     )
 
 
-def _has_other_cause(snapshot: Snapshot, service: Service, front_id: str, old_serve: bool, now: float) -> bool:
-    """Whether errors may come from elsewhere in the stack. Only old tasks with a domain of their own would show that.
+def _has_other_cause(snapshot: Snapshot, service: Service, front_id: str, now: float) -> bool:
+    """Whether errors may come from a restart elsewhere in the stack, which old tasks with open connections may not feel.
 
     A front may also fail for an earlier outage, or for a moment when another backend's connections move."""
     stack, began = services_beside(snapshot, service), seconds_of(service.update_status.started_at)
     others = [each for each in stack if each.id != service.id]
     if not front_id:
-        return not old_serve and not service.HasField("canary") and now < restarted_at(snapshot, others, began)
+        return not service.HasField("canary") and now < restarted_at(snapshot, others, began)
     watch = watch_of(service)
     has_baseline = watch is not None and any(each.service_id == front_id for each in watch.baselines)
     return not has_baseline or any(map(_is_updating, others)) or now < recovered_at(snapshot, stack, began)
@@ -152,9 +152,9 @@ def _rejected_revisions(snapshot: Snapshot, service: Service, serving: Sequence[
 def neighbours(snapshot: Snapshot, trial: Trial, now: float) -> list[Node]:
     """The nodes whose death would look like a bad release: those with the stack's other services, such as its database.
 
-    There are none if old tasks serve beside the new ones, because then an outage hits both."""
+    Old tasks beside the new ones prove nothing, because their connections may lead to other nodes."""
     stack = (snapshot.services.get(trial.service_id) or Service()).spec.labels.get(STACK_LABEL)
-    if not stack or (trial.old_serve and not trial.front_id):
+    if not stack:
         return []
     others = (each for each in services_of(snapshot, stack) if each.id != trial.service_id)
     tasks = (task for each in others for task in snapshot.tasks.of_service(each.id))

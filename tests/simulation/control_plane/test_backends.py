@@ -134,7 +134,7 @@ def test_a_requested_rollback_hurries_only_if_most_requests_fail(has_outage: boo
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [*range(8), 34, 39])
+@pytest.mark.parametrize("seed", [*range(8), 34, 39, 2012, 2048])
 def test_no_good_release_is_undone_under_faults(seed: int) -> None:
     play_good_release(seed)
 
