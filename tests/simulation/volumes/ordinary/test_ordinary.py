@@ -3,10 +3,13 @@
 import re
 
 import pytest
+from swarm.basics.errors import SwarmError
 
 from tests.simulation.volumes.ordinary.defects import DEFECTS, planted
 from tests.simulation.volumes.ordinary.history import play
 from tests.simulation.volumes.ordinary.programs import STACKS
+
+SEARCHED_SEEDS = 100  # for each defect
 
 
 @pytest.mark.parametrize("seed", range(6 * len(STACKS)))
@@ -84,7 +87,15 @@ def test_a_seed_replays() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("defect", DEFECTS)
 def test_the_simulation_notices_a_planted_defect(defect: str) -> None:
+    """A defect may also show in other ways, and each change of the product gives a seed another history."""
     _, stack, noticed = DEFECTS[defect]
-    with planted(defect), pytest.raises(AssertionError, match=noticed):
-        for seed in range(40):
-            play(seed, stack)
+    with planted(defect):
+        assert any(re.search(noticed, failure_of(seed, stack)) for seed in range(SEARCHED_SEEDS))
+
+
+def failure_of(seed: int, stack: str) -> str:
+    try:
+        play(seed, stack)
+    except (AssertionError, SwarmError) as error:
+        return str(error)
+    return ""
