@@ -179,16 +179,19 @@ def test_the_nodes_with_copies_that_fail_over_get_each_new_image_and_keep_it(lab
         f"volumes: {{data: {{x-copies: {{count: {others}, every: 2s, failover: 30s}}}}}}\n"
     )
 
-    def hosts_with(image_id: str) -> set[str]:
-        names = (host.name for host in lab.layout.hosts)
-        return {name for name in names if not lab.run("image", "inspect", image_id, node=name).returncode}
+    def check_all_have(image_id: str) -> bool:
+        short = image_id.removeprefix("sha256:")[:12]
+        listed = {host.name: lab.swarmctl("--node", host.name, "image", "ls", "--all") for host in lab.layout.hosts}
+        assert not {name: images for name, images in listed.items() if short not in images}, short
+        return True
 
     for version in ("one", "two"):
         (tmp_path / "Dockerfile").write_text(f"FROM web\nLABEL version={version}\n")
         deploy = ("stack", "deploy", "--format=json", "-c", str(tmp_path / "compose.yaml"), "warm")
         (image,) = json.loads(lab.swarmctl(*deploy, timeout=180))["images"]
-        eventually(lambda image=image: len(hosts_with(image["digest"])) == len(lab.layout.hosts), timeout=90)
+        built = lab.swarmctl("image", "inspect", "--format={{.Id}}", image["name"]).strip()
+        eventually(lambda built=built: check_all_have(built), timeout=45)
     (task,) = lab.running("warm_db")
     for host in (each for each in lab.layout.hosts if each.name != task.node):
         held = host.state_directory / "images-held"
-        eventually(lambda held=held: json.loads(held.read_text()).get(image["digest"].removeprefix("sha256:")))
+        eventually(lambda held=held: json.loads(held.read_text()).get(built.removeprefix("sha256:")))

@@ -54,7 +54,13 @@ def test_a_replica_takes_its_own_volume_of_a_shared_name_along(lab: TestLab) -> 
 
 def test_a_drain_returns_only_after_a_worker_has_finished_its_job(lab: TestLab) -> None:
     job = "trap 'sleep 8; echo finished; exit' TERM; echo started; while :; do sleep 0.2; done"
-    options = ("--update-monitor", "0s", "--stop-grace-period", "2m", "--update-order", "start-first")
+    options = (
+        "--update-monitor",
+        "0s",
+        "--stop-signal=SIGTERM",
+        "--stop-grace-period=2m",
+        "--update-order=start-first",
+    )
     lab.swarmctl("service", "create", "--name", "worker", *options, "web", "sh", "-c", job)
     (task,) = lab.wait_running("worker", 1)
     done = lab.run("node", "drain", task.node, timeout=120)
