@@ -144,12 +144,13 @@ class Judge:
             stored = filter(None, (current.services.get(each.id) for each in services))
             return list(filter(None, (judge_by_site(current, each, traffic, now) for each in stored)))
 
-        has_failed = any(each.site_watch.verdict.failure for each in judge())
-        if has_failed and await self._any_is_silent(
-            serving_nodes(snapshot, services_beside(snapshot, services[0])), site_ids[0]
-        ):
-            return
-        await self._commit([Update(each) for each in judge() if has_failed or not each.site_watch.verdict.failure])
+        judged = judge()
+        if any(each.site_watch.verdict.failure for each in judged):
+            nodes = serving_nodes(snapshot, services_beside(snapshot, services[0]))
+            if await self._any_is_silent(nodes, site_ids[0]):
+                return
+            judged = judge()  # the store may have changed meanwhile
+        await self._commit(list(map(Update, judged)))
 
     async def _any_is_silent(self, nodes: Sequence[Node], service_id: str) -> bool:
         """Asks the nodes, because the managers detect a dead one only after a monitor period may have ended."""

@@ -11,7 +11,7 @@ from swarm.v1.types_pb2 import Node, Service, TaskImage, Volume
 
 from orchestrator.core.queries.pods import pod_of
 from orchestrator.core.store import Snapshot
-from orchestrator.core.store.states import is_ended, is_wanted
+from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes.copies import can_run, demand_on
 from orchestrator.core.volumes.homes import possible_users, volume_sets
 
@@ -47,7 +47,7 @@ def able_nodes(snapshot: Snapshot, service: Service, node_ids: Set[str]) -> set[
 
 def images_of(snapshot: Snapshot, service: Service) -> list[TaskImage]:
     """The images that the service's next tasks may get. During an update, these include the images of its old tasks."""
-    tasks = (task for task in snapshot.tasks.of_service(service.id) if is_wanted(task) and not is_ended(task))
+    tasks = filter(is_live, snapshot.tasks.of_service(service.id))
     revisions = filter(None, map(snapshot.revisions.get, {task.revision_id for task in tasks}))
     specs = (*snapshot.specs_of(service), *(revision.spec for revision in revisions))
     found = {(each.image, each.image_digest, each.image_in_swarm) for spec in specs for each in image_users(spec.task)}

@@ -129,6 +129,6 @@ def _remnants(snapshot: Snapshot, node: Node) -> Iterator[NodeData]:
         if volume.home.node_id and (volume.home.node_id not in snapshot.nodes or is_gone(snapshot, volume)):
             found = [each for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
             counted = (each for each in found if each.is_own or volume.spec.copies.count)  # not a part of a move
-            is_last = {node.id} >= {each.node_id for each in counted} - {""}
+            is_last = all(each.node_id in ("", node.id) for each in counted)
             if is_last and any(each.node_id == node.id for each in found) and not _outlasts(snapshot, volume, node):
                 yield NodeData(volume.spec.name, node.id, is_remnant=True)
