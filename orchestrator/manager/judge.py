@@ -1,12 +1,12 @@
 """The leader's look at the proxies' responses, while a routed service or one of its stack changes.
 
-`controllers.judging` decides about new tasks, and `controllers.site_judging` about whole updates. The verdicts go to the store,
-where the controllers find them. The agents keep the figures, so a new leader judges the same. A proxy that does not answer adds
-no requests, and too few requests pass a version.
+`controllers.judging` decides about new tasks, and `controllers.site_judging` about whole updates. The judge stores the
+verdicts, and the controllers read them. The agents keep the figures, so a new leader reaches the same verdict. If a proxy
+does not answer, its requests are not counted. If there are too few requests, the version passes.
 
-Each write to a service changes its version, with which a client's update may conflict. So the verdicts on tasks go to the
-tasks, and the service is written only when its watch begins and ends. Without a verdict an update continues after a while: a
-broken proxy must not block a repair.
+Each write to a service changes its version, and may conflict with a client's update. So the judge writes the verdicts on
+tasks to the tasks. It writes a service only if its watch begins or ends, or if its rollback must hurry. An update that gets no
+verdict continues after a while, because a broken proxy must not block a repair.
 """
 
 import asyncio

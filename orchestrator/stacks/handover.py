@@ -69,7 +69,7 @@ def taken_data(
 ) -> Iterator[tuple[str, types.ServiceSpec]]:
     """The volumes and paths that `holder` gives up, each with a service that begins to write to it.
 
-    `with_logs`: also paths that look like those of logs or caches, where a database may have its data.
+    If `with_logs` is set, directories of logs and caches count too, because a database may keep its data in one.
     Jobs neither hold nor take data: they prepare it, or back it up."""
     written = partial(written_data, is_database=True)
     if not (held := written_data(holder, is_database=with_logs)):

@@ -134,7 +134,7 @@ def _has_run_for(snapshot: Snapshot, job: Service, service: Service) -> bool:
 def _find_baselines(
     snapshot: Snapshot, service: Service, traffic: SiteTraffic, now: float
 ) -> Iterator[types.SiteBaseline]:
-    """A site that fails now and then gets the worse of its rates. The errors of an earlier bad version set no standard."""
+    """If a site fails now and then, its baseline is the worse of its rates. Errors of an earlier bad version do not count."""
     clean_for = now - _last_bad_version_at(snapshot, service)
     windows = [window for window in (JUDGED, MAX_WINDOW) if window <= clean_for] or [SUSTAINED]
     for site in _watched_sites(snapshot, service):

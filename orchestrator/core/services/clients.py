@@ -47,8 +47,8 @@ _IN_CONFIGS: dict[str, tuple[Config, Addresses]] = {}  # by id
 def clients_at(snapshot: Snapshot, service: Service, ports: Collection[int]) -> Iterator[Service]:
     """The other services of its stack that depend on it, or that name it as in `web:8000` or `http://web/`.
 
-    Its name after `tasks.` counts too. A client may repeat. `ports` are those on which it accepts connections.
-    Without any, it has no clients."""
+    `tasks.web:8000` counts too. A client may appear several times. `ports` are those on which the service accepts
+    connections; if there are none, it has no clients."""
     spec, stack = service.spec, service.spec.labels.get(STACK_LABEL)
     if not stack or not ports:
         return

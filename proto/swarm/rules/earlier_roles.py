@@ -95,7 +95,9 @@ class EarlierSwarm:
         return record
 
     def _cluster_of(self, spec: types.ServiceSpec) -> str:
-        """The first of the services that looked like one cluster. That placed only volumes with copies or backups."""
+        """The name of the first service of the cluster that the previous release guessed.
+
+        Empty if the service has no volume with a primary node, because the guess placed only those."""
         if not any(has_primary(self._declared(spec, mount)) for mount in volume_mounts(spec.task)):
             return ""
         stack = spec.labels.get(STACK_LABEL, "")

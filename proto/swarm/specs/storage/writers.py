@@ -97,7 +97,9 @@ def writable_paths(spec: ServiceSpec) -> set[str]:
 
 
 def written_data(spec: ServiceSpec, *, is_database: bool = False) -> set[str]:
-    """The volumes and the paths on the host that hold data. The label says that it is a database, or else the caller."""
+    """The volumes and the paths on the host that hold data.
+
+    The service counts as a database if `is_database` is set, or if its label says so."""
     is_database = is_database or label_of(spec, DATABASE_LABEL) is True
     volumes = (mount for mount in volume_mounts(spec.task) if _is_written(mount) and holds_data(mount))
     return {source_of(spec, mount) for mount in volumes} | written_paths(spec, is_database=is_database)
