@@ -7,7 +7,7 @@ Two kinds of volumes do not pass on, unless they are a database's: one that task
 a new image, and interchangeable replicas start empty. `discarding` sets those aside, and a rollback takes them back.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from copy import deepcopy
 from math import inf
 from posixpath import normpath
@@ -43,7 +43,6 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.queries.pods import main_of, sidecars_of
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.states import has_run, is_ended, is_live, is_wanted
-from orchestrator.core.store.tables import anonymous_volumes
 from orchestrator.core.store.task_table import SlotKey, slot_key
 
 SILENCE = 60.0  # seconds that a slot waits for a node that is down
@@ -235,17 +234,26 @@ def not_passed_on(snapshot: Snapshot, service: Service) -> Iterator[str]:
             yield from (name for name, is_lasting in named.items() if not is_lasting and name not in passing)
 
 
-def dispensable_on(snapshot: Snapshot, node: Node) -> set[str]:
-    """The names of the node's anonymous volumes that are discarded or set aside, or will be when their tasks stop."""
-    names = {*node.discarded, *(each.volume.name for each in node.set_aside)}
+def unneeded_among(snapshot: Snapshot, node: Node, names: Iterable[str]) -> set[str]:
+    """Those of a node's volumes that no service needs: they are discarded or set aside, or their service is removed.
+
+    A drain does not move them, and their objects are removed. Both ask here, or each would undo the other's work."""
+    listed = {*node.discarded, *(each.volume.name for each in node.set_aside)}
     removed = {*node.removed_services, *(service.id for service in snapshot.services.being_removed())}
-    left = {name for name, owner in anonymous_volumes(node).items() if owner.service_id in removed} if removed else ()
-    names.update(name for name in left if not _is_mounted(snapshot, name))
-    if left or any(each.binds for each in node.set_aside):  # a rollback may wait for some
+    owners = {name: owner.service_id for name in names if (owner := owner_of_anonymous(name))}
+    found = {
+        name for name, id_ in owners.items() if (name in listed or id_ in removed) and not _is_mounted(snapshot, name)
+    }
+    if found:  # a rollback may wait for some
         recreated = (service for service in snapshot.services if service.predecessor_id and not service.removing)
-        names.difference_update(each.name for service in recreated for each in of_service(snapshot, service))
+        found.difference_update(each.name for service in recreated for each in of_service(snapshot, service))
+    return found
+
+
+def ending_with_tasks(snapshot: Snapshot, node: Node) -> set[str]:
+    """The names of the anonymous volumes that will be set aside when the node's tasks stop."""
     owners = {task.service_id for task in snapshot.tasks.on_node(node.id) if task.status.anonymous_volumes}
-    return names.union(*(not_passed_on(snapshot, each) for each in map(snapshot.services.get, owners) if each))
+    return {name for each in map(snapshot.services.get, owners) if each for name in not_passed_on(snapshot, each)}
 
 
 def _is_mounted(snapshot: Snapshot, name: str) -> bool:

@@ -15,7 +15,7 @@ from swarm.v1.types_pb2 import TASK_CAUSE_AWAITS_DATA, Node, UsedVolume, Volume
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
-from orchestrator.core.volumes.anonymous import dispensable_on
+from orchestrator.core.volumes.anonymous import ending_with_tasks, unneeded_among
 from orchestrator.core.volumes.directories import directories_on
 from orchestrator.core.volumes.groups import MOVES, Cause, Group, GroupedVolume, groups_of, is_superseded
 from orchestrator.core.volumes.room import Rooms
@@ -109,7 +109,7 @@ def _names(snapshot: Snapshot, users: Users, node: Node) -> list[str]:
             for name in users.names_of(*owner)
             if name not in names and any(user.node_id == node.id and user.is_kept for user in users.of(name))
         )
-    return sorted(names - dispensable_on(snapshot, node))
+    return sorted(names - unneeded_among(snapshot, node, names) - ending_with_tasks(snapshot, node))
 
 
 def _why_stays(snapshot: Snapshot, member: GroupedVolume, used: UsedVolume) -> Cause:

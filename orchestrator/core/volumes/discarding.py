@@ -14,6 +14,7 @@ from swarm.v1.types_pb2 import Node, Volume
 
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import anonymous_volumes
+from orchestrator.core.volumes.anonymous import unneeded_among
 from orchestrator.core.volumes.homes import is_gone, users_of
 from orchestrator.core.volumes.setting_aside import SetAside, surplus
 
@@ -31,7 +32,7 @@ def discard_volumes(snapshot: Snapshot, now: float) -> Iterator[Change]:
     mounted = {each.source for one in snapshot.services if not one.removing for each in volume_mounts(one.spec.task)}
     gone = {*removing, *(id_ for node in snapshot.nodes.with_anonymous() for id_ in node.removed_services)}
     for volume in snapshot.volumes:
-        if volume.spec.name not in mounted and _is_abandoned(snapshot, volume, removing, gone):
+        if volume.spec.name not in mounted and _is_abandoned(snapshot, volume, gone):
             yield Remove(kinds.VOLUME, volume.id)
     yield from _tell_nodes(snapshot, removed, mounted, now)
 
@@ -46,18 +47,19 @@ def _removing_by_node(snapshot: Snapshot, removing: Sequence[str]) -> dict[str, 
     return removed
 
 
-def _is_abandoned(snapshot: Snapshot, volume: Volume, removing: Collection[str], gone: Collection[str]) -> bool:
+def _is_abandoned(snapshot: Snapshot, volume: Volume, gone: Collection[str]) -> bool:
     """Whether the volume is an anonymous one that its service no longer needs. `gone` has the ids of removed services.
 
     A host that has joined again does not know of them, and keeps their volumes. So a drain must be able to move these."""
     owner = owner_of_anonymous(volume.spec.name)
     if not owner:
         return False
-    home = snapshot.nodes.get(volume.home.node_id) or Node()
-    is_removed = owner.service_id in ((*removing, *home.removed_services) if home.id else gone)
-    if is_removed or any(each.volume.name == volume.spec.name for each in home.set_aside):
-        return not any(users_of(snapshot, volume))  # a rollback may be taking it back
-    return _is_fresh(snapshot, owner.service_id) or _is_given_up(snapshot, volume)
+    if _is_fresh(snapshot, owner.service_id):
+        return True
+    home = snapshot.nodes.get(volume.home.node_id)
+    is_unneeded = owner.service_id in gone if home is None else bool(unneeded_among(snapshot, home, [volume.spec.name]))
+    is_deleted = bool(volume.home.node_id) and is_gone(snapshot, volume)  # by a user, on its node
+    return (is_unneeded or is_deleted) and not any(users_of(snapshot, volume))  # a rollback may be taking it back
 
 
 def _tell_nodes(
@@ -98,11 +100,6 @@ def _remembered(
     ids = [id_ for id_ in dict.fromkeys((*node.removed_services, *added)) if id_ in reported or id_ not in taken_over]
     forgotten = set([id_ for id_ in ids if id_ not in reported and id_ not in added][:-MAX_UNREPORTED])
     return [id_ for id_ in ids if id_ not in forgotten]
-
-
-def _is_given_up(snapshot: Snapshot, volume: Volume) -> bool:
-    """Whether no slot needs a volume that was moved once, and a user has removed it from its node."""
-    return bool(volume.home.node_id) and is_gone(snapshot, volume) and not any(users_of(snapshot, volume))
 
 
 def _is_fresh(snapshot: Snapshot, service_id: str) -> bool:
