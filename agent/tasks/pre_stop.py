@@ -11,7 +11,6 @@ from collections.abc import Awaitable, Callable
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import SwarmError
 from swarm.concurrency.retry import Backoff
-from swarm.specs.containers.stopping import AWAITS_CONNECTIONS
 from swarm.v1 import types_pb2 as types
 
 from agent.containers.backends import Backends
@@ -66,7 +65,7 @@ async def drain_connections(
         if waited >= grace_period or host.is_unfit():  # its connections would never finish, and a successor may wait
             break
         if waited >= LONG_DRAIN and not is_shown:
-            await show(f"its stop signal waits up to {grace_period:g} s {AWAITS_CONNECTIONS}")
+            await show(f"its stop signal waits up to {grace_period:g} s for connections in use")
             is_shown = True
         await host.backends.sleep(min(wait, grace_period - waited))
     if is_shown:

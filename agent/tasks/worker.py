@@ -447,6 +447,7 @@ class TaskWorker:
         if self.machine.phase is events.Phase.DRAINING:
             status = deepcopy(self.status)
             status.message = f"running; {remark}" if remark else "running"
+            status.cause = types.TASK_CAUSE_AWAITS_CONNECTIONS if remark else types.TASK_CAUSE_NONE
             await self.note(status)
 
     async def _pre_stop(self) -> float:

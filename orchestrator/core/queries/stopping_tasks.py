@@ -7,9 +7,9 @@ changes in the store when a long wait begins, so the times here count from its l
 from datetime import UTC, datetime
 
 from swarm.basics.clock import seconds_of
-from swarm.specs.containers.stopping import AWAITS_CONNECTIONS, DEFAULT_GRACE_PERIOD, grace_period
+from swarm.specs.containers.stopping import DEFAULT_GRACE_PERIOD, grace_period
 from swarm.specs.syntax.wording import duration
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, Task
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, TASK_CAUSE_AWAITS_CONNECTIONS, Task
 
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import holds_place, is_wanted
@@ -27,7 +27,7 @@ def is_still_stopping(snapshot: Snapshot, task: Task) -> bool:
 
 def is_finishing(snapshot: Snapshot, task: Task, now: float) -> bool:
     """Whether the task takes long to stop. `now` is the wall-clock time."""
-    is_long = now - seconds_of(task.meta.updated_at) >= LONG_STOP or AWAITS_CONNECTIONS in task.status.message
+    is_long = now - seconds_of(task.meta.updated_at) >= LONG_STOP or _awaits_connections(task)
     return is_long and is_still_stopping(snapshot, task)
 
 
@@ -60,7 +60,11 @@ def grace_period_of(snapshot: Snapshot, task: Task) -> float:
     return DEFAULT_GRACE_PERIOD if revision is None else grace_period(revision.spec.task.container)
 
 
+def _awaits_connections(task: Task) -> bool:
+    return task.status.cause == TASK_CAUSE_AWAITS_CONNECTIONS
+
+
 def _longest_stop(snapshot: Snapshot, task: Task) -> float:
     grace = grace_period_of(snapshot, task)
-    longest = 2 * grace if AWAITS_CONNECTIONS in task.status.message else grace
+    longest = 2 * grace if _awaits_connections(task) else grace
     return min(longest, DEFAULT_GRACE_PERIOD) if task.has_short_grace else longest

@@ -8,7 +8,6 @@ from swarm.v1.types_pb2 import ContainerSpec
 DEFAULT_GRACE_PERIOD = 10.0  # seconds
 SHUTDOWN_LIMIT = 20 * 60.0  # seconds for all containers of a host that shuts down; systemd allows 30 minutes in all
 LEAVE_MARGIN = 40.0  # seconds for the managers and the agent, beside the grace periods
-AWAITS_CONNECTIONS = "for connections in use"  # ends the message of a task whose stop signal waits for them
 
 
 def grace_period(container: ContainerSpec) -> float:

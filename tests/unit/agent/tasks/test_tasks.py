@@ -168,13 +168,14 @@ async def test_a_long_drain_shows_in_the_status_while_it_lasts(agents: Agents, p
     seen, left = set(), [1] * polls
 
     async def connections(_: str) -> int:
-        seen.add(host.sink.last("t1").message)
+        seen.add((host.sink.last("t1").message, host.sink.last("t1").cause))
         return left.pop() if left else 0
 
     host.data_plane.connections, host.runtime.obeys = connections, False
     tasks.apply(world(make_task(desired=SHUTDOWN, attached=True), container=container, index=2))
     await until(lambda: host.runtime.held["t1"].signals)
-    assert ("running; its stop signal waits up to 120 s for connections in use" in seen) == is_shown
+    waiting = "running; its stop signal waits up to 120 s for connections in use", types.TASK_CAUSE_AWAITS_CONNECTIONS
+    assert (waiting in seen) == is_shown
     assert "waits" not in host.sink.last("t1").message
 
 

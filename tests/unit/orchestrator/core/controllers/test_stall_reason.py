@@ -3,7 +3,6 @@
 from typing import Any
 
 import pytest
-from swarm.specs.containers.stopping import AWAITS_CONNECTIONS
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.stall_reason import reason_of, stall_reason
@@ -69,7 +68,7 @@ def test_a_prepared_task_names_what_it_waits_for() -> None:
     old.meta.updated_at.seconds = int(NOW) - 6
     waits = "web.1: is ready, and waits for the old task on n1 to stop"
     assert found(old, new).startswith(f"{waits} (at most 10s, until ")
-    old.status.message = f"running; its stop signal waits up to 10 s {AWAITS_CONNECTIONS}"
+    old.status.cause = types.TASK_CAUSE_AWAITS_CONNECTIONS
     assert found(old, new).startswith(f"{waits} (at most 20s, until ")
     old.meta.updated_at.seconds -= 60
     assert found(old, new) == f"{waits} (longer than its grace period)"
