@@ -8,7 +8,8 @@ stands for stored data.
 import hashlib
 import re
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
 from posixpath import normpath
 
 from swarm.basics.names import CLONE_LABEL, DATABASE_LABEL, PREDEFINED_NETWORKS, STACK_LABEL
@@ -100,10 +101,16 @@ class EarlierSwarm:
         Empty if the service has no volume with a primary node, because the guess placed only those."""
         if not any(has_primary(self._declared(spec, mount)) for mount in volume_mounts(spec.task)):
             return ""
-        stack = spec.labels.get(STACK_LABEL, "")
-        beside = (each.spec for each in self._services.values() if each.spec.labels.get(STACK_LABEL, "") == stack)
-        members = lookalikes(spec, by_host_name(beside))
+        members = lookalikes(spec, self._named_in[spec.labels.get(STACK_LABEL, "")])
         return members[0].name if len(members) > 1 else ""
+
+    @cached_property
+    def _named_in(self) -> Mapping[str, Callable[[str], Iterable[types.ServiceSpec]]]:
+        """For each stack, a function that finds its services by a host name."""
+        stacks = defaultdict(list)
+        for service in self._services.values():
+            stacks[service.spec.labels.get(STACK_LABEL, "")].append(service.spec)
+        return {stack: by_host_name(specs) for stack, specs in stacks.items()}
 
     def _signs_of_application(
         self, spec: types.ServiceSpec, ports: set[int], tasks: Sequence[types.Task]
