@@ -4,17 +4,33 @@ dnslib parses and packs, but needs about 50 µs for a small message, and 6 µs m
 queries, so their parsed form is cached. A reply joins its cached parts with the records (RFC 1035, 4.1). No answer is cached.
 """
 
+import bisect
 import functools
 import socket
 import struct
 from collections.abc import Iterable, Sequence
+from itertools import accumulate
 from typing import NamedTuple
 
-from dnslib import CLASS, EDNS0, QTYPE, RR, DNSError, DNSLabel, DNSLabelError, DNSQuestion, DNSRecord
+from dnslib import (
+    CLASS,
+    EDNS0,
+    QTYPE,
+    RR,
+    DNSBuffer,
+    DNSError,
+    DNSHeader,
+    DNSLabel,
+    DNSLabelError,
+    DNSQuestion,
+    DNSRecord,
+)
 
 TIME_TO_LIVE = 1  # seconds; short, because the addresses of tasks change with every update
 PLAIN_UDP_BYTES = 512  # RFC 1035: the limit for clients that announce no size
-MAX_UDP_BYTES = 1232  # fits any network path without fragments (DNS flag day 2020)
+MAX_UDP_BYTES = 65507  # the largest datagram of IPv4; our replies cross only the container's loopback
+MAX_TCP_BYTES = 65535  # a message's length has two bytes
+ANNOUNCED_BYTES = 1232  # for queries, which we may forward: fits any network path without fragments
 MAX_QUERY_BYTES = 4096
 HEADER_BYTES = 12
 CACHED_QUESTIONS = 512
@@ -38,12 +54,12 @@ class Question(NamedTuple):
     option: bytes  # our EDNS record; empty if the query has none
     max_udp_bytes: int
 
+    def room(self, *, stream: bool) -> int:
+        """The bytes that a reply has left for its records."""
+        return (MAX_TCP_BYTES if stream else self.max_udp_bytes) - HEADER_BYTES - len(self.section) - len(self.option)
 
-class Records(NamedTuple):
-    """The answer section of a reply."""
 
-    number: int = 0
-    packed: bytes = b""
+type Records = Sequence[bytes]  # the answer section of a reply; a record may point into earlier ones
 
 
 def is_plain_question(query: bytes) -> bool:
@@ -74,7 +90,7 @@ def _parse(query: bytes) -> Question | None:
         return None
     option, limit = b"", PLAIN_UDP_BYTES
     if announced := [record.rclass for record in request.ar if record.rtype == QTYPE.OPT]:
-        option = bytes(DNSRecord(ar=[EDNS0(udp_len=MAX_UDP_BYTES)]).pack()[HEADER_BYTES:])
+        option = bytes(DNSRecord(ar=[EDNS0(udp_len=ANNOUNCED_BYTES)]).pack()[HEADER_BYTES:])
         limit = max(PLAIN_UDP_BYTES, min(announced[0], MAX_UDP_BYTES))
     name, flags = request.q.qname, empty.header.bitmap & ~(TRUNCATED | 0x0F)  # without the query's response code
     return Question(str(name).rstrip(".").lower(), request.q.qtype, name.label, flags, section, option, limit)
@@ -83,7 +99,7 @@ def _parse(query: bytes) -> Question | None:
 def address_records(kind: int, addresses: Sequence[str]) -> Records:
     """Records of the type A or AAAA for the name in the question."""
     family, start = _ADDRESS_TYPES[kind]
-    return Records(len(addresses), b"".join([start + socket.inet_pton(family, address) for address in addresses]))
+    return [start + socket.inet_pton(family, address) for address in addresses]
 
 
 def named_records(question: Question, kind: int, data: object, others: Iterable[RR] = ()) -> Records:
@@ -91,19 +107,40 @@ def named_records(question: Question, kind: int, data: object, others: Iterable[
 
     They are packed behind the question, because they may point into it."""
     name = DNSLabel(question.labels)
-    records = [RR(name, kind, ttl=TIME_TO_LIVE, rdata=data), *others]
-    packed = DNSRecord(q=DNSQuestion(name), rr=records).pack()
-    return Records(len(records), bytes(packed[HEADER_BYTES + len(question.section) :]))
+    buffer, records = DNSBuffer(bytes(HEADER_BYTES)), []
+    buffer.offset = HEADER_BYTES
+    DNSQuestion(name).pack(buffer)
+    for record in (RR(name, kind, ttl=TIME_TO_LIVE, rdata=data), *others):
+        start = buffer.offset
+        record.pack(buffer)
+        records.append(bytes(buffer.data[start:]))
+    return records
+
+
+def leading_answers(found: bytes) -> DNSRecord:
+    """Parses the question and the answers of an upstream server's reply. Raises DNSError and DNSLabelError.
+
+    It reads only as much as a query may have (see `is_plain_question`). If more answers follow, the result is truncated."""
+    buffer = DNSBuffer(found[:MAX_QUERY_BYTES])
+    header = DNSHeader.parse(buffer)
+    question, answers = DNSQuestion.parse(buffer), []
+    try:
+        for _ in range(header.a):
+            answers.append(RR.parse(buffer))
+    except DNSError:
+        if len(found) <= MAX_QUERY_BYTES:
+            raise
+        header.tc = 1
+    return DNSRecord(header, q=question, rr=answers)
 
 
 def reply(query: bytes, question: Question, records: Records, flags: int, *, stream: bool) -> bytes:
-    """Packs the reply to a query.
+    """Packs the reply to a query, with the records that fit. `flags` includes the response code.
 
-    `flags` includes the response code. If the records do not fit into a datagram, the client must retry over TCP.
-
-    A truncated reply keeps its question. Otherwise glibc ignores it, and the lookup times out."""
-    size = HEADER_BYTES + len(question.section) + len(records.packed) + len(question.option)
-    if size > question.max_udp_bytes and not stream:
-        records, flags = Records(), flags | TRUNCATED
-    header = _HEADER.pack(query[:2], question.flags | flags, 1, records.number, 0, bool(question.option))
-    return header + question.section + records.packed + question.option
+    A datagram that lacks some is marked as truncated, so that the client may retry over TCP. It keeps its question.
+    Otherwise glibc ignores it, and the lookup times out. Over TCP, a retry would gain nothing."""
+    fitting = bisect.bisect(list(accumulate(map(len, records))), question.room(stream=stream))
+    if fitting < len(records) and not stream:
+        flags |= TRUNCATED
+    header = _HEADER.pack(query[:2], question.flags | flags, 1, fitting, 0, bool(question.option))
+    return b"".join([header, question.section, *records[:fitting], question.option])

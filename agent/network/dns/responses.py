@@ -16,22 +16,18 @@ from dnslib import CNAME, PTR, QTYPE, RCODE, DNSError, DNSLabel, DNSLabelError, 
 from agent.network.dns.messages import (
     AUTHORITATIVE,
     HEADER_BYTES,
-    MAX_QUERY_BYTES,
-    MAX_UDP_BYTES,
     TRUNCATED,
     Records,
     address_records,
+    leading_answers,
     named_records,
     question_of,
     reply,
 )
 
 MAX_SEARCH_DOMAINS = 32
-ADDRESS_BYTES = 16  # size of one address in an answer
-# More addresses do not fit into a DNS message (64 KiB). The UDP limit is one more than fits, so that the reply is
-# truncated and the client retries over TCP.
-MAX_ADDRESSES = 4000
-MAX_UDP_ADDRESSES = MAX_UDP_BYTES // ADDRESS_BYTES + 1
+ADDRESS_BYTES = 16  # size of the smallest address in an answer
+MAX_ADDRESSES = 4000  # about as many as fit into a DNS message (64 KiB)
 REVERSE_SUFFIX = ".in-addr.arpa"
 # These types lead clients to a host, so an alias hides them. 64 and 65 are SVCB and HTTPS, which carry addresses.
 _LEADING_TYPES = (QTYPE.A, QTYPE.AAAA, QTYPE.ANY, QTYPE.CNAME, QTYPE.MX, 64, 65)
@@ -107,7 +103,8 @@ def answer(
     question = question_of(query)
     if question is None:
         return b""
-    name, records, flags = question.name, Records(), AUTHORITATIVE
+    name, flags = question.name, AUTHORITATIVE
+    records: Records = ()
     if name.endswith(REVERSE_SUFFIX) and question.kind == QTYPE.PTR:
         address = _reversed_address(name)
         found = lookup_address(address, networks) if address else None
@@ -127,8 +124,8 @@ def answer(
         if kind := _ADDRESS_TYPES.get(question.kind):
             is_ipv6 = kind == QTYPE.AAAA
             fitting = [one for one in addresses if (":" in one) == is_ipv6]
-            limit = MAX_ADDRESSES if stream else MAX_UDP_ADDRESSES
-            records = address_records(kind, rng.sample(fitting, min(len(fitting), limit)))
+            limit = question.room(stream=stream) // ADDRESS_BYTES + 1  # one more than fits, so that `reply` truncates
+            records = address_records(kind, rng.sample(fitting, min(len(fitting), limit, MAX_ADDRESSES)))
     return reply(query, question, records, flags, stream=stream)
 
 
@@ -161,7 +158,7 @@ def large_services(query: bytes, networks: Sequence[NetworkNames], stack: str = 
 def failure(query: bytes) -> bytes:
     """Returns a SERVFAIL reply; b"" if the query is invalid."""
     question = question_of(query)
-    return reply(query, question, Records(), AUTHORITATIVE | RCODE.SERVFAIL, stream=False) if question else b""
+    return reply(query, question, (), AUTHORITATIVE | RCODE.SERVFAIL, stream=False) if question else b""
 
 
 def searches(query: bytes, domains: Sequence[str]) -> list[bytes]:
@@ -192,11 +189,11 @@ def as_alias(query: bytes, found: bytes, *, stream: bool) -> bytes:
     question = question_of(query)
     assert question is not None, "an invalid query has no searches"
     try:
-        whole = DNSRecord.parse(found[:MAX_QUERY_BYTES])  # see `is_plain_question`
-        records = named_records(question, QTYPE.CNAME, CNAME(whole.q.qname), whole.rr) if whole.rr else Records()
+        whole = leading_answers(found)
+        records = named_records(question, QTYPE.CNAME, CNAME(whole.q.qname), whole.rr) if whole.rr else ()
     except DNSError, DNSLabelError:
         return failure(query)
-    return reply(query, question, records, TRUNCATED if whole.header.tc else 0, stream=stream)
+    return reply(query, question, records, TRUNCATED if whole.header.tc and not stream else 0, stream=stream)
 
 
 def _reversed_address(name: str) -> str | None:

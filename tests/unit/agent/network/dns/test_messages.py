@@ -8,7 +8,7 @@ from dnslib import AAAA, CNAME, EDNS0, PTR, QTYPE, RCODE, RR, A, DNSHeader, DNSQ
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from agent.network.dns.responses import NetworkNames, answer, as_alias, failure
+from agent.network.dns.responses import MAX_ADDRESSES, NetworkNames, answer, as_alias, failure
 
 SUBNET = ipaddress.IPv4Network("10.0.0.0/16")
 NAMES = st.lists(st.text("abAB-_09", min_size=1, max_size=60), min_size=1, max_size=4).map(".".join)
@@ -25,7 +25,7 @@ def queries(draw: st.DrawFn, names: st.SearchStrategy[str], kinds: list[int]) ->
     flags = {flag: draw(st.integers(0, 1)) for flag in ("rd", "ad", "cd")}
     question = DNSQuestion(draw(names), draw(st.sampled_from(kinds)))
     query = DNSRecord(DNSHeader(id=draw(st.integers(0, 65535)), **flags), q=question)
-    if size := draw(st.sampled_from([0, 100, 512, 700, 1232, 4096])):
+    if size := draw(st.sampled_from([0, 100, 512, 700, 1232, 4096, 65535])):
         query.add_ar(EDNS0(udp_len=size, opts=[EDNSOption(10, draw(st.binary(min_size=8, max_size=8)))]))
     return query
 
@@ -36,8 +36,8 @@ def by_dnslib(query: DNSRecord, records: list[RR], *, stream: bool, code: int = 
     reply.add_answer(*records)
     if query.ar:
         reply.add_ar(EDNS0(udp_len=1232))
-    if not stream and len(reply.pack()) > (max(512, min(query.ar[0].rclass, 1232)) if query.ar else 512):
-        reply.rr, reply.header.tc = [], 1
+    while not stream and len(reply.pack()) > max([512, *(option.rclass for option in query.ar)]):
+        reply.rr, reply.header.tc = reply.rr[:-1], 1
     return bytes(reply.pack())
 
 
@@ -92,6 +92,28 @@ def test_a_truncated_reply_has_the_question_so_that_glibc_retries_over_tcp() -> 
     network = NetworkNames("n", SUBNET, {"tasks.web": [str(SUBNET[number]) for number in range(50)]})
     reply = DNSRecord.parse(answer(bytes(query.pack()), [network], InOrder(), stream=False))
     assert (reply.header.tc, reply.questions) == (1, query.questions)
+
+
+@pytest.mark.parametrize(("kind", "address"), [("A", "10.0.{}.{}"), ("AAAA", "fd00::{}:{}")])
+@pytest.mark.parametrize(("size", "stream", "limit"), [(8192, False, 8192), (65535, False, 65507), (512, True, 65535)])
+def test_a_reply_is_filled_up_to_the_limit(kind: str, address: str, size: int, stream: bool, limit: int) -> None:
+    query = DNSRecord.question("tasks.web", kind)
+    query.add_ar(EDNS0(udp_len=size))
+    network = NetworkNames("n", SUBNET, {"tasks.web": [address.format(*divmod(each, 250)) for each in range(5000)]})
+    packed = answer(bytes(query.pack()), [network], InOrder(), stream=stream)
+    reply = DNSRecord.parse(packed)
+    assert len(packed) <= limit
+    if len(reply.rr) != MAX_ADDRESSES:
+        assert len(packed) > limit - 28 and reply.header.tc == (not stream)
+
+
+@pytest.mark.parametrize("stream", [False, True])
+def test_a_searched_name_with_very_many_addresses_gets_the_first_ones(stream: bool) -> None:
+    query, whole = DNSRecord.question("files"), DNSRecord.question("files.test").reply()
+    query.add_ar(EDNS0(udp_len=8192))
+    whole.add_answer(*(RR("files.test", rdata=A(str(SUBNET[number]))) for number in range(400)))
+    reply = DNSRecord.parse(as_alias(bytes(query.pack()), bytes(whole.pack()), stream=stream))
+    assert (reply.rr[1:], reply.header.tc) == (whole.rr[:254], not stream)
 
 
 def test_a_repeated_query_is_parsed_once_and_gets_its_own_id_and_the_current_addresses(

@@ -14,7 +14,6 @@ from agent.network.dns.messages import MAX_QUERY_BYTES, is_plain_question
 from agent.network.dns.records import hosts_file, network_records, resolv_conf
 from agent.network.dns.responses import (
     MAX_ADDRESSES,
-    MAX_UDP_ADDRESSES,
     NetworkNames,
     answer,
     as_alias,
@@ -155,9 +154,9 @@ def test_an_answer_is_never_longer_than_dns_can_send() -> None:
     whole = answer(query, [network], random.Random(1), stream=True)
     assert whole is not None and len(whole) < 1 << 16
     assert len({str(record.rdata) for record in DNSRecord.parse(whole).rr}) == MAX_ADDRESSES
-    for addresses in (MAX_UDP_ADDRESSES - 1, MAX_UDP_ADDRESSES, 250):
+    for addresses in (76, 77, 250):
         cut = _ask("web", addresses=addresses, size=1232)
-        assert cut is not None and cut.header.tc
+        assert cut is not None and cut.header.tc and len(cut.rr) == 75
 
 
 @pytest.mark.parametrize("rubbish", [b"", b"x", b"\0" * 12, b"\xff" * 40])
