@@ -25,6 +25,7 @@ import os
 import random
 import signal
 import socket
+from collections import defaultdict
 from collections.abc import Coroutine, Iterable
 from dataclasses import dataclass
 from functools import partial
@@ -58,9 +59,9 @@ from agent.network.dns.responses import (
 from agent.network.dns.sockets import Clients
 from agent.network.dns.upstream import (
     TIMEOUT,
+    Forwarder,
     HostResolvers,
     OpenSocket,
-    forward,
     is_asked_from_host,
     read_dns,
     write_dns,
@@ -217,6 +218,10 @@ class Resolver:
         self._inherited = {_place(sock): sock for sock in inherited}
         self._threads = NamespaceThreads(1)
         self._host = HostResolvers(resolv_conf)
+        new_forwarder = partial(Forwarder, self.clients.start, limits.upstream_timeout)
+        self._host_forwarder = new_forwarder()
+        # By namespace, because a server that one container cannot reach may answer another.
+        self._forwarders: defaultdict[str, Forwarder] = defaultdict(new_forwarder)
         self._networks: dict[str, NetworkNames] = {}
         self._described: dict[str, Message] = {}  # networks as the agent sent them
         self._containers: dict[str, Container] = {}
@@ -270,10 +275,10 @@ class Resolver:
 
         named = tuple(server for server in container.get("nameservers", ()) if server != RESOLVER_ADDRESS)
         if named:
-            return await forward(query, named, stream=stream, opener=opener, timeout=self.limits.upstream_timeout)
+            return await self._forwarders[container["namespace"]].forward(query, named, stream=stream, opener=opener)
         # Without this check, DNS would be a way out of internal networks.
         servers = self._host.servers() if container.get("outside", True) else ()
-        return await forward(query, servers, stream=stream, timeout=self.limits.upstream_timeout)
+        return await self._host_forwarder.forward(query, servers, stream=stream)
 
     # ----------------------------------------------------------------------------------------------------- updates
 
@@ -299,6 +304,9 @@ class Resolver:
                 self._set_container(container_id, description)
             except OSError as error:
                 failed[container_id] = str(error)
+        served = {container.description.get("namespace") for container in self._containers.values()}
+        for namespace in self._forwarders.keys() - served:
+            del self._forwarders[namespace]
         self._save()
         return failed
 

@@ -65,7 +65,7 @@ class Clients:
         def accept() -> None:
             client, _ = sock.accept()
             # A task that is cancelled before its first step cannot close the socket itself.
-            self._start(serve_one(client)).add_done_callback(lambda _: client.close())
+            self.start(serve_one(client)).add_done_callback(lambda _: client.close())
 
         return SocketListener(sock, accept, self._retry_delay)
 
@@ -74,7 +74,7 @@ class Clients:
 
         def accept() -> None:
             if work := serve(*sock.recvfrom(DATAGRAM_BYTES)):
-                self._start(work)
+                self.start(work)
 
         return SocketListener(sock, accept, self._retry_delay)
 
@@ -82,7 +82,8 @@ class Clients:
         for task in self._tasks:
             task.cancel()
 
-    def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Runs the work until it ends, or until `cancel`."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._on_done)

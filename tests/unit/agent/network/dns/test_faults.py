@@ -175,10 +175,10 @@ async def test_questions_are_no_way_out_of_internal_networks(tmp_path: Path, mon
     resolvers passed them on."""
     asked: list[tuple[str, ...]] = []
 
-    async def forward(query: bytes, servers: tuple[str, ...], **_: object) -> None:
+    async def forward(self: object, query: bytes, servers: tuple[str, ...], **_: object) -> None:
         asked.append(servers)
 
-    monkeypatch.setattr("agent.network.dns.server.forward", forward)
+    monkeypatch.setattr("agent.network.dns.upstream.Forwarder.forward", forward)
     host = tmp_path / "resolv.conf"
     host.write_text("nameserver 192.0.2.1\n")
     resolver = Resolver(tmp_path, host, random.Random(1))

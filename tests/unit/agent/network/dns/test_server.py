@@ -5,7 +5,6 @@ import contextlib
 import errno
 import socket
 from collections.abc import Iterator
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -44,7 +43,7 @@ def upstream(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[socket
     with socket.socket(type=socket.SOCK_DGRAM) as server:
         server.bind(("127.0.0.1", 0))
         server.settimeout(TEST_TIMEOUT)
-        monkeypatch.setattr(module, "forward", partial(resolver_upstream.forward, port=server.getsockname()[1]))
+        monkeypatch.setattr(resolver_upstream, "PORT", server.getsockname()[1])
         yield server
 
 
@@ -262,15 +261,14 @@ def test_a_client_waits_while_the_resolver_lacks_descriptors(resolver: LocalReso
         assert not errors
 
 
-async def test_wrong_answers_without_a_pause_do_not_outlast_the_timeout() -> None:
+async def test_wrong_answers_without_a_pause_do_not_outlast_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     class Flooded(socket.socket):
         def recv(self, *_: int) -> bytes:
             return b"\xff\xff"
 
     with socket.socket(type=socket.SOCK_DGRAM) as server:
         server.bind(("127.0.0.1", 0))
-        port = server.getsockname()[1]
-        reply = await resolver_upstream.forward(
-            bytes(12), ("127.0.0.1",), stream=False, port=port, timeout=0.01, opener=lambda _: Flooded
-        )
+        monkeypatch.setattr(resolver_upstream, "PORT", server.getsockname()[1])
+        forwarder = resolver_upstream.Forwarder(asyncio.create_task, timeout=0.01)
+        reply = await forwarder.forward(bytes(12), ("127.0.0.1",), stream=False, opener=lambda _: Flooded)
     assert reply is None

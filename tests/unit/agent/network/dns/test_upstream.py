@@ -7,7 +7,8 @@ from collections.abc import AsyncIterator
 import pytest
 from dnslib import RCODE, RR, DNSRecord
 
-from agent.network.dns.upstream import forward
+from agent.network.dns import upstream
+from agent.network.dns.upstream import Forwarder
 
 QUERY = bytes(DNSRecord.question("example.org").pack())
 
@@ -51,14 +52,15 @@ async def servers(*rcodes: int) -> AsyncIterator[tuple[tuple[str, ...], int]]:
         ((RCODE.REFUSED, RCODE.SERVFAIL), RCODE.REFUSED),  # if no server can answer, the first reason counts
     ],
 )
-async def test_the_next_server_is_asked_if_one_fails(rcodes: tuple[int, ...], expected: int) -> None:
+async def test_the_next_server_is_asked_if_one_fails(rcodes: tuple[int, ...], expected: int, monkeypatch) -> None:
     async with servers(*rcodes) as (addresses, port):
-        reply = await forward(QUERY, addresses, stream=False, port=port)
+        monkeypatch.setattr(upstream, "PORT", port)
+        reply = await Forwarder(asyncio.create_task).forward(QUERY, addresses, stream=False)
     assert reply is not None and DNSRecord.parse(reply).header.rcode == expected
 
 
 @pytest.mark.parametrize("answers", [True, False])
-async def test_a_question_over_tcp_is_forwarded_over_tcp_or_else_over_udp(answers: bool) -> None:
+async def test_a_question_over_tcp_is_forwarded_over_tcp_or_else_over_udp(answers: bool, monkeypatch) -> None:
     async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer):
             question = await reader.readexactly(2 + len(QUERY))
@@ -70,5 +72,6 @@ async def test_a_question_over_tcp_is_forwarded_over_tcp_or_else_over_udp(answer
             with contextlib.suppress(OSError):
                 await stack.enter_async_context(await asyncio.start_server(echo, addresses[0], port))
                 break
-        reply = await forward(QUERY, addresses, stream=True, port=port)
+        monkeypatch.setattr(upstream, "PORT", port)
+        reply = await Forwarder(asyncio.create_task).forward(QUERY, addresses, stream=True)
     assert reply is not None and DNSRecord.parse(reply).header.rcode == (RCODE.NOERROR if answers else RCODE.NXDOMAIN)
