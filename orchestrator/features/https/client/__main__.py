@@ -9,6 +9,7 @@ import tempfile
 
 from swarm.v1.acme_pb2 import AcmeJob, AcmeResults
 
+from orchestrator.features.https.client import trust
 from orchestrator.features.https.client.jobs import results_of
 
 LIFETIME = 3600  # seconds; only reached if the leader died, because it ends a job earlier
@@ -17,6 +18,7 @@ LIFETIME = 3600  # seconds; only reached if the leader died, because it ends a j
 def main() -> None:
     signal.alarm(LIFETIME)
     logging.disable()  # the libraries log requests, which contain credentials
+    trust.use_in_new_sessions()
     job = AcmeJob.FromString(sys.stdin.buffer.read())
     with tempfile.TemporaryDirectory() as cache, contextlib.redirect_stdout(sys.stderr):
         # Without these, lexicon downloads the list of public suffixes into the home directory.

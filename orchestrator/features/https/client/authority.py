@@ -20,6 +20,7 @@ from swarm.version import VERSION
 from orchestrator.core.identity.authority import key_pem
 from orchestrator.features.https.client import dns_provider
 from orchestrator.features.https.client.problems import Problem, reason
+from orchestrator.features.https.client.trust import TrustingAdapter
 from orchestrator.features.https.issuers import host_of
 from orchestrator.features.https.orders import ORDER_FAILED, UNREACHABLE
 from orchestrator.features.https.upkeep import RATE_LIMIT
@@ -93,6 +94,7 @@ def _connected(job: AcmeJob, *, by_dns: bool = False) -> Iterator[ClientV2]:
     """Turns all errors of the block into a Problem."""
     key = JWKEC(key=load_pem_private_key(job.account_key_pem, None))
     network = ClientNetwork(key, alg=ES256, user_agent=f"swarmctl/{VERSION}", timeout=REQUEST_TIMEOUT)
+    network.session.mount("https://", TrustingAdapter())
     responses: list[Any] = []  # the library's errors lack the status and the headers
     network.session.hooks["response"].append(lambda response, **_: responses.append(response))
     with tempfile.NamedTemporaryFile("w") as bundle, network.session:

@@ -24,6 +24,8 @@ from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
 from urllib.parse import urljoin
 
+from swarm.host.tls import client_context
+
 from orchestrator.features.delivery.sources.confined.limits import CACHE, TUNNEL_PORT
 from orchestrator.features.delivery.sources.confined.programs import (
     SYSTEM_CAS,
@@ -191,9 +193,9 @@ def _server_of(url: str) -> tuple[str, int] | None:
 
 
 def _trusting(*ca_files: Path) -> ssl.SSLContext:
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    tls.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as Git does
-    for file in filter(Path.exists, set(ca_files)):
+    files = [str(file) for file in dict.fromkeys(ca_files) if file.exists()]
+    tls = client_context(*files[:1])
+    for file in files[1:]:
         tls.load_verify_locations(file)
     return tls
 

@@ -39,6 +39,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         stub = self.server
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))  # lexicon sends a body; else closing resets
         if self.path.startswith("/.well-known/acme-challenge/"):
             name, is_check = self.headers["Host"].partition(".")[0], self.headers["User-Agent"] == "swarmctl"
             is_ours = name != "parked" and (name != "firewalled" or is_check)
