@@ -122,10 +122,12 @@ def _create(host: ContainerHost, spec: containers.LocalContainerSpec, options: C
     try:
         response = host.containers.call(lambda stub: stub.Create, request, timeout=CREATE_TIMEOUT)
     except NotFound:
-        if options.pull == "never" or _has_image(host, image):
+        if options.pull == "never":
             raise
-        output.waiting(f"Image {image} is not on this node yet")
-        _pull(host, image, quiet=options.quiet)
+        if not _has_image(host, image):
+            output.waiting(f"Image {image} is not on this node yet")
+            _pull(host, image, quiet=options.quiet)
+        # If the image is here, another pull may just have brought it. If something else is missing, this fails again.
         response = host.containers.call(lambda stub: stub.Create, request, timeout=CREATE_TIMEOUT)
     for warning in response.warnings:
         output.note(f"Warning: {warning}")

@@ -1,13 +1,14 @@
 """Real buildah pulls from a small registry: what a pull checks, and which work it leaves out."""
 
+import asyncio
 import json
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from swarm.basics.errors import FailedPrecondition, InternalError
+from swarm.basics.errors import FailedPrecondition, InternalError, NotFound
 from swarm.images.documents import MANIFEST, manifest_of
 
 from agent.host.mounting import unmount_below
@@ -59,6 +60,25 @@ async def test_an_id_means_only_the_layers_of_its_configuration(images: BuildahI
     assert not await images.images(nameless=True)
     with serving(replies_for(IMAGE.config, *IMAGE.layers)) as name:
         assert (await images.ensure(name)).id == IMAGE.id
+
+
+async def test_first_uses_of_one_image_at_the_same_time_all_get_it(images: BuildahImages) -> None:
+    """Two users pull, a task needs the image, and a container is created as soon as the image can be found."""
+
+    async def created(name: str) -> str:
+        async with asyncio.timeout(60):
+            while True:
+                with suppress(NotFound):
+                    image = (await images.inspect(name)).image
+                    break
+                await asyncio.sleep(0.001)
+        assert (await images.mount("container", image) / "a").read_bytes() == b"1"
+        return image.id
+
+    with serving(replies_for(IMAGE.config, *IMAGE.layers)) as name:
+        uses = images.ensure(name), pulled(images, name), pulled(images, name), created(name)
+        of_task, *ids = await asyncio.gather(*uses)
+    assert {of_task.id, *ids} == {IMAGE.id}
 
 
 async def test_an_unchanged_pull_starts_no_program_and_a_moved_tag_is_noticed_at_once(
