@@ -26,7 +26,7 @@ from swarm.text.escaping import MAX_QUOTED
 
 from agent.images import archives as image_archives
 from agent.images import contexts
-from agent.runtime.spec import access
+from agent.runtime import device_requests
 from orchestrator.cli.flags import text_files
 from orchestrator.cli.main import app
 from orchestrator.cli.startup.lazy import walk
@@ -73,7 +73,7 @@ LIMITS = {
             "published ports: through Docker's API; with `swarmctl`",
             f"{ports.MAX_CONTAINER_PORTS:,}; {setting.MAX_ITEMS:,}",
         ),
-        ("GPUs", access.MAX_GPUS),
+        ("GPUs", device_requests.MAX_GPUS),
     ),
     "Any request to a manager or a node": (
         ("size", _size(MAX_MESSAGE_BYTES)),

@@ -9,6 +9,7 @@ removes them, just as after a crash.
 """
 
 import asyncio
+import shutil
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
@@ -21,6 +22,7 @@ from swarm.basics.errors import FailedPrecondition, SwarmError, first_error
 from swarm.specs.storage.writers import holds_data
 from swarm.specs.syntax.fields import PRIVATE
 from swarm.v1 import types_pb2 as types
+from swarm.v1.containers_pb2 import DeviceRequest
 
 from agent.containers import host_files, settings
 from agent.containers.backends import Backends
@@ -32,7 +34,7 @@ from agent.host.disk import remove_tree
 from agent.host.layout import ContainerOwner
 from agent.images.interface import Image
 from agent.network.interface import ContainerNetwork
-from agent.runtime import cdi
+from agent.runtime import cdi, device_requests
 from agent.runtime.devices import find_devices
 from agent.runtime.interface import BindMount, ContainerSettings
 from agent.runtime.spec.users import identity
@@ -89,13 +91,7 @@ class Launch(ABC):
         Changes nothing on the host. Raises InvalidArgument if the spec and the image are not valid together."""
         wanted = self.spec.container.devices
         devices = await asyncio.to_thread(find_devices, wanted, self.missing_device) if wanted else ()
-        made = settings.container_settings(self.id, self.spec, image.config, self.paths, devices)
-        if names := self.cdi_devices():
-            edits = await asyncio.to_thread(self.backends.cdi.edits, names)
-            await asyncio.to_thread(cdi.check_mounts, edits)
-            nodes = await asyncio.to_thread(cdi.device_nodes, edits)
-            made = replace(made, devices=(*devices, *nodes), cdi_edits=tuple(edits))
-        return self.completed(made)
+        return self.completed(settings.container_settings(self.id, self.spec, image.config, self.paths, devices))
 
     # ------------------------------------------------------------------------------------------ what the owner provides
 
@@ -115,9 +111,9 @@ class Launch(ABC):
     def completed(self, common: ContainerSettings) -> ContainerSettings:
         """Adds the settings that only this owner's containers have."""
 
-    def cdi_devices(self) -> list[tuple[str, str]]:
-        """The kind and the name of each CDI device that the container gets."""
-        return [(each.kind, each.wanted_id) for each in self.spec.reservations.shared]
+    def device_requests(self) -> list[DeviceRequest]:
+        """The container's requests for GPUs and other CDI devices."""
+        return []
 
     async def choose_volumes(self) -> None:  # noqa: B027 – only tasks inherit any
         """Sets `paths.lasting`."""
@@ -265,6 +261,20 @@ async def provide_etc_and_secrets(launch: Launch) -> None:
     await asyncio.to_thread(host_files.reserve_etc, launch.paths.etc)
 
 
+async def provide_devices(launch: Launch) -> None:
+    if requests := launch.device_requests():
+        launch.settings = await asyncio.to_thread(_with_devices, launch.settings, requests, launch.backends.cdi)
+
+
+def _with_devices(wanted: ContainerSettings, requests: list[DeviceRequest], files: cdi.CdiFiles) -> ContainerSettings:
+    hook = shutil.which(device_requests.NVIDIA_HOOK)
+    choice = device_requests.choose(requests, files.offers(), Path(hook) if hook else None)
+    edits = (*files.edits(choice.names), *choice.hook_edits)
+    cdi.check_mounts(edits)
+    who = identity(wanted.rootfs, wanted.user)
+    return replace(wanted, devices=(*wanted.devices, *cdi.device_nodes(edits, who.uid, who.gid)), cdi_edits=edits)
+
+
 async def create_process(launch: Launch) -> None:
     wanted, backends = launch.settings, launch.backends
     async with launch.slot:
@@ -290,4 +300,11 @@ FILE_STEPS: tuple[Step, ...] = (
     check_propagation,
     provide_etc_and_secrets,
 )
-STEPS: tuple[Step, ...] = (delete_previous_run, begin_network, *FILE_STEPS, create_process, finish_network)
+STEPS: tuple[Step, ...] = (
+    delete_previous_run,
+    begin_network,
+    *FILE_STEPS,
+    provide_devices,
+    create_process,
+    finish_network,
+)

@@ -117,7 +117,7 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
     )  # fmt: skip
     parser.add_argument(
         "--generic-resources", "--node-generic-resource", action="append", default=[], metavar="KIND=COUNT|KIND=ID,ID…",
-        help="other resources of this node that services can reserve: gpu=2, or gpu=UUID1,UUID2; may be repeated",
+        help="other resources of this node that services can reserve: licence=2, or dongle=ID1,ID2; may be repeated",
     )  # fmt: skip
     parser.add_argument(
         "--image-gc-high-threshold", type=_percentage, default=85, metavar="PERCENT",

@@ -24,7 +24,8 @@ log = logging.getLogger(__name__)
 
 MAX_NAMES = 256  # that a node offers; the managers limit the size of its description
 _HOOKS = ("prestart", "createRuntime", "createContainer", "startContainer", "poststart", "poststop")
-_KNOWN_EDITS = {"env", "deviceNodes", "mounts", "hooks", "additionalGids"}
+_KNOWN_EDITS = {"env", "deviceNodes", "mounts", "hooks", "additionalGids", "deviceCgroupRules"}
+_NO_ACCESS = "none"  # as the permissions of a device node
 _STALE = "load its driver, or generate the CDI file again"
 
 type Json = dict[str, Any]
@@ -32,19 +33,34 @@ type Json = dict[str, Any]
 
 @dataclass(frozen=True)
 class Edits:
-    """Mounts and hooks are in the form of the OCI specification."""
+    """Mounts, hooks and device rules are in the form of the OCI specification."""
 
     environment: tuple[str, ...] = ()
     nodes: tuple[Json, ...] = ()  # as in the file; the host has what they leave out
     mounts: tuple[Json, ...] = ()
     hooks: tuple[tuple[str, Json], ...] = ()  # with the time at which each runs
     groups: tuple[int, ...] = ()
+    device_rules: tuple[Json, ...] = ()
 
 
 @dataclass(frozen=True)
 class _Device:
     own: Edits
     common: Edits  # of all devices in its file
+
+
+@dataclass(frozen=True)
+class _File:
+    path: Path
+    kind: str
+    devices: dict[str, _Device]  # by name
+
+    def replaces(self, earlier: _File) -> bool:
+        """Whether both files describe the same devices, so that only one of them may count.
+
+        The names in an outdated file would otherwise look like more devices, for example after a GPU got another UUID."""
+        both_have_all = ALL in self.devices and ALL in earlier.devices
+        return self.kind == earlier.kind and (both_have_all or self.path.name == earlier.path.name)
 
 
 type _Kinds = dict[str, dict[str, _Device]]  # by kind and name
@@ -88,16 +104,7 @@ class CdiFiles:
     def _kinds(self) -> _Kinds:
         versions = dict(self._files())
         if versions != self._known[0]:
-            kinds: _Kinds = {}
-            for path in versions:
-                try:
-                    kind, devices = _read(path)
-                    if len(devices) + sum(len(each) for other, each in kinds.items() if other != kind) > MAX_NAMES:
-                        raise InvalidArgument(f"a node can offer at most {MAX_NAMES} names of devices")
-                    kinds.setdefault(kind, {}).update(devices)
-                except InvalidArgument as error:
-                    log.warning("the CDI file %s is skipped: %s", path, error)
-            self._known = versions, kinds
+            self._known = versions, _read_all(versions)
         return self._known[1]
 
     def _files(self) -> Iterator[tuple[Path, tuple[int, int]]]:
@@ -108,17 +115,21 @@ class CdiFiles:
                     yield path, (status.st_ctime_ns, status.st_size)
 
 
-def device_nodes(edits: Iterable[Edits]) -> tuple[DeviceNode, ...]:
-    """The device files that the edits give a container. Raises InvalidArgument if the host lacks one."""
+def device_nodes(edits: Iterable[Edits], uid: int = 0, gid: int = 0) -> tuple[DeviceNode, ...]:
+    """The device files that the edits give a container with this user. Raises InvalidArgument if the host lacks one.
+
+    A device whose CDI file names no owner belongs to that user. For root it keeps the host's owner, so `--group-add` works."""
     found = []
     for path, node in {node["path"]: node for each in edits for node in each.nodes}.items():
-        access = node["permissions"]
+        access = "" if node["permissions"] == _NO_ACCESS else node["permissions"]
         if "major" in node and "type" in node:
             made = DeviceNode(path, node["type"], node["major"], node.get("minor", 0), 0o666, 0, 0, access)
         else:
             made = find_devices([Device(host=_host_path(node), container=path, access=access)], _STALE)[0]
         mode = node.get("fileMode", made.mode) & 0o777
-        found.append(replace(made, mode=mode, uid=node.get("uid", made.uid), gid=node.get("gid", made.gid)))
+        found.append(
+            replace(made, mode=mode, uid=node.get("uid", uid or made.uid), gid=node.get("gid", gid or made.gid))
+        )
     return tuple(found)
 
 
@@ -133,7 +144,28 @@ def _host_path(node: Json) -> str:
     return str(node.get("hostPath") or node["path"])
 
 
-def _read(path: Path) -> tuple[str, dict[str, _Device]]:
+def _read_all(paths: Iterable[Path]) -> _Kinds:
+    """Later files override earlier ones. A bad file is skipped with a warning."""
+    files: list[_File] = []
+    for path in paths:
+        try:
+            new = _read(path)
+            kept = [*(each for each in files if not new.replaces(each)), new]
+            if len({(each.kind, name) for each in kept for name in each.devices}) > MAX_NAMES:
+                raise InvalidArgument(f"a node can offer at most {MAX_NAMES} names of devices")
+        except InvalidArgument as error:
+            log.warning("the CDI file %s is skipped: %s", path, error)
+            continue
+        for old in filter(new.replaces, files):
+            log.info("the CDI file %s replaces %s", path, old.path)
+        files = kept
+    kinds: _Kinds = {}
+    for each in files:
+        kinds.setdefault(each.kind, {}).update(each.devices)
+    return kinds
+
+
+def _read(path: Path) -> _File:
     """Reads the kind and the devices of a CDI file. Raises InvalidArgument."""
     import yaml  # most hosts have no such files
 
@@ -147,7 +179,7 @@ def _read(path: Path) -> tuple[str, dict[str, _Device]]:
         raise InvalidArgument(f"the field {error} is missing") from error
     except (OSError, ValueError, OverflowError, TypeError, AttributeError, yaml.YAMLError) as error:
         raise InvalidArgument(" ".join(str(error).split())) from error
-    return kind, devices
+    return _File(path, kind, devices)
 
 
 def _edits(written: Mapping[str, Any]) -> Edits:
@@ -159,6 +191,7 @@ def _edits(written: Mapping[str, Any]) -> Edits:
         tuple(map(_mount, written.get("mounts") or ())),
         tuple(map(_hook, written.get("hooks") or ())),
         tuple(map(int, written.get("additionalGids") or ())),
+        tuple(map(_device_rule, written.get("deviceCgroupRules") or ())),
     )
 
 
@@ -166,8 +199,17 @@ def _node(written: Json) -> Json:
     texts = {key: str(written[key]) for key in ("hostPath", "type", "permissions") if written.get(key)}
     numbers: Json = {key: int(written[key]) for key in ("major", "minor", "fileMode", "uid", "gid") if key in written}
     node: Json = {"path": str(written["path"]), "permissions": "rwm", **texts, **numbers}
-    check_device("deviceNodes", Device(host=_host_path(node), container=node["path"], access=node["permissions"]))
+    access = "rwm" if node["permissions"] == _NO_ACCESS else node["permissions"]
+    check_device("deviceNodes", Device(host=_host_path(node), container=node["path"], access=access))
     return node
+
+
+def _device_rule(written: Json) -> Json:
+    kind, major, access = written["type"], int(written["major"]), str(written.get("permissions") or "rwm")
+    if kind not in ("b", "c") or major <= 0 or access.strip("rwm"):
+        raise InvalidArgument("deviceCgroupRules need the type b or c, a major number, and permissions such as rw")
+    rule, minor = {"allow": True, "type": kind, "major": major, "access": access}, written.get("minor", 0)
+    return rule if minor in ("any", -1) else {**rule, "minor": int(minor)}
 
 
 def _mount(written: Json) -> Json:

@@ -38,7 +38,6 @@ def facts(apparmor_profile: str = "") -> HostFacts:
         if attribute.startswith("RLIMIT_"):
             hard = resource.getrlimit(getattr(resource, attribute))[1]
             limits[attribute.removeprefix("RLIMIT_").lower()] = UNLIMITED if hard == resource.RLIM_INFINITY else hard
-    gpu_hook = shutil.which("nvidia-container-runtime-hook")
     init = next((found for name in _INIT_PROGRAMS if (found := shutil.which(name))), None)
     return HostFacts(
         cgroup_version_2=cgroups.hierarchies().version_2_only,
@@ -52,7 +51,6 @@ def facts(apparmor_profile: str = "") -> HostFacts:
         init_program=Path(init).resolve() if init is not None else None,
         apparmor_profile=apparmor_profile,
         cpus=os.cpu_count() or 1,
-        gpu_hook=Path(gpu_hook) if gpu_hook is not None else None,
     )
 
 

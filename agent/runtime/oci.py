@@ -50,7 +50,15 @@ from agent.runtime.order import ORDINARY_WEIGHT
 from agent.runtime.parent_memory import ParentMemory
 from agent.runtime.release import made_by_crun, release
 from agent.runtime.secret_variables import SecretVariables
-from agent.runtime.spec.access import NamespacePeer, apply_cdi_edits, grant_all, peers_of, updated_limits, with_access
+from agent.runtime.spec.access import (
+    NamespacePeer,
+    apply_cdi_edits,
+    defer_read_only_root,
+    grant_all,
+    peers_of,
+    updated_limits,
+    with_access,
+)
 from agent.runtime.spec.compiled_filters import CompiledFilters
 from agent.runtime.spec.document import HostFacts, Specification, exec_process, specification
 from agent.runtime.spec.dry_run import dry_run
@@ -133,9 +141,7 @@ class OciRuntime(Observation):
         conmon, runtime, facts = self._programs()
         who = identity(settings.rootfs, settings.user, settings.groups)
         spec = self._specification(settings, who, facts)
-        if self._wanted_runtime is None and apparmor.stacks_profiles(spec.document["process"]):
-            with contextlib.suppress(FailedPrecondition):  # two profiles are better than no container
-                runtime = host.program("runc")
+        runtime = self._fit_runtime(runtime, spec)
         for mount in spec.document["mounts"]:
             if "rro" in mount["options"] and not Path(mount["source"]).is_dir():
                 mount["options"].remove("rro")  # crun 1.8 fails on a file with it
@@ -171,10 +177,20 @@ class OciRuntime(Observation):
         )
         return words, spec
 
+    def _fit_runtime(self, runtime: Path, spec: Specification) -> Path:
+        """Returns the OCI runtime for a container, and adapts the specification to it. `runtime` is the host's best one."""
+        if self._wanted_runtime is None and apparmor.stacks_profiles(spec.document["process"]):
+            with contextlib.suppress(FailedPrecondition):  # two profiles are better than no container
+                runtime = host.program("runc")
+        if runtime.name == "crun" and spec.document["root"].get("readonly") and "hooks" in spec.document:
+            defer_read_only_root(spec.document, host.program("mount"))
+        return runtime
+
     def _specification(self, settings: ContainerSettings, who: Identity, facts: HostFacts) -> Specification:
         access = settings.access
         if access is not None and access.privileged:
-            settings = replace(settings, devices=(*all_devices(), *settings.devices))
+            by_path = {node.path: node for node in (*all_devices(), *settings.devices)}
+            settings = replace(settings, devices=tuple(by_path.values()))
         spec = specification(settings, who, facts, self._group(settings.id))
         apply_cdi_edits(spec.document, settings.cdi_edits)
         if access is None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from swarm.specs.containers.restart_rules import ALWAYS, ON_FAILURE, UNLESS_STOPPED
 from swarm.specs.networking.ports import exposed_ports
-from swarm.v1.containers_pb2 import LocalContainer, LocalPort
+from swarm.v1.containers_pb2 import DeviceRequest, LocalContainer, LocalPort
 
 from agent.containers import settings
 from agent.containers.backends import Backends
@@ -17,6 +17,7 @@ from agent.host.layout import ContainerOwner
 from agent.images.interface import Image
 from agent.network.bridge.networks import StandaloneAttachment, StandaloneNetworks, wanted_endpoints
 from agent.network.interface import ContainerNetwork
+from agent.runtime.device_requests import requests_for
 from agent.runtime.interface import ContainerSettings
 
 SHARED = "container:"  # the prefix of a mode that names another container
@@ -72,6 +73,9 @@ class StandaloneLaunch(Launch):
             before=record.endpoints,
         )
         return self.attachment.network
+
+    def device_requests(self) -> list[DeviceRequest]:
+        return [*requests_for(self.spec.reservations.shared), *self._record.spec.host.device_requests]
 
     def completed(self, common: ContainerSettings) -> ContainerSettings:
         spec = self._record.spec

@@ -1,7 +1,7 @@
 """Refuses a container at its creation if it could never start, and warns of the settings that it will not get.
 
-The runtime builds the OCI specification once, so the rules are those of the start. Whatever may
-still change before the start is checked only then: binaries of the host, networks, other containers, the files and their users.
+The runtime builds the OCI specification once, so the rules are those of the start. Whatever may still change before the
+start is checked only then: binaries and GPUs of the host, networks, other containers, the files and their users.
 """
 
 import re
@@ -16,6 +16,7 @@ from swarm.v1.containers_pb2 import LocalContainer, LocalContainerSpec
 
 from agent.network.bridge.allocation import check_mac, check_ports
 from agent.network.bridge.networks import StandaloneNetworks
+from agent.runtime.device_requests import wanted_devices
 from agent.runtime.interface import ContainerSettings, Runtime
 from agent.runtime.spec.dry_run import SOMEWHERE
 
@@ -32,6 +33,7 @@ def check_startable(spec: LocalContainerSpec, settings: ContainerSettings, runti
     `settings` are those of `spec`. Returns what this host cannot give the container. Raises InvalidArgument."""
     on_host = spec.network_mode == HOST_NETWORK
     notices = runtime.notices(replace(settings, network_namespace=None if on_host else SOMEWHERE))
+    wanted_devices(spec.host.device_requests)
     check_known_sysctls(settings.sysctls)
     if not on_host:
         list(check_ports(spec.ports))

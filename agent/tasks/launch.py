@@ -21,7 +21,7 @@ from swarm.specs.storage.roles import runs_database
 from swarm.specs.storage.volumes import binds, is_directory, plugin_of
 from swarm.specs.templates import Values, expand_container, expanded, has_placeholders, values_of
 from swarm.v1 import types_pb2 as types
-from swarm.v1.containers_pb2 import HostAccess
+from swarm.v1.containers_pb2 import DeviceRequest, HostAccess
 
 from agent.containers import host_files, settings
 from agent.containers.host_paths import Loss
@@ -31,6 +31,7 @@ from agent.images.interface import Image, ImageConfig
 from agent.images.peers.acquisition import Undelivered, until_delivered
 from agent.network.dns.host_files import on_host
 from agent.network.interface import ContainerNetwork
+from agent.runtime.device_requests import requests_for
 from agent.runtime.interface import ContainerSettings
 from agent.runtime.order import Rank
 from agent.tasks import files, inheritance, sidecars
@@ -194,9 +195,9 @@ class TaskLaunch(Launch):
             common = replace(common, default_limits=("pids",))
         return replace(common, environment=environment, labels=common.labels | labels, stdin=stdin, stdin_once=stdin)
 
-    def cdi_devices(self) -> list[tuple[str, str]]:
-        """The kind and the name of each CDI device that the scheduler chose."""
-        return [(each.kind, id_) for each in self._task.resources if devices.is_cdi_kind(each.kind) for id_ in each.ids]
+    def device_requests(self) -> list[DeviceRequest]:
+        """Those for the devices that the scheduler chose."""
+        return list(requests_for(self._task.resources))
 
     async def choose_volumes(self) -> None:
         volumes = settings.volumes_of(self.id, self.spec.container, self.image.config)

@@ -12,6 +12,7 @@ from typing import Any
 
 from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import PREDEFINED_NETWORKS
+from swarm.specs.containers import cdi
 from swarm.specs.containers.log_drivers import LogDriver
 from swarm.specs.containers.restart_rules import check_restart_rule
 from swarm.specs.containers.settings import CONTAINER
@@ -189,13 +190,19 @@ class Gpus(Setting):
     def apply(self, spec: Any, given: Given, around: SettingContext) -> None:
         if "gpus" not in given:
             return
-        text = given["gpus"].strip('"')
-        request = containers.DeviceRequest(capabilities=["gpu"])
-        if text.startswith("device="):
-            request.ids.extend(text.removeprefix("device=").split(","))
+        wanted = cdi.gpus(given["gpus"], "--gpus")
+        kind, ids = wanted[0].kind, [each.wanted_id for each in wanted if each.wanted_id]
+        if cdi.is_device_name(given["gpus"]):
+            spec.host.device_requests.add(driver="cdi", ids=[given["gpus"]])
+            return
+        driver = next((name for name, its_kind in cdi.GPU_DRIVERS.items() if its_kind == kind), "")
+        request = spec.host.device_requests.add(driver=driver, capabilities=["gpu"])
+        if ids == [cdi.ALL]:
+            request.count = -1
+        elif ids:
+            request.ids.extend(ids)
         else:
-            request.count = -1 if text == "all" else quantities.count(text.removeprefix("count="), "--gpus", 1 << 20)
-        spec.host.device_requests.append(request)
+            request.count = wanted[0].count
 
 
 class Security(Setting):

@@ -50,6 +50,18 @@ def test_a_service_gets_its_host_and_gpus(lab: TestLab, gpus: Path, tmp_path: Pa
     assert "mounted" not in shell(lab, "chat", mounts) and namespaces_of_host(lab, "chat") == set()
 
 
+def test_each_way_to_ask_gives_a_gpu(lab: TestLab, gpus: Path) -> None:
+    lab.swarmctl(
+        "service", "create", "-d", "--name", "old", "--read-only", "--generic-resource", "NVIDIA-GPU=1", *SLEEP
+    )
+    assert shell(lab, "old", "ls /dev/gpu*") == "/dev/gpu0\n"
+    run = ("run", "--rm", "--node", "w1", "--user", "1000")
+    seen = lab.swarmctl(
+        *run, "--gpus", "all", "web", "/bin/sh", "-c", "for gpu in /dev/gpu*; do test -O $gpu && echo $gpu; done"
+    )
+    assert seen.split() == ["/dev/gpu0", "/dev/gpu1"]
+
+
 def test_reserved_gpus_are_counted_and_follow_their_file(lab: TestLab, gpus: Path) -> None:
     reserves = ("--generic-resource", "nvidia.com/gpu=1")
     lab.swarmctl("service", "create", "-d", "--name", "train", "--replicas", "3", *reserves, *SLEEP)

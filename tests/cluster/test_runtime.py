@@ -23,12 +23,14 @@ from swarm.basics.errors import (
 from swarm.host import linux
 from swarm.host.process import run
 from swarm.rpc import conversation as talk
+from swarm.v1.containers_pb2 import HostAccess
 
 from agent.exec.debugger import debugger
 from agent.host import mounting, processes
 from agent.logs.files import size_and_time
 from agent.logs.last_line import last_line
 from agent.runtime import cgroups, usage
+from agent.runtime.cdi import CdiFiles, Edits, device_nodes
 from agent.runtime.interface import (
     BindMount,
     ContainerEnded,
@@ -41,6 +43,7 @@ from agent.runtime.interface import (
 from agent.runtime.observation import MONITOR_LOST
 from agent.runtime.oci import OciRuntime
 from tests.cluster.runtime_bench import Bench, opened, printed
+from tests.support.cdi import write_gpus
 from tests.support.waiting import idle
 from tests.unit.agent.exec.test_sessions import ID, Client
 
@@ -586,3 +589,35 @@ async def test_a_log_is_within_its_limit_when_a_burst_ends_the_container(bench: 
     _, lines = await bench.output(settings)
     assert lines[-1400:] == [str(number) for number in range(18_601, 20_001)]
     assert size_and_time(settings.log_path)[0] <= 100_000
+
+
+@pytest.mark.parametrize("stage", ["createContainer", "prestart"])
+async def test_a_vendors_hook_writes_into_a_read_only_root(bench: Bench, stage: str) -> None:
+    script = "cat /etc/driver; touch /new 2>/dev/null || echo read-only; touch /dev/shm/a && pwd"
+    settings = bench.settings("c", "sh", "-c", script)
+    # NVIDIA's older hook starts on the host, and enters the container's mount namespace.
+    enter = """nsenter --mount --target $(grep -o '"pid": *[0-9]*' | grep -o '[0-9]*')""" if stage == "prestart" else ""
+    write = f"{enter} sh -c 'echo linked > {settings.rootfs}/etc/driver'"
+    edits = Edits(hooks=((stage, {"path": "/bin/sh", "args": ["sh", "-c", write], "env": ["PATH=/usr/bin:/bin"]}),))
+    settings = replace(settings, read_only=True, directory="/not/in/image", cdi_edits=(edits,))
+    assert await bench.output(settings) == (0, ["linked", "read-only", "/not/in/image"])
+    (settings.rootfs / "from-the-host").touch()
+
+
+@pytest.mark.parametrize("privileged", [False, True])
+async def test_a_user_opens_its_cdi_device(bench: Bench, privileged: bool) -> None:
+    rules = [{"type": "c", "major": 1, "minor": "any", "permissions": "r"}]
+    write_gpus(
+        bench.base / "cdi",
+        deviceCgroupRules=rules,
+        deviceNodes=[{"path": "/dev/kmsg", "hostPath": "/dev/zero", "fileMode": 0o600}],
+    )
+    edits = CdiFiles([bench.base / "cdi"]).edits([("nvidia.com/gpu", "0")])
+    settings = replace(
+        bench.settings("c", "sh", "-c", "test -O /dev/kmsg && dd if=/dev/kmsg bs=3 count=1 2>/dev/null | wc -c"),
+        user="bob",
+        devices=device_nodes(edits, 1000, 100),
+        cdi_edits=tuple(edits),
+        access=HostAccess(privileged=privileged),
+    )
+    assert await bench.output(settings) == (0, ["3"])

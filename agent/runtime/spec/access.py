@@ -4,7 +4,7 @@ It changes an OCI specification that `document` has built. It does no I/O. The r
 """
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -12,14 +12,13 @@ from typing import Any
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.host import seccomp
-from swarm.v1.containers_pb2 import DeviceRequest, HostAccess
+from swarm.v1.containers_pb2 import HostAccess
 
 from agent.runtime.cdi import Edits
 from agent.runtime.interface import ContainerSettings
 from agent.runtime.spec.document import CPU_PERIOD, MINIMUM_CPU_QUOTA, HostFacts, Specification, resources_of
 
 MAX_PIDS = 1 << 22  # the kernel's PID_MAX_LIMIT
-MAX_GPUS = 1024  # of one container; each number is written into its environment
 _DEVICE_RULE = re.compile(r"([abc]) (\d+|\*):(\d+|\*) ([rwm]{1,3})")
 _SECURITY_OPTION = re.compile(r"([a-z-]+)(?:[=:](.*))?", re.DOTALL)
 _CONTAINER = "container:"
@@ -71,8 +70,6 @@ def with_access(
             if mount["type"] in ("sysfs", "cgroup"):
                 mount["options"].remove("ro")
     _restrict_paths(linux, access)
-    if access.device_requests:
-        _add_gpus(document, access.device_requests, host)
     return replace(built, warnings=tuple(warnings))
 
 
@@ -236,6 +233,7 @@ def apply_cdi_edits(document: dict[str, Any], edits: Iterable[Edits]) -> None:
             name = variable.partition("=")[0]
             process["env"] = [*(other for other in process["env"] if other.partition("=")[0] != name), variable]
         process["user"]["additionalGids"] = list(dict.fromkeys((*process["user"]["additionalGids"], *each.groups)))
+        document["linux"]["resources"]["devices"] += each.device_rules
         for mount in each.mounts:
             others = [other for other in document["mounts"] if other["destination"] != mount["destination"]]
             document["mounts"] = [*others, deepcopy(mount)]
@@ -245,27 +243,13 @@ def apply_cdi_edits(document: dict[str, Any], edits: Iterable[Edits]) -> None:
                 hooks.append(hook)
 
 
-def _add_gpus(document: dict[str, Any], requests: Sequence[DeviceRequest], host: HostFacts) -> None:
-    """Has NVIDIA's hook add the devices and libraries, as Docker does."""
-    if sum(max(request.count, 0) for request in requests) > MAX_GPUS:
-        raise InvalidArgument(f"a container can ask for at most {MAX_GPUS:,} GPUs; ask for fewer, or for all")
-    for request in requests:
-        is_known = request.driver in ("", "nvidia")
-        if not is_known or host.gpu_hook is None:
-            wanted = " ".join(request.capabilities)
-            why = "this host lacks nvidia-container-runtime-hook" if is_known else "the only driver is nvidia"
-            raise InvalidArgument(
-                f'could not select device driver "{request.driver}" with capabilities: [[{wanted}]]; {why}'
-            )
-        document["process"]["env"].append(f"NVIDIA_VISIBLE_DEVICES={_devices(request)}")
-        if request.capabilities:
-            chosen = ",".join(name for name in request.capabilities if name not in ("gpu", "nvidia"))
-            document["process"]["env"].append(f"NVIDIA_DRIVER_CAPABILITIES={chosen or 'utility'}")
-        hook = {"path": str(host.gpu_hook), "args": [host.gpu_hook.name, "prestart"]}
-        document.setdefault("hooks", {})["prestart"] = [hook]
+def defer_read_only_root(document: dict[str, Any], mount: Path) -> None:
+    """Has a last hook make the root read-only, with the program `mount`. If that hook fails, the container does not start.
 
-
-def _devices(request: DeviceRequest) -> str:
-    if request.ids:
-        return ",".join(request.ids)
-    return "all" if request.count < 0 else ",".join(map(str, range(request.count)))
+    Vendors' hooks write links and the linker's cache into the root. runc makes the root read-only after them, but crun
+    before 1.26 does it first."""
+    root = document["root"]
+    root["readonly"] = False
+    arguments = [mount.name, "-o", "remount,bind,ro", root["path"]]
+    hook = {"path": str(mount), "args": arguments, "env": ["LC_ALL=C"]}  # with no `env`, it would inherit one
+    document["hooks"].setdefault("createContainer", []).append(hook)

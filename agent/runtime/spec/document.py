@@ -66,7 +66,6 @@ class HostFacts:
     init_program: Path | None = None  # a statically linked init, for example tini
     apparmor_profile: str = ""  # profile for containers; "": none
     cpus: int = 1
-    gpu_hook: Path | None = None  # NVIDIA's program that gives GPUs to containers
 
 
 @dataclass(frozen=True)
@@ -260,6 +259,7 @@ def resources_of(settings: ContainerSettings, host: HostFacts, warnings: list[st
     devices += [
         {"allow": True, "type": node.kind, "major": node.major, "minor": node.minor, "access": node.access}
         for node in settings.devices
+        if node.access
     ]
     resources: dict[str, Any] = {"devices": devices}
     share = _share_on(host, settings)

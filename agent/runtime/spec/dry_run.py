@@ -17,9 +17,7 @@ def dry_run(settings: ContainerSettings, host: HostFacts) -> Specification:
     It assumes whatever may still come before the start: programs of the host, other containers, and the user.
 
     Raises InvalidArgument."""
-    host = replace(
-        host, missing_controllers=(), init_program=SOMEWHERE, apparmor_profile="any", gpu_hook=SOMEWHERE / "hook"
-    )
+    host = replace(host, missing_controllers=(), init_program=SOMEWHERE, apparmor_profile="any")
     built = specification(settings, Identity(uid=0, gid=0, groups=(), home="/"), host, "/")
     if settings.access is None:
         return built

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from swarm.specs.containers.cdi import ANY_GPU, GPU_DRIVERS, is_gpu
+from swarm.specs.containers.cdi import offer_for
 from swarm.specs.networking.ports import PortKey, port_key
 from swarm.v1.types_pb2 import Avoidance, GenericResource, Node, Resources, Task
 
@@ -41,11 +41,8 @@ class NodeTally:
             self.avoided.setdefault(each.service, set()).add((service, each.preferred))
 
     def offer(self, kind: str) -> GenericResource:
-        """What the node has of a kind. `ANY_GPU` means NVIDIA's if there are several, because the others are often built in."""
-        offers = {each.kind: each for each in self.node.description.resources.generic}
-        if kind == ANY_GPU:
-            kind = next((each for each in (*GPU_DRIVERS.values(), *offers) if each in offers and is_gpu(each)), kind)
-        return offers.get(kind, GenericResource(kind=kind))
+        """What the node has of a kind."""
+        return offer_for(kind, self.node.description.resources.generic)
 
     def free(self, kind: str, given_up: Iterable[GenericResource] = ()) -> tuple[int, list[str]]:
         """The number of free generic resources of a kind, and their ids if they have any.

@@ -9,7 +9,7 @@ from copy import deepcopy
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import PREDEFINED_NETWORKS, STACK_LABEL
-from swarm.specs.containers.devices import is_cdi_kind
+from swarm.specs.containers.cdi import device_kind
 from swarm.specs.scheduling.declarations import is_singleton
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.roles import DATABASE_PORTS
@@ -136,7 +136,7 @@ def must_stop_first(sidecar: types.Service) -> bool:
 def _single_uses(task: types.TaskSpec) -> Iterator[str]:
     yield from (f"writes to {mount.source}" for mount in shared_mounts(task.container.mounts))
     kinds_of_resources = (each.kind for each in (*task.reservations.generic, *task.reservations.shared))
-    if task.container.devices or any(map(is_cdi_kind, kinds_of_resources)):
+    if task.container.devices or any(map(device_kind, kinds_of_resources)):
         yield "uses a device"
     if task.container.privileged or task.container.host_pid or task.container.host_ipc:
         yield "has access to its host"

@@ -11,6 +11,7 @@ from typing import Any
 from google.protobuf.message import Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 from swarm.basics.names import DEFAULT_CAPABILITIES, HOST_NETWORK, RAW_SOCKETS, capability_name
+from swarm.specs.containers.cdi import device_kind
 from swarm.specs.storage.volumes import DRIVER
 from swarm.specs.syntax.fields import PRIVATE, SLAVE
 from swarm.specs.teams.ownership import Allowance, allows, gives_root
@@ -124,8 +125,11 @@ _ALLOWABLE: Mapping[str, Mapping[str, tuple[Allowance, Callable[[Any], Iterable[
     "Device": {"host": (Allowance.DEVICE, lambda device: [device.host])},
     "Ulimit": {"name": (Allowance.ULIMIT, lambda limit: {limit.name} - _FREE_ULIMITS)},
     "Resources": {
-        "generic": (Allowance.GENERIC_RESOURCE, lambda it: {each.kind for each in it.generic if "/" not in each.kind}),
-        "shared": (Allowance.DEVICE, lambda it: {each.kind for each in (*it.shared, *it.generic) if "/" in each.kind}),
+        "generic": (
+            Allowance.GENERIC_RESOURCE,
+            lambda it: {each.kind for each in it.generic if not device_kind(each.kind)},
+        ),
+        "shared": (Allowance.DEVICE, lambda it: {device_kind(each.kind) for each in (*it.shared, *it.generic)} - {""}),
     },
     "LogDriver": {"name": (Allowance.LOG_DRIVER, lambda log: {log.name} - {"", "json-file", "local", "none"})},
     "PortConfig": {"published_port": (Allowance.RANDOM_PORT, lambda port: _if(not port.published_port))},

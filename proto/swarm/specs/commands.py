@@ -4,7 +4,7 @@ import re
 import shlex
 from collections.abc import Sequence
 
-from swarm.specs.containers.devices import is_cdi_kind
+from swarm.specs.containers.cdi import device_kind
 from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.scheduling.modes import set_mode
 from swarm.specs.templates import as_first_replica
@@ -22,8 +22,10 @@ def command_job(service: types.Service, name: str) -> types.ServiceSpec:
     task.restart.CopyFrom(types.RestartPolicy(condition=types.RESTART_CONDITION_NONE))
     if task.HasField("reservations"):
         task.reservations.nano_cpus = task.reservations.memory_bytes = 0
-    for reserved in [each for each in task.reservations.generic if is_cdi_kind(each.kind)]:
-        task.reservations.shared.append(reserved)
+    for reserved in [each for each in task.reservations.generic if device_kind(each.kind)]:
+        task.reservations.shared.add(
+            kind=device_kind(reserved.kind), count=reserved.count, wanted_id=reserved.wanted_id
+        )
         task.reservations.generic.remove(reserved)
     for network in task.networks:
         network.CopyFrom(types.NetworkAttachmentConfig(network=network.network, container=network.container))

@@ -289,7 +289,7 @@ SECTIONS = (
             title="CPUs"),
         One("reserve-memory", "task.reservations.memory_bytes", Memory(), "Memory that a node must have free for a task",
             title="Memory"),
-        Many("generic-resource", "task.reservations.generic", "KIND=COUNT", "Other resources that a node must have free: gpu=2",
+        Many("generic-resource", "task.reservations.generic", "KIND=COUNT", "Other resources to reserve: nvidia.com/gpu=2",
             noun="a generic resource", removed="KIND", title="Generic", parse=devices.reserved,
             key=lambda resource: resource.kind, show=devices.show_resource, check=devices.check_reserved),
     )),

@@ -2,6 +2,8 @@
 
 A node offers them as generic resources of a kind such as `nvidia.com/gpu`. `--generic-resource` reserves some for one task
 alone. `--gpus` and `--device KIND=NAME` share them, as containers do on a single host.
+
+Recipes for Docker Swarm reserve the plain resource `NVIDIA-GPU`. That is another name for `nvidia.com/gpu`.
 """
 
 import re
@@ -17,12 +19,34 @@ from swarm.v1.types_pb2 import GenericResource, ServiceSpec
 
 ALL = "all"  # the name for all devices of a kind
 ANY_GPU = "any/gpu"  # stands for the GPUs of a node, whatever their vendor
-GPU_DRIVERS = {"nvidia": "nvidia.com/gpu", "amd": "amd.com/gpu", "intel": "intel.com/gpu"}
+NVIDIA_GPU = "nvidia.com/gpu"
+GPU_DRIVERS = {"nvidia": NVIDIA_GPU, "amd": "amd.com/gpu", "intel": "intel.com/gpu"}
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.:-]{0,127}")
 
 
 def is_gpu(kind: str) -> bool:
     return kind.endswith("/gpu")
+
+
+def is_swarm_gpu(kind: str) -> bool:
+    """Whether it is Docker Swarm's name for NVIDIA's GPUs."""
+    return kind.upper() == "NVIDIA-GPU"
+
+
+def device_kind(kind: str) -> str:
+    """The kind of CDI device that a generic resource gives to a task. Empty if it gives none."""
+    if is_swarm_gpu(kind):
+        return NVIDIA_GPU
+    return kind if devices.is_cdi_kind(kind) else ""
+
+
+def offer_for(kind: str, offers: Iterable[GenericResource]) -> GenericResource:
+    """The offer of a node that serves a wanted kind. Its count is 0 if the node has none.
+
+    `ANY_GPU` means NVIDIA's if there are several, because the others are often built in."""
+    by_kind = {each.kind: each for each in offers}
+    candidates = filter(is_gpu, (*GPU_DRIVERS.values(), *by_kind)) if kind == ANY_GPU else (kind, device_kind(kind))
+    return next((by_kind[each] for each in candidates if each in by_kind), GenericResource(kind=kind))
 
 
 def is_device_name(text: str) -> bool:

@@ -3,6 +3,7 @@
 import json
 import random
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +24,7 @@ COMMON = {
     "mounts": [{"hostPath": "/usr/lib/libgpu.so", "containerPath": "/lib/libgpu.so", "options": ["ro", "bind"]}],
     "hooks": [{"hookName": "createContainer", "path": "/usr/bin/hook", "args": ["hook", "links"], "timeout": 5}],
     "additionalGids": [44],
+    "deviceCgroupRules": [{"type": "c", "major": 234, "minor": "any", "permissions": "rw"}],
 }
 
 
@@ -61,6 +63,43 @@ def test_a_later_directory_overrides(tmp_path: Path) -> None:
     assert CdiFiles([tmp_path / "etc", tmp_path / "run"]).edits([(GPU, "0")])[-1].environment == ("FROM=run",)
 
 
+@pytest.mark.parametrize(
+    ("stale", "extra"), [("etc/nvidia.json", {}), ("etc/old.json", {"all": {}}), ("run/a.json", {"all": {}})]
+)
+def test_a_stale_file_adds_no_gpu(tmp_path: Path, stale: str, extra: dict[str, Any]) -> None:
+    for path, uuid, card in ((stale, "GPU-old", "card0"), ("run/nvidia.json", "GPU-new", "card1")):
+        gpu = {"deviceNodes": [{"path": "/dev/nvidia0"}, {"path": f"/dev/dri/{card}"}]}
+        write(tmp_path / path, GPU, {"0": gpu, uuid: gpu, **extra})
+    (offer,) = CdiFiles([tmp_path / "etc", tmp_path / "run"]).offers()
+    assert (offer.count, offer.ids, offer.aliases) == (1, ["0"], ["GPU-new", "all"])
+
+
+def test_files_for_single_devices_add_up(tmp_path: Path) -> None:
+    for path, name in (("etc/a.json", "a"), ("run/b.json", "b")):
+        write(tmp_path / path, GPU, {name: {"env": [f"NAME={name}"]}})
+    assert CdiFiles([tmp_path / "etc", tmp_path / "run"]).offers()[0].ids == ["a", "b"]
+
+
+def test_a_device_without_an_owner_belongs_to_the_containers_user(tmp_path: Path) -> None:
+    write_gpus(tmp_path, **COMMON)
+    nodes = device_nodes(CdiFiles([tmp_path]).edits([(GPU, "0")]), 1000, 100)
+    assert {node.path: (node.uid, node.gid) for node in nodes} == {"/dev/gpuctl": (1000, 44), "/dev/gpu0": (1000, 100)}
+
+
+def test_a_file_sets_the_rules_of_the_cgroup(tmp_path: Path) -> None:
+    rules = [{"type": "c", "major": 234, "minor": "any"}, {"type": "b", "major": 234, "minor": 3, "permissions": "r"}]
+    closed = {"path": "/dev/closed", "type": "c", "major": 234, "permissions": "none"}
+    write_gpus(tmp_path, deviceCgroupRules=rules, deviceNodes=[closed])
+    edits = CdiFiles([tmp_path]).edits([(GPU, "0")])
+    document = specification(replace(SETTINGS, devices=device_nodes(edits)), ROOT, HOST, "/swarm/abc").document
+    apply_cdi_edits(document, edits)
+    assert "/dev/closed" in [node["path"] for node in document["linux"]["devices"]]
+    assert [rule for rule in document["linux"]["resources"]["devices"] if rule.get("major") == 234] == [
+        {"allow": True, "type": "c", "major": 234, "access": "rwm"},
+        {"allow": True, "type": "b", "major": 234, "minor": 3, "access": "r"},
+    ]
+
+
 def test_edits_that_devices_have_in_common_apply_once(tmp_path: Path) -> None:
     write_gpus(tmp_path, **COMMON)
     edits = CdiFiles([tmp_path]).edits([(GPU, "GPU-b"), (GPU, "all")])
@@ -92,6 +131,7 @@ def test_an_outdated_file_says_what_to_do(tmp_path: Path) -> None:
         ("a.test/gpu", {"a\nb": {}}, "plain names"),
         ("a.test/gpu", {"0": {"mounts": [{"hostPath": "/a"}]}}, "'containerPath' is missing"),
         ("a.test/gpu", {"0": {"netDevices": [{"name": "a"}]}}, "netDevices is not supported"),
+        ("a.test/gpu", {"0": {"deviceCgroupRules": [{"type": "a", "major": 1}]}}, "need the type b or c"),
         ("a.test/gpu", {str(number): {} for number in range(MAX_NAMES + 1)}, "at most 256 names"),
     ],
 )

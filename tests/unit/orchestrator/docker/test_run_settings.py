@@ -67,6 +67,8 @@ CASES: list[tuple[dict[str, Any], str, Any]] = [
     ]),
     ({"gpus": "all"}, "host.device_requests", [{"count": -1, "capabilities": ["gpu"]}]),
     ({"gpus": "device=0,2"}, "host.device_requests", [{"ids": ["0", "2"], "capabilities": ["gpu"]}]),
+    ({"gpus": "driver=amd,count=2"}, "host.device_requests", [{"driver": "amd", "count": 2, "capabilities": ["gpu"]}]),
+    ({"gpus": "intel.com/gpu=card0"}, "host.device_requests", [{"driver": "cdi", "ids": ["intel.com/gpu=card0"]}]),
     ({"privileged": True, "pid": "host", "ipc": "container:x", "shm-size": "1m"}, "host",
         {"privileged": True, "pid_mode": "host", "ipc_mode": "container:x", "shm_bytes": str(1 << 20)}),
     ({"security-opt": ["no-new-privileges", "seccomp=unconfined"]}, "host.security_options", ["seccomp=unconfined"]),

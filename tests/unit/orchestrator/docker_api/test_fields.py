@@ -21,6 +21,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
+from agent.runtime.device_requests import choose
 from agent.runtime.spec.access import with_access
 from agent.runtime.spec.document import specification
 from orchestrator.docker.containers import CONFIG, CONFIG_IF_SET, HOST_CONFIG, HOST_CONFIG_IF_SET
@@ -39,7 +40,7 @@ from tests.unit.orchestrator.docker_api.fields import (
 )
 from tests.unit.orchestrator.docker_api.support import ask
 
-FACTS = replace(HOST, cgroup_version_2=False, gpu_hook=Path("/hook"))
+FACTS = replace(HOST, cgroup_version_2=False)
 
 
 class Stub:
@@ -72,7 +73,11 @@ class Daemons:
         if isinstance(spec, containers.LocalContainerSpec):
             built = with_access(specification(SETTINGS, ROOT, FACTS, "/"), spec.host, FACTS, {})
             fields["warnings"] = built.warnings
-            self.effects += [built.document, list(spec.host.volumes_from)]
+            self.effects += [
+                built.document,
+                choose(spec.host.device_requests, (), Path("/hook")),
+                list(spec.host.volumes_from),
+            ]
             spec.ClearField("host")
         self.effects.append(request)
         return response(**fields)

@@ -9,7 +9,7 @@ import pytest
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.basics.names import ALL_CAPABILITIES
 from swarm.host import seccomp
-from swarm.v1.containers_pb2 import DeviceRequest, HostAccess
+from swarm.v1.containers_pb2 import HostAccess
 
 from agent.runtime.interface import BindMount, TmpfsMount
 from agent.runtime.spec.access import NamespacePeer, peers_of, updated_limits, with_access
@@ -103,15 +103,9 @@ def test_security_options() -> None:
         document(HostAccess(security_options=["fly"]))
 
 
-def test_device_rules_and_gpus() -> None:
+def test_device_rules() -> None:
     rules = document(HostAccess(device_rules=["c 42:* rmw"]))["linux"]["resources"]["devices"]
     assert rules[-1] == {"allow": True, "type": "c", "major": 42, "access": "rmw"}
-    wanted = HostAccess(device_requests=[DeviceRequest(count=-1, capabilities=["gpu"])])
-    with pytest.raises(InvalidArgument, match=r'could not select device driver "" with capabilities: \[\[gpu\]\]'):
-        document(wanted)
-    found = document(wanted, replace(HOST, gpu_hook=Path("/usr/bin/nvidia-container-runtime-hook")))
-    assert "NVIDIA_VISIBLE_DEVICES=all" in found["process"]["env"]
-    assert found["hooks"]["prestart"][0]["args"] == ["nvidia-container-runtime-hook", "prestart"]
 
 
 def test_bind_mounts_that_pass_on_mounts() -> None:
@@ -141,9 +135,3 @@ def test_a_seccomp_profile_in_dockers_format() -> None:
     for text in ("x", "[]", '{"defaultAction": "A", "syscalls": [1]}'):
         with pytest.raises(InvalidArgument, match="seccomp profile"):
             seccomp.from_docker(text, ())
-
-
-def test_the_number_of_gpus_has_a_limit() -> None:
-    host = replace(HOST, gpu_hook=Path("/usr/bin/hook"))
-    with pytest.raises(InvalidArgument, match="at most 1,024 GPUs"):
-        document(HostAccess(device_requests=[DeviceRequest(count=1000)] * 2), host)

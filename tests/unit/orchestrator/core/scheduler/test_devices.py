@@ -39,6 +39,24 @@ def test_a_reserved_gpu_goes_to_one_task() -> None:
     assert message(snap) == "no suitable node: 2 nodes lack free resources (nvidia.com/gpu=1 wanted)"
 
 
+def test_docker_swarms_name_reserves_the_same_gpus() -> None:
+    old = asking("old", {"generic-resource": ["NVIDIA-GPU=1"]})
+    new = asking("new", {"generic-resource": [f"{GPU}=1"]})
+    snap, _ = run(snapshot(old, node("n1"), with_gpus("n2"), task(1, old)))
+    assert devices(snap, "old") == [f"{GPU}=0"]
+    snap, _ = run(snapshot(old, new, with_gpus("n2"), task(1, old), task(2, old), task(1, new)))
+    assert sorted(devices(snap, "old") + devices(snap, "new")) == ["", f"{GPU}=0", f"{GPU}=1"]
+    reservations = command_job(Service(spec=old.spec), "job").task.reservations
+    assert ([each.kind for each in reservations.shared], reservations.generic) == ([GPU], [])
+
+
+def test_a_node_that_declares_docker_swarms_name_offers_only_those_gpus() -> None:
+    old, declaring = asking("old", {"generic-resource": ["NVIDIA-GPU=1"]}), with_gpus("n1")
+    declaring.description.resources.generic.add(kind="NVIDIA-GPU", count=1, ids=["GPU-b"])
+    snap, _ = run(snapshot(old, declaring, task(1, old), task(2, old)))
+    assert devices(snap, "old") == ["NVIDIA-GPU=GPU-b", ""]
+
+
 def test_tasks_share_the_least_used_gpus_and_keep_nobody_from_reserving() -> None:
     chat, train = asking("chat", {"gpus": ["1"]}), asking("train", {"generic-resource": ["any/gpu=1"]})
     tasks = (task(1, chat), task(2, chat), task(3, chat), task(1, train), task(2, train))

@@ -116,6 +116,16 @@ def test_the_command_in_each_refusal_allows_the_setting(swarm: Swarm) -> None:
         swarm.run("ann", line)
 
 
+@pytest.mark.parametrize("kind", ["NVIDIA-GPU", "nvidia-gpu"])
+def test_docker_swarms_name_for_gpus_needs_the_right_to_the_device(swarm: Swarm, kind: str) -> None:
+    line = f"service create -d --name shop-train --generic-resource {kind}=1 nginx"
+    swarm.run("admin", f"team update shop --allow-add generic-resource={kind}")
+    advice = swarm.refused("ann", line).partition("an administrator can allow it: swarmctl ")[2]
+    assert "device=nvidia.com/gpu" in advice
+    swarm.run("admin", advice)
+    swarm.run("ann", line)
+
+
 def test_a_service_names_only_things_of_its_team(swarm: Swarm) -> None:
     secret_id = swarm.run("bob", f"secret create blog-key {__file__}")
     network_id = swarm.run("bob", "network create -d overlay blog-net")

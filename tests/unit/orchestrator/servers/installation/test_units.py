@@ -57,6 +57,12 @@ def test_a_drop_in_with_its_own_command_starts_the_current_version() -> None:
     assert units.starting_current(drop_in.format("/opt/swarmctl")) == drop_in.format(layout.CURRENT)
 
 
+def test_swarmd_waits_for_nvidias_file_without_an_ordering_cycle() -> None:
+    given = {(name, word) for _, name, value in units.settings(OURS) for word in value.split()}
+    assert {("After", "nvidia-cdi-refresh.service"), ("DefaultDependencies", "no")} <= given
+    assert {("After", "basic.target"), ("Conflicts", "shutdown.target"), ("Before", "shutdown.target")} <= given
+
+
 def test_variables_are_filled_in() -> None:
     unit = WRITTEN.format(' --state-dir ${DISK}/swarm $MORE\nEnvironment=DISK=/srv "MORE=--run-dir /run/swarm2"')
     assert options_after_adoption(unit) == ["--state-dir", "/srv/swarm", "--run-dir", "/run/swarm2"]
