@@ -58,7 +58,9 @@ LIMITS = {
         ("settings of one service together", _size(services.MAX_SPEC_BYTES)),
         ("name", f"{checks.MAX_NAME} characters"),
         ("replicas", modes.MAX_REPLICAS),
-        ("published ports", services.MAX_PORTS),
+        ("published ports; each port of a range counts", ports.MAX_SERVICE_PORTS),
+        ("single ports and ranges; each port that the swarm chooses counts", ports.MAX_PORT_ENTRIES),
+        ("ports of a range that is also open on IPv6", ports.MAX_RELAYED_RANGE),
         ("networks; aliases on each", f"{services.MAX_NETWORKS}; {services.MAX_ALIASES}"),
         ("constraints; placement preferences", f"{MAX_CONSTRAINTS}; {services.MAX_PREFERENCES}"),
         ("variables, mounts, secrets and other lists: entries in each", setting.MAX_ITEMS),
@@ -68,11 +70,7 @@ LIMITS = {
         ("runs of a scheduled job at the same time", runs.MAX_CONCURRENT_RUNS),
     ),
     "Standalone containers": (
-        ("exposed ports; each port of a range counts", ports.MAX_CONTAINER_PORTS),
-        (
-            "published ports: through Docker's API; with `swarmctl`",
-            f"{ports.MAX_CONTAINER_PORTS:,}; {setting.MAX_ITEMS:,}",
-        ),
+        ("exposed ports, and published ports; each port of a range counts", ports.MAX_CONTAINER_PORTS),
         ("GPUs", device_requests.MAX_GPUS),
     ),
     "Any request to a manager or a node": (

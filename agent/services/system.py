@@ -11,7 +11,7 @@ from swarm.basics.names import VXLAN_PORT
 from swarm.host import report
 from swarm.network.addresses import split_address
 from swarm.specs.https.proxies import PROXY_PORTS
-from swarm.specs.networking.ports import conflict_messages, port_key
+from swarm.specs.networking.ports import conflict_messages, port_keys
 from swarm.specs.storage.volumes import copy_holders
 from swarm.specs.syntax.fields import label_matches
 from swarm.v1 import system_pb2 as system
@@ -52,7 +52,7 @@ class SystemService(NodeSystemServicer):
     async def FindPortConflicts(
         self, request: system.PortConflictsRequest, context: Any
     ) -> system.PortConflictsResponse:
-        member, ports = self._member(), {port_key(port) for port in request.ports}
+        member, ports = self._member(), set(port_keys(request.ports))
         if member.proxy.is_running():  # the managers know whether it keeps its ports, or is about to stop
             ports -= {("tcp", number) for number in PROXY_PORTS}
         conflicts = await member.data_plane.port_conflicts(ports)

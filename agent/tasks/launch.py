@@ -15,7 +15,7 @@ from swarm.specs.containers import devices
 from swarm.specs.containers.secret_variables import secrets_of
 from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.networking.networks import partner_of
-from swarm.specs.networking.ports import port_key
+from swarm.specs.networking.ports import port_keys
 from swarm.specs.storage.anonymous import keeps_anonymous_volumes
 from swarm.specs.storage.roles import runs_database
 from swarm.specs.storage.volumes import binds, is_directory, plugin_of
@@ -151,7 +151,7 @@ class TaskLaunch(Launch):
         if task.team_limits.HasField("egress"):
             await host.networks.confines(task.id, NETWORK_TIMEOUT)
         if task.host_ports:
-            conflicts = await host.data_plane.port_conflicts({port_key(port) for port in task.host_ports})
+            conflicts = await host.data_plane.port_conflicts(set(port_keys(task.host_ports)))
             if conflicts:
                 (protocol, number), process = next(iter(conflicts.items()))
                 raise InUse(f"port {number}/{protocol} of this node is used by {process}; publish another port")

@@ -10,6 +10,7 @@ from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import some_of
 from swarm.specs.containers.file_paths import mode_of
 from swarm.specs.networking.networks import attachment_to, target_of
+from swarm.specs.networking.ports import as_entries, each_port
 from swarm.specs.syntax.fields import ATIME_OPTIONS, PRIVATE, propagation
 from swarm.specs.syntax.values import Choice
 from swarm.v1 import types_pb2 as types
@@ -252,7 +253,10 @@ def _read_platform(platform: Json) -> types.Platform:
 
 
 _PROTOCOL, _PUBLISH, _MOUNT = choice_of(types.PortProtocol), choice_of(types.PublishMode), choice_of(types.MountType)
-PORTS = messages(_port, _read_port)
+_SINGLE_PORTS = messages(_port, _read_port)  # Docker's API has no ranges
+PORTS = Codec(
+    lambda entries: _SINGLE_PORTS.show(each_port(entries)), lambda ports: as_entries(_SINGLE_PORTS.read(ports))
+)
 NETWORKS = messages(_network, _read_network)
 GENERIC = messages(generic_resource, _read_generic)
 ULIMITS = messages(_ulimit, _read_ulimit)

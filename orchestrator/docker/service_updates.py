@@ -16,7 +16,7 @@ from swarm.specs.comparison import IMAGE, changed_settings
 from swarm.specs.containers.file_paths import files_of
 from swarm.specs.https.guards import prefix_of
 from swarm.specs.https.routes import route_secrets
-from swarm.specs.networking.ports import port_key
+from swarm.specs.networking.ports import as_entries, each_port, port_key
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import ServiceSummary
 
@@ -38,7 +38,7 @@ _SORTED = (
     *(f"task.container.capabilities_{name}" for name in ("add", "drop")),
 )
 # Clients see each item of these lists, but not all of its fields.
-_OBJECT_LISTS = ("ports", "networks", "mounts", "secrets", "configs", "generic")
+_OBJECT_LISTS = ("networks", "mounts", "secrets", "configs", "generic")
 _ADDED_LABELS = (GAPS_LABEL, CLONE_LABEL)  # `swarmctl stack deploy` adds these to what the files say
 _TMPFS_OPTIONS = ("tmpfs_uid", "tmpfs_gid", "tmpfs_exec", "tmpfs_atime")
 
@@ -70,6 +70,7 @@ def updated_spec(
     if not (is_image_as_read or (adds_tag and spec.task == before.task)):
         spec.hides_platforms = not names_platforms
     _drop_superseded(spec, before)
+    _keep_options_of_ports(spec, before)
     _keep_options_of_items(spec, before)
     return spec
 
@@ -160,13 +161,27 @@ def _drop_superseded(spec: types.ServiceSpec, before: types.ServiceSpec) -> None
         task.limits.ClearField("swap_bytes")
 
 
+def _keep_options_of_ports(spec: types.ServiceSpec, before: types.ServiceSpec) -> None:
+    """Keeps each unchanged port as it is stored, and the address of each changed one. Clients do not see addresses."""
+    if spec.ports == before.ports:
+        return
+    stored = {_as_seen(port): port for port in each_port(before.ports)}
+    addresses = {port_key(port): port.host_ip for port in stored.values()}
+    ports = list(each_port(spec.ports))
+    for port in ports:
+        port.host_ip = addresses.get(port_key(port), "")
+    del spec.ports[:]
+    spec.ports.extend(as_entries([stored.get(_as_seen(port), port) for port in ports]))
+
+
+def _as_seen(port: types.PortConfig) -> tuple[object, ...]:
+    return port.name, port_key(port), port.target_port, port.mode == types.PUBLISH_MODE_HOST
+
+
 def _keep_options_of_items(spec: types.ServiceSpec, before: types.ServiceSpec) -> None:
-    """Copies our own options of ports, networks, mounts and files from the earlier spec.
+    """Copies our own options of networks, mounts and files from the earlier spec.
 
     Docker has no names for them, so a client that changes an item would drop them."""
-    addresses = {port_key(port): port.host_ip for port in before.ports}
-    for port in spec.ports:
-        port.host_ip = addresses.get(port_key(port), "")
     networks = {each.network: each for each in before.task.networks}
     for attachment in spec.task.networks:
         old = networks.get(attachment.network, types.NetworkAttachmentConfig())

@@ -14,7 +14,7 @@ from ipaddress import IPv4Network
 from swarm.basics.names import UNFINISHED_DEPLOY
 from swarm.specs.https.conflicts import RouteConflict, route_conflicts
 from swarm.specs.https.proxies import PROXY_PORTS
-from swarm.specs.networking.ports import PortKey, port_key
+from swarm.specs.networking.ports import PortKey, port_keys, without_ports
 from swarm.specs.scheduling.modes import is_job, mode_name
 from swarm.specs.storage.writers import source_of, written_data
 from swarm.v1 import types_pb2 as types
@@ -43,21 +43,22 @@ class Entrances:
 
     @staticmethod
     def _keys(spec: types.ServiceSpec) -> Iterable[PortKey | str]:
-        return dict.fromkeys([*map(port_key, spec.ports), *(route.domain for route in spec.routes)])
+        return dict.fromkeys([*port_keys(spec.ports), *(route.domain for route in spec.routes)])
 
 
 def port_conflicts(
     spec: types.ServiceSpec, holders: Iterable[types.ServiceSpec]
 ) -> Iterator[tuple[PortKey, types.ServiceSpec]]:
     """The ports of `spec` that other services publish. Services can share a port only if all use host mode."""
-    wanted = {port_key(port): port.mode for port in spec.ports if port.published_port}
+    wanted = {key: port.mode for port in spec.ports if port.published_port for key in port_keys([port])}
     if not wanted:
         return
     for holder in holders:
         if holder.name != spec.name:
             for port in holder.ports:
-                if port_key(port) in wanted and {port.mode, wanted[port_key(port)]} != {types.PUBLISH_MODE_HOST}:
-                    yield port_key(port), holder
+                for key in port_keys([port]):
+                    if key in wanted and {port.mode, wanted[key]} != {types.PUBLISH_MODE_HOST}:
+                        yield key, holder
 
 
 def taken_data(
@@ -114,7 +115,7 @@ def _holders(spec: types.ServiceSpec, others: Sequence[types.ServiceSpec]) -> se
 
 def proxy_ports(spec: types.ServiceSpec) -> set[PortKey]:
     """The ports of the service that routes need."""
-    return set(map(port_key, spec.ports)) & {("tcp", port) for port in PROXY_PORTS}
+    return set(port_keys(spec.ports)) & {("tcp", port) for port in PROXY_PORTS}
 
 
 def clear_certificate(route: Route) -> None:
@@ -137,7 +138,7 @@ def interim(
     made = types.ServiceSpec()
     made.CopyFrom(stored)
     del made.ports[:]
-    made.ports.extend(port for port in stored.ports if port_key(port) not in ports)
+    made.ports.extend(without_ports(stored.ports, ports))
     taken = [conflict.held for conflict in conflicts if conflict.is_taken]
     differing = [conflict.held for conflict in conflicts]
     del made.routes[:]

@@ -18,6 +18,7 @@ from swarm.specs.containers.secret_variables import SCHEME, secrets_of
 from swarm.specs.containers.task_parts import configs_of, containers_of
 from swarm.specs.https.routes import route_secrets, take_labels
 from swarm.specs.networking.networks import partner_of
+from swarm.specs.networking.ports import span
 from swarm.specs.syntax.checks import MAX_NAME
 from swarm.specs.templates import in_service
 from swarm.v1 import types_pb2 as types
@@ -80,7 +81,10 @@ class Confinement:
         return list(dict.fromkeys(lost))
 
     def _entrances(self, spec: types.ServiceSpec) -> Iterator[str]:
-        yield from (f"the published port {port.published_port or port.target_port}" for port in spec.ports)
+        yield from (
+            f"the published port {span(port.published_port or port.target_port, port.further_ports)}"
+            for port in spec.ports
+        )
         del spec.ports[:]
         for route in [each for each in spec.routes if self._is_taken(each.domain)]:
             yield f"the domain {route.domain}"

@@ -24,6 +24,7 @@ from swarm.rpc.channels import MAX_MESSAGE_BYTES, open_blocking_channel
 from swarm.rules.reports import MAX_DESCRIPTION_BYTES, MAX_STATUS_BYTES
 from swarm.specs import services
 from swarm.specs.containers.pre_start import MAX_STEPS
+from swarm.specs.networking.ports import MAX_PORT_ENTRIES
 from swarm.specs.syntax.setting import MAX_ITEMS
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import dispatcher_pb2 as dispatcher
@@ -64,7 +65,7 @@ def largest_service() -> types.ServiceSpec:
     spec = service("shop-large", MAX_ITEMS)
     spec.task.ClearField("networks")
     spec.ports.extend(
-        types.PortConfig(target_port=80, published_port=20_000 + each) for each in range(services.MAX_PORTS)
+        types.PortConfig(target_port=80, published_port=20_000 + each) for each in range(MAX_PORT_ENTRIES)
     )
     for container in (spec.task.container, *(spec.task.pre_start.add() for _ in range(MAX_STEPS))):
         container.env.extend(f"V{each}=1" for each in range(MAX_ITEMS))

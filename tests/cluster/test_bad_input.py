@@ -20,7 +20,7 @@ from tests.support.waiting import eventually
         (
             ("service", "create", "--detach", "--publish", "1-65535:1-65535", "web"),
             2,
-            ("--publish", "more than 1,024 ports"),
+            ("--publish", "more than 20,000 ports"),
         ),
         (("service", "create", "--detach", "--limit-memory", "1", "web"), 2, ("memory",)),
         (("service", "create", "--detach", "--replicas", "-1", "web"), 2, ("replicas",)),

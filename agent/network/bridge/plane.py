@@ -10,13 +10,14 @@ from collections.abc import Mapping
 from swarm.specs.networking.ports import PortKey
 
 from agent.network.bridge import devices
-from agent.network.bridge.rules import bridge_records, bridge_table, bridge_table6, icc_table
+from agent.network.bridge.rules import bridge_records, bridge_table, bridge_table6, icc_table, standalone_ports
 from agent.network.container.interfaces import Tools
 from agent.network.container.sandboxes import Sandboxes, as_swarm_error
 from agent.network.dns.client import ResolverClient
 from agent.network.flows import FlowCleaner
 from agent.network.host.devices import bridge_works
 from agent.network.host.forwarding import Forwarding
+from agent.network.host.published import relayed_ports
 from agent.network.ipv6.client import CONTAINERS, RelayClient
 from agent.network.tables import HostTables
 from agent.network.wiring import BridgeNetwork, OpenPort
@@ -74,9 +75,7 @@ class BridgePlane:
                 await self._tables.program(*filter(None, tables))
             published = {port: wiring.host_port_address for wiring in wirings for port in wiring.ports}
             self._withdraw(published, rewritten=rewritten)
-            await self.ipv6.publish(
-                CONTAINERS, ((port.protocol, port.number, port.address) for port, to in published.items() if to)
-            )
+            await self.ipv6.publish(CONTAINERS, relayed_ports(standalone_ports(wirings)))
             await self._resolver.set_bridge_networks(bridge_records(self.networks.values(), wirings))
 
     def _withdraw(self, published: dict[OpenPort, str], *, rewritten: bool) -> None:

@@ -10,25 +10,37 @@ from typing import Any
 
 from swarm.basics import names
 
-from agent.network.host.rules import PublishedPort, bridge_sets, openings, replaced_sources
+from agent.network.host.published import PublishedPort, joined
+from agent.network.host.rules import bridge_sets, openings, replaced_sources
 from agent.network.ipv6.listeners import ipv4_side
 from agent.network.kernel.ruleset import Chain, ElementSet, NftTable
 from agent.network.layout import STANDALONE_TABLE
-from agent.network.wiring import BridgeNetwork, Wiring
+from agent.network.wiring import BridgeNetwork, OpenPort, Wiring
 
 _POSTROUTING = "type nat hook postrouting priority 100; policy accept;"
+
+
+def standalone_ports(wirings: Iterable[Wiring]) -> tuple[PublishedPort, ...]:
+    """The published ports of these standalone containers."""
+    return joined(
+        (port.number, _published(port, wiring.host_port_address))
+        for wiring in wirings
+        for port in wiring.ports
+        if wiring.host_port_address
+    )
+
+
+def _published(port: OpenPort, backend: str) -> PublishedPort:
+    address6 = port.address if ":" in port.address else ""
+    return PublishedPort(port.protocol, port.number, port.target, (backend,), ipv4_side(port.address), address6)
 
 
 def bridge_table(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -> NftTable:
     """The whole table. `wirings`: the standalone containers."""
     bridges = sorted(networks, key=lambda network: network.bridge)
-    targets = {
-        PublishedPort(port.protocol, port.number, port.target, (wiring.host_port_address,), ipv4_side(port.address)): (
-            f"meta l4proto {port.protocol} dnat to {wiring.host_port_address}:{port.target}",
-        )
-        for wiring in wirings
-        for port in wiring.ports
-        if wiring.host_port_address
+    targets: dict[PublishedPort, tuple[str, ...]] = {
+        port: (f"meta l4proto {port.protocol} dnat to {port.backends[0]}{port.translation}",)
+        for port in standalone_ports(wirings)
     }
     opened = openings(targets)
     return NftTable(

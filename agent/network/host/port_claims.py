@@ -12,14 +12,14 @@ import re
 from collections.abc import Collection, Iterable, Mapping
 
 from swarm.basics.errors import InternalError
-from swarm.specs.networking.ports import PortKey
+from swarm.specs.networking.ports import PortKey, port_range
 
-from agent.network.host.rules import EVERYWHERE, PublishedPort
+from agent.network.host.published import EVERYWHERE, PublishedPort, joined
 from agent.network.kernel.listeners import find_programs
 from agent.network.kernel.nft import NftContexts
 from agent.network.layout import TABLE
 
-_ELEMENT = re.compile(r"\b(tcp|udp) \. (\d+)(?: \. ([\d./]+))?")  # tables of older agents have no addresses
+_ELEMENT = re.compile(r"\b(tcp|udp) \. ([\d-]+)(?: \. ([\d./]+))?")  # tables of older agents have no addresses
 
 
 class PortClaims:
@@ -34,12 +34,16 @@ class PortClaims:
         self.containers: Mapping[PortKey, str] = {}  # ports of standalone containers
 
     def claim(self, ports: Collection[PublishedPort]) -> tuple[PublishedPort, ...]:
-        """Returns the ports that services get."""
-        wanted = {(port.protocol, port.number): port.address for port in ports}
+        """Returns the ports that services get. A range loses only the ports that programs use."""
+        wanted = {(port.protocol, number): port.address for port in ports for number in port.numbers}
         self._claimed = {port: held for port, held in self._held().items() if held in ("", wanted.get(port))}
         self.conflicts = self.find_conflicts(wanted)
         self._claimed = {port: address for port, address in wanted.items() if port not in self.conflicts}
-        return tuple(port for port in ports if (port.protocol, port.number) in self._claimed)
+        if not self.conflicts:
+            return tuple(ports)
+        return joined(
+            (number, port) for port in ports for number in port.numbers if (port.protocol, number) in self._claimed
+        )
 
     def find_conflicts(self, ports: Iterable[PortKey]) -> dict[PortKey, str]:
         """Maps the ports that services could not get now to the programs that use them."""
@@ -69,6 +73,7 @@ class PortClaims:
             except InternalError:  # the table does not exist yet
                 return {}
         return {
-            (protocol, int(number)): "" if address == EVERYWHERE else address
-            for protocol, number, address in _ELEMENT.findall(listed)
+            (protocol, number): "" if address == EVERYWHERE else address
+            for protocol, numbers, address in _ELEMENT.findall(listed)
+            for number in port_range(numbers)
         }

@@ -22,9 +22,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from swarm.basics import names
+from swarm.specs.networking.ports import PortKey, port_keys
 from swarm.v1 import types_pb2 as types
 
 from agent.network.host import replies
+from agent.network.host.published import PublishedPort, joined
 from agent.network.ipv6.listeners import CLIENT_ADDRESS, OUTSIDE_SOURCE, ipv4_side
 from agent.network.kernel.ruleset import MISSED, Chain, ElementSet, NftTable, balanced
 from agent.network.layout import BRIDGE_PREFIX, BUILD_BRIDGE_PREFIX, STANDALONE_BRIDGE_PREFIX, TABLE, rotation
@@ -32,7 +34,6 @@ from agent.network.overlay_plan import Overlay
 from agent.network.view import NetworkView
 from agent.network.wiring import BridgeNetwork, Wiring
 
-EVERYWHERE = "0.0.0.0/0"
 # Rules look it up with `ip protocol`. For `meta l4proto`, nftables 1.0.6 swaps the bytes of one byte, which new kernels refuse.
 _PORT = "inet_proto . inet_service . ipv4_addr"
 # Open connections that one address may have to a port of this host. The enrolment port has 1,000 for all addresses
@@ -41,27 +42,6 @@ CONNECTIONS = {names.ENROLMENT_PORT: 100, names.CLUSTER_PORT: 1_000, names.AGENT
 # Open connections of all this host's containers to these ports of other nodes. They leave with the host's address, so
 # they must leave enough for its agent.
 CONNECTIONS_OF_CONTAINERS = 500
-
-
-@dataclass(frozen=True, order=True)
-class PublishedPort:
-    """A published port of this host and its backends."""
-
-    protocol: str
-    number: int
-    target: int
-    backends: tuple[str, ...]
-    address: str = ""  # open at this address or subnet only
-    address6: str = ""  # the IPv6 address that `address` stands for
-
-    @property
-    def key(self) -> str:
-        return f"{self.protocol} . {self.number} . {self.address or EVERYWHERE}"
-
-    @property
-    def chain(self) -> str:
-        where = f"_{self.address}".translate(str.maketrans("./", "__")) if self.address else ""
-        return f"port_{self.protocol}_{self.number}{where}"
 
 
 @dataclass(frozen=True)
@@ -80,7 +60,7 @@ def protocol_name(protocol: int) -> str:
 
 def published_ports(view: NetworkView, wirings: Mapping[str, Wiring]) -> tuple[PublishedPort, ...]:
     """All published ports of this host. `wirings`: the containers on this host, by task id."""
-    found: dict[tuple[str, int], PublishedPort] = {}
+    found: dict[PortKey, PublishedPort] = {}
     for overlay in view.overlays:
         if not overlay.network.spec.ingress:
             continue
@@ -88,36 +68,34 @@ def published_ports(view: NetworkView, wirings: Mapping[str, Wiring]) -> tuple[P
         for service in overlay.services:
             for port in service.ports:
                 if port.published_port and port.mode != types.PUBLISH_MODE_HOST:
-                    _add(found, port, backends.get(service.service_id, ()))
+                    found |= _by_key(port, backends.get(service.service_id, ()))
     serving = {endpoint.task_id: endpoint.serving for overlay in view.overlays for endpoint in overlay.endpoints}
+    unserved: dict[PortKey, PublishedPort] = {}
     for host_port in view.host_ports:
         wiring = wirings.get(host_port.task_id)
         if wiring is not None and serving.get(host_port.task_id, True) and wiring.host_port_address:
-            _add(found, host_port.port, [wiring.host_port_address])
-        elif (protocol_name(host_port.port.protocol), host_port.port.published_port) not in found:
-            _add(found, host_port.port, ())
-    return tuple(sorted(found.values()))
+            found |= _by_key(host_port.port, [wiring.host_port_address])
+        else:
+            unserved |= _by_key(host_port.port, ())
+    return joined((number, port) for (_, number), port in (unserved | found).items())
 
 
-def _add(found: dict[tuple[str, int], PublishedPort], port: types.PortConfig, backends: Iterable[str]) -> None:
-    protocol = protocol_name(port.protocol)
+def _by_key(port: types.PortConfig, backends: Iterable[str]) -> dict[PortKey, PublishedPort]:
     addresses = ipv4_side(port.host_ip), port.host_ip if ":" in port.host_ip else ""
-    published = PublishedPort(protocol, port.published_port, port.target_port, tuple(sorted(backends)), *addresses)
-    found[protocol, port.published_port] = published
+    protocol, ordered = protocol_name(port.protocol), tuple(sorted(backends))
+    published = PublishedPort(protocol, port.published_port, port.target_port, ordered, *addresses, port.further_ports)
+    return dict.fromkeys(port_keys([port]), published)
 
 
-def publishers(view: NetworkView) -> dict[tuple[str, int], str]:
+def publishers(view: NetworkView) -> dict[PortKey, str]:
     """Maps the published ports of this host to their publishers, as in `service "web"`."""
-    found = {
-        (protocol_name(one.port.protocol), one.port.published_port): f"task {one.task_id}" for one in view.host_ports
-    }
+    found = {key: f"task {one.task_id}" for one in view.host_ports for key in port_keys([one.port])}
     for overlay in view.overlays:
         if not overlay.network.spec.ingress:
             continue
         for service in overlay.services:
-            for port in service.ports:
-                if port.published_port and port.mode != types.PUBLISH_MODE_HOST:
-                    found[protocol_name(port.protocol), port.published_port] = f'service "{service.name}"'
+            ports = (port for port in service.ports if port.published_port and port.mode != types.PUBLISH_MODE_HOST)
+            found |= dict.fromkeys(port_keys(ports), f'service "{service.name}"')
     return found
 
 
@@ -151,7 +129,7 @@ def host_table(
             dnat = balanced(port.backends, rotation(f"{node_id} {port.key}"))
             # Every host has the addresses of our gateways. A subnet must not open the port there.
             condition = "ip daddr != @gateways " if port.address else ""
-            targets[port] = f"{condition}meta l4proto {port.protocol} {dnat}:{port.target}", f"{condition}{MISSED}"
+            targets[port] = f"{condition}meta l4proto {port.protocol} {dnat}{port.translation}", f"{condition}{MISSED}"
         else:
             targets[port] = ()
     opened = openings(targets)

@@ -34,6 +34,7 @@ CTA_TUPLE_IP, CTA_TUPLE_PROTO = 1, 2
 CTA_IP_SRC = 1
 CTA_PROTO_NUM, CTA_PROTO_DST_PORT = 1, 3
 
+MANY_PORTS = 16  # more ports than this share one listing
 MANY_FLOWS = 600  # reading this many entries costs about as much as a further listing
 
 
@@ -59,7 +60,8 @@ def flush(backends: Set[Backend], opened: Set[int] = frozenset()) -> set[Flow]:
 
     `opened`: UDP ports that lead to a container from now on. Flows that were there before would never reach it."""
     udp, tcp = socket.IPPROTO_UDP, socket.IPPROTO_TCP
-    selectors = [_Selector(udp, lacking=IPS_DST_NAT, port=port) for port in opened]
+    groups = [opened] if len(opened) > MANY_PORTS else [{port} for port in opened]
+    selectors = [_Selector(udp, lacking=IPS_DST_NAT, ports=ports) for ports in groups]
     selectors += [_Selector(udp, IPS_DST_NAT, answering=one.address) for one in backends if one.protocol == udp]
     if any(one.protocol == tcp for one in backends):
         selectors.append(_ATTEMPTS)  # they are few, so one listing serves all backends
@@ -88,23 +90,24 @@ class _Selector:
     protocol: int
     having: int = 0
     lacking: int = 0
-    port: int = 0  # 0: any
+    ports: Set[int] = frozenset()  # empty: any
     answering: str = ""  # empty: any
 
     def matches(self, flow: Flow) -> bool:
         return (
             flow.protocol == self.protocol
             and flow.status & (self.having | self.lacking) == self.having
-            and self.port in (0, flow.port)
+            and (not self.ports or flow.port in self.ports)
             and self.answering in ("", flow.answering)
         )
 
     def encode(self) -> bytes:
         having = self.having | IPS_CONFIRMED  # all listed entries have it, and the kernel refuses an empty mask
         called, reply = attribute(CTA_PROTO_NUM, bytes([self.protocol])), b""
-        flags = u32(CTA_FILTER_ORIG_FLAGS, FILTER_PROTO_NUM | (FILTER_DST_PORT if self.port else 0))
-        if self.port:
-            called += attribute(CTA_PROTO_DST_PORT, self.port.to_bytes(2, "big"))
+        port = min(self.ports) if len(self.ports) == 1 else 0  # the kernel cannot select several
+        flags = u32(CTA_FILTER_ORIG_FLAGS, FILTER_PROTO_NUM | (FILTER_DST_PORT if port else 0))
+        if port:
+            called += attribute(CTA_PROTO_DST_PORT, port.to_bytes(2, "big"))
         if self.answering:
             flags += u32(CTA_FILTER_REPLY_FLAGS, FILTER_IP_SRC)
             source = attribute(CTA_IP_SRC, socket.inet_aton(self.answering))

@@ -17,7 +17,8 @@ from agent.network.flows import FlowCleaner
 from agent.network.host import devices, verification
 from agent.network.host.egress import confined_table, read_refused
 from agent.network.host.port_claims import PortClaims
-from agent.network.host.rules import PublishedPort, host_table, published_ports
+from agent.network.host.published import PublishedPort, relayed_ports
+from agent.network.host.rules import host_table, published_ports
 from agent.network.ipv6.client import SERVICES
 from agent.network.kernel.ruleset import NftTable
 from agent.network.mesh.plane import MeshPlane
@@ -49,11 +50,10 @@ class OverlayPlane:
         self._bridge_macs = BridgeMacs()
         self._macs: Mapping[int, str] = {}
         self._tunnels = Tunnels()
-        self._port_backends: set[tuple[str, str, str]] = (
-            set()
-        )  # the key and protocol of a published port, and a backend
+        self._port_backends: dict[tuple[str, str, str], set[int]] = {}  # ports by backend, protocol and address
         self._withdrawn: dict[str, set[str]] = {}  # by network: backends whose flows must still be flushed
-        self._open_udp: set[str] = set()  # published UDP ports that have a backend and no untranslated flows
+        # The addresses and numbers of published UDP ports that have a backend and no untranslated flows.
+        self._open_udp: set[tuple[str, int]] = set()
         self._host: HostState | None = None  # None: unknown, read the kernel
         self._host_table = HostTables(tools)
         self._usage_table: NftTable | None = None
@@ -136,23 +136,25 @@ class OverlayPlane:
         # A task that the view no longer lists keeps its rules until it has stopped.
         stopping = {id_: task for id_, task in self._confined.items() if id_ in self._containers.attached}
         self._confined = stopping | {task.task_id: task for task in view.confined}
-        published = ((port.protocol, port.number) for port in ports if not port.address)
+        published = ((port.protocol, number) for port in ports if not port.address for number in port.numbers)
         table = confined_table(table, self._confined.values(), self.overlays, published)
         if not self._host_table.known:  # the kernel may have had no rules for a while
             self._open_udp = set()
         await self._host_table.program(table)
         self._withdraw_from_ports(ports)
-        await self._bridges.ipv6.publish(
-            SERVICES, ((one.protocol, one.number, one.address6 or one.address) for one in ports)
-        )
+        await self._bridges.ipv6.publish(SERVICES, relayed_ports(ports))
 
     def _withdraw_from_ports(self, ports: Collection[PublishedPort]) -> None:
         """Tells the cleaner which backends the published ports lost, and which UDP ports have just opened."""
-        backends = {(port.key, port.protocol, address) for port in ports for address in port.backends}
-        open_udp = {port.key: port.number for port in ports if port.protocol == "udp" and port.backends}
-        gone = {(address, protocol) for _, protocol, address in self._port_backends - backends}
-        self._flows.withdraw_from_ports(gone, {number for key, number in open_udp.items() if key not in self._open_udp})
-        self._port_backends, self._open_udp = backends, set(open_udp)
+        backends: dict[tuple[str, str, str], set[int]] = {}
+        for port in ports:
+            for backend in port.backends:
+                backends.setdefault((backend, port.protocol, port.address), set()).update(port.numbers)
+        served = (port for port in ports if port.protocol == "udp" and port.backends)
+        open_udp = {(port.address, number) for port in served for number in port.numbers}
+        gone = {key[:2] for key, numbers in self._port_backends.items() if not numbers <= backends.get(key, set())}
+        self._flows.withdraw_from_ports(gone, {number for _, number in open_udp - self._open_udp})
+        self._port_backends, self._open_udp = backends, open_udp
 
     def withdraw_from_virtual_ips(self) -> None:
         """Tells the cleaner which backends the virtual IPs lost since the last call. The containers' rules come first."""

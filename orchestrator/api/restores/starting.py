@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 
 from swarm.basics.errors import InUse, SwarmError
 from swarm.specs.images.registries import registry_of
-from swarm.specs.networking.ports import port_key
+from swarm.specs.networking.ports import port_keys, without_ports
 from swarm.v1.node_pb2 import ResolveImageResponse
 from swarm.v1.types_pb2 import LoginSpec, ServiceSpec
 
@@ -54,8 +54,8 @@ async def _unavailable(snapshot: Snapshot, use: ImageUse, resolve: Resolve) -> s
 
 
 async def _taken_port(snapshot: Snapshot, specs: Sequence[ServiceSpec], channel: AgentChannel) -> str:
-    used = {port_key(port) for service in snapshot.services for port in service.spec.ports}
-    ports = [port for spec in specs for port in spec.ports if port_key(port) not in used]
+    used = {key for service in snapshot.services for key in port_keys(service.spec.ports)}
+    ports = [port for spec in specs for port in without_ports(spec.ports, used)]
     try:
         await check_ports_free(snapshot, ports, channel)
     except InUse as error:

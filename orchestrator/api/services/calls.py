@@ -13,6 +13,7 @@ from swarm.rpc.servers import current_peer
 from swarm.rules.feature_levels import check_managers
 from swarm.specs.https.routes import route_secrets, take_labels
 from swarm.specs.images.registries import registry_of
+from swarm.specs.networking.ports import as_entries, each_port
 from swarm.specs.services import check_service_spec
 from swarm.specs.storage.replacements import emptying_refusal
 from swarm.specs.storage.replicas import may_share_volume
@@ -176,7 +177,10 @@ class ServiceCalls(TrustCalls):
             check_switches(request.spec, current.spec)
             warnings += await self._check_routes(request, current.spec)
             warnings += await self._pin(request, current)
-            new_ports = [port for port in request.spec.ports if port not in current.spec.ports]
+            known = {port.SerializeToString() for port in each_port(current.spec.ports)}
+            new_ports = as_entries(
+                [port for port in each_port(request.spec.ports) if port.SerializeToString() not in known]
+            )
             await check_ports_free(self.store.snapshot(), new_ports, self.agent_channel)
         now = self.clock.wall()
         change = partial(requests.change_service, request=request, now=now, ids=self.ids, user=user)

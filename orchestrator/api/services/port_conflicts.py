@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from swarm.basics.errors import InUse, SwarmError
 from swarm.specs.https.proxies import PROXY_PORTS, is_proxy_node
-from swarm.specs.networking.ports import PortKey, port_key
+from swarm.specs.networking.ports import PortKey, port_key, port_keys
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2
 from swarm.v1 import types_pb2 as types
@@ -39,12 +39,13 @@ async def check_ports_free(
     """Raises InUse if processes on the nodes use these ports.
 
     A port in ingress mode must be free on every node, and one in host mode on some node."""
-    wanted = {port_key(port): port for port in ports if port.published_port}
+    entries = [port for port in ports if port.published_port]
+    wanted = {key: port for port in entries for key in port_keys([port])}
     if not wanted:
         return
     ready = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(types_pb2.NODE_STATE_READY)[:MAX_ASKED]]
     users: dict[PortKey, list[PortUser]] = {}
-    for user in await port_users(ready, wanted.values(), agent_channel):
+    for user in await port_users(ready, entries, agent_channel):
         users.setdefault(user.key, []).append(user)
     for key, programs in users.items():
         if wanted[key].mode != types_pb2.PUBLISH_MODE_HOST or len(programs) == len(ready):
@@ -59,7 +60,7 @@ async def port_users(
 ) -> list[PortUser]:
     """The processes that use these ports. What a node says about other ports does not count."""
     request = system.PortConflictsRequest(ports=ports)
-    asked = set(map(port_key, request.ports))
+    asked = set(port_keys(request.ports))
     responses, _ = await call_agents(
         nodes[:MAX_ASKED], lambda node: NodeSystemStub(agent_channel(node)).FindPortConflicts(request, timeout=TIMEOUT)
     )
@@ -74,7 +75,7 @@ async def port_users(
 
 def notices(snapshot: Snapshot, service: types_pb2.Service) -> Iterator[str]:
     """A sentence for each node that does not forward a published port of the service."""
-    ports = {port_key(port) for port in service.published_ports or service.spec.ports}
+    ports = set(port_keys(service.published_ports or service.spec.ports))
     for node in sorted(snapshot.nodes.with_port_conflicts(), key=node_name):
         for conflict in node.description.port_conflicts:
             if _key(conflict) in ports:

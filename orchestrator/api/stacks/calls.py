@@ -27,7 +27,7 @@ from swarm.identity.peers import Peer
 from swarm.rpc.servers import current_peer
 from swarm.specs.https.proxies import PROXY_PORTS
 from swarm.specs.https.routes import take_labels
-from swarm.specs.networking.ports import port_key
+from swarm.specs.networking.ports import check_entries, port_keys, without_ports
 from swarm.specs.syntax.checks import check_text
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import stacks_pb2 as stacks
@@ -96,8 +96,12 @@ class StackCalls(ServiceCalls):
 
     async def _check_stack(self, snapshot: Snapshot, request: control.CheckStackRequest) -> control.CheckStackResponse:
         response = await in_thread(snapshot, partial(check_stack, request=request, ids=self.ids), about=request)
-        used = {port_key(port) for service in snapshot.services for port in service.spec.ports}
-        ports = [port for spec in request.services for port in spec.ports if port_key(port) not in used]
+        used = {key for service in snapshot.services for key in port_keys(service.spec.ports)}
+        ports = []
+        for spec in request.services:
+            with suppress(InvalidArgument):  # the response has that problem already
+                check_entries(spec.ports)
+                ports += without_ports(spec.ports, used)
         try:
             await check_ports_free(snapshot, ports, self.agent_channel)
             if any(spec.routes for spec in request.services) and not used & {("tcp", port) for port in PROXY_PORTS}:

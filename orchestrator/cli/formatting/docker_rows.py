@@ -8,7 +8,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from swarm.v1.types_pb2 import Cluster
+from swarm.network.addresses import bracketed
+from swarm.specs.networking.ports import describe, each_port, port_key, span
+from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, Cluster, PortConfig
 
 from orchestrator.cli.formatting.records import TemplateRecord, paired
 from orchestrator.docker.authority import tls_info
@@ -45,13 +47,14 @@ def _tls_status(of_node: Json, cluster: Cluster | None) -> str:
     return "Ready" if of_node == paired(tls_info(cluster)) else "Needs Rotation"
 
 
-def service(shown: Json) -> TemplateRecord:
+def service(shown: Json, ports: Iterable[PortConfig]) -> TemplateRecord:
+    """`ports` are the published ports with their addresses, which Docker's JSON lacks."""
     spec = shown["Spec"]
     fields = {
         "Mode": next(_MODES[mode] for mode in spec["Mode"]),
         "Replicas": _replicas(spec, shown["ServiceStatus"]),
         "Image": _without_digest(spec["TaskTemplate"]["ContainerSpec"]["Image"]),
-        "Ports": ", ".join(_ingress_ports(shown["Endpoint"].get("Ports") or ())),
+        "Ports": ", ".join(_ingress_ports(ports)),
     }
     return TemplateRecord(fields, shown)
 
@@ -75,37 +78,37 @@ def _without_digest(image: str) -> str:
     return name.removeprefix("docker.io/library/").removeprefix("docker.io/")
 
 
-def _ingress_ports(ports: Iterable[Json]) -> Iterator[str]:
-    """Shows the ingress ports as `*:8080->80/tcp`. Consecutive ports become a range."""
+def _ingress_ports(entries: Iterable[PortConfig]) -> Iterator[str]:
+    """Shows the ingress ports as `*:8080->80/tcp`, or with their address. Consecutive ports become a range."""
     found = sorted(
-        (port["Protocol"], port.get("PublishedPort", 0), port["TargetPort"])
-        for port in ports
-        if port["PublishMode"] == "ingress"
+        (port_key(port)[0], _address(port), port.published_port, port.target_port)
+        for port in each_port(entries)
+        if port.mode != PUBLISH_MODE_HOST
     )
-    ranges: list[list[tuple[str, int, int]]] = []
-    for protocol, outside, inside in found:
-        if ranges and ranges[-1][-1] in ((protocol, outside - 1, inside), (protocol, outside - 1, inside - 1)):
-            ranges[-1].append((protocol, outside, inside))
+    ranges: list[list[tuple[str, str, int, int]]] = []
+    for port in found:
+        protocol, address, outside, inside = port
+        if ranges and ranges[-1][-1] in ((protocol, address, outside - 1, target) for target in (inside, inside - 1)):
+            ranges[-1].append(port)
         else:
-            ranges.append([(protocol, outside, inside)])
+            ranges.append([port])
     for each in ranges:
-        (protocol, outside, inside), (_, last_outside, last_inside) = each[0], each[-1]
-        yield f"*:{_range(outside, last_outside)}->{_range(inside, last_inside)}/{protocol}"
+        (protocol, address, outside, inside), (*_, last_outside, last_inside) = each[0], each[-1]
+        yield f"{address}:{span(outside, last_outside - outside)}->{span(inside, last_inside - inside)}/{protocol}"
 
 
-def _range(first: int, last: int) -> str:
-    return f"{first}-{last}" if last > first else str(first)
+def _address(port: PortConfig) -> str:
+    return bracketed(port.host_ip) or "*"
 
 
-def task(shown: Json, name: str, *, whole: bool) -> TemplateRecord:
+def task(shown: Json, name: str, ports: Iterable[PortConfig], *, whole: bool) -> TemplateRecord:
     status, image = shown["Status"], shown["Spec"]["ContainerSpec"]["Image"]
-    ports = (status.get("PortStatus") or {}).get("Ports") or ()
     fields = {
         "Name": name,
         "Image": image if whole else _without_digest(image),
         "DesiredState": shown["DesiredState"].capitalize(),
         "CurrentState": f"{status['State'].capitalize()} {_ago(status['Timestamp']).lower()}",
-        "Ports": ",".join(f"*:{each['PublishedPort']}->{each['TargetPort']}/{each['Protocol']}" for each in ports),
+        "Ports": ",".join(describe([port]) for port in each_port(ports)),
     }
     return TemplateRecord(fields, shown)
 

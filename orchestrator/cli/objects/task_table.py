@@ -95,7 +95,9 @@ def _fields(line: TaskLine, spec: types.ServiceSpec, options: TaskListOptions) -
     task = line.task
     name = f"{task.service_id if options.no_resolve else task.service_name}.{task.slot or task.node_id}"
     indent = " \\_ " if line.history and options.format.startswith("table ") else ""
-    return docker_rows.task(docker_objects.task(task, line.names, spec, {}), indent + name, whole=options.no_trunc)
+    return docker_rows.task(
+        docker_objects.task(task, line.names, spec, {}), indent + name, task.host_ports, whole=options.no_trunc
+    )
 
 
 def _ids(task: types.Task, names: control.TaskNames) -> control.TaskNames:

@@ -7,7 +7,7 @@ spec publishes the same target port. The swarm's own ports are never chosen.
 
 from collections.abc import Callable, Mapping
 
-from swarm.specs.networking.ports import SWARM_PORTS, PortKey, port_key
+from swarm.specs.networking.ports import SWARM_PORTS, PortKey, port_key, port_keys
 from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, PUBLISH_MODE_INGRESS, PortConfig, Service
 
 from orchestrator.core.allocator.rotation import FIRST_PORT, LAST_PORT, Rotation
@@ -26,7 +26,7 @@ def publish(
 
     `reserved` contains the ports that this step gave to other services. This function adds the new ones. `host_mode` returns
     `host_mode_ports`, and is called only if a number must be chosen."""
-    mine = {port_key(port) for port in service.spec.ports if port.published_port}
+    mine = set(port_keys(port for port in service.spec.ports if port.published_port))
     kept = _chosen_before(service, mine)
     published: list[PortConfig] = []
     for port in service.spec.ports:
@@ -70,7 +70,8 @@ def host_mode_ports(snapshot: Snapshot) -> dict[PortKey, set[str]]:
             continue
         for port in (*service.spec.ports, *service.published_ports):
             if port.published_port and not is_ingress(port):
-                found.setdefault(port_key(port), set()).add(service.id)
+                for key in port_keys([port]):
+                    found.setdefault(key, set()).add(service.id)
     return found
 
 

@@ -350,7 +350,7 @@ class ServiceState:
             return True
         for want, has in zip(wanted, has_ports, strict=True):
             same_number = want.published_port in (0, has.published_port)
-            same_place = same_number and want.host_ip == has.host_ip
+            same_place = same_number and (want.host_ip, want.further_ports) == (has.host_ip, has.further_ports)
             if not same_place or want.target_port != has.target_port or port_key(want)[0] != port_key(has)[0]:
                 return True
         return bool(self._ingress_id) and all(at.network_id != self._ingress_id for at in task.attachments)

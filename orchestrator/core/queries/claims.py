@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from itertools import pairwise
 
 from swarm.specs.comparison import concerns_room
-from swarm.specs.networking.ports import PortKey, port_key
+from swarm.specs.networking.ports import PortKey, port_keys
 from swarm.v1.types_pb2 import (
     TASK_STATE_ASSIGNED,
     UPDATE_STATE_ROLLBACK_COMPLETED,
@@ -54,7 +54,7 @@ def claim_of(snapshot: Snapshot, exited: Task) -> Claim | None:
     resources = whole_pod(revision, stopped).spec.task.reservations
     if not (resources.ByteSize() or exited.host_ports) or has_low_priority(snapshot, exited.service_name):
         return None
-    return Claim(exited, resources, [port_key(port) for port in exited.host_ports], len(stopped) == len(sidecars))
+    return Claim(exited, resources, list(port_keys(exited.host_ports)), len(stopped) == len(sidecars))
 
 
 def _still_runs(snapshot: Snapshot, sidecar_id: str, partner: Task) -> bool:
@@ -134,7 +134,8 @@ def _not_needed_by(snapshot: Snapshot, successor: Task, claim: Claim) -> Claim |
         if each.count > needed[each.kind]:
             rest.generic.add(kind=each.kind, count=each.count - needed[each.kind])
         needed[each.kind] = max(0, needed[each.kind] - each.count)
-    ports = [port for port in claim.ports if port not in map(port_key, successor.host_ports)]
+    taken = set(port_keys(successor.host_ports))
+    ports = [port for port in claim.ports if port not in taken]
     return replace(claim, resources=rest, ports=ports) if rest.ByteSize() or ports else None
 
 

@@ -13,7 +13,7 @@ from swarm.rules.feature_levels import Need, needed_level
 from swarm.specs.containers.cdi import show_shared
 from swarm.specs.containers.devices import show_resource
 from swarm.specs.images.platforms import runs_on, show_platform, show_platforms
-from swarm.specs.networking.ports import port_key
+from swarm.specs.networking.ports import port_keys
 from swarm.specs.scheduling.constraints import Constraint, parse_constraint
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
@@ -23,6 +23,7 @@ from swarm.v1.types_pb2 import (
     Node,
     Platform,
     Resources,
+    ServiceSpec,
     Task,
     TaskSpec,
 )
@@ -33,6 +34,7 @@ from orchestrator.core.queries.pods import sidecars_of
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.replica_volumes import exclusive_volumes
 from orchestrator.core.queries.tallies import NodeTally
+from orchestrator.core.queries.task_networks import is_ingress
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 
@@ -155,7 +157,7 @@ class Demand:
             return Reason.MEMORY
         if (self.resources.generic or self.resources.shared) and tally.choose(self.resources) is None:
             return Reason.GENERIC
-        if any(port_key(port) in tally.host_ports for port in task.host_ports):
+        if task.host_ports and any(key in tally.host_ports for key in port_keys(task.host_ports)):
             return Reason.HOST_PORT
         if self.max_replicas_per_node and tally.by_service.get(task.service_id, 0) >= self.max_replicas_per_node:
             return Reason.REPLICAS
@@ -178,6 +180,8 @@ def whole_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
     """The demand of a task spec, including what the tasks' networks, volumes and team require."""
     demand = replace(demand_of(spec, key_for_tasks(snapshot, service_id, spec)), plugins=plugins_of(snapshot, spec))
     service = snapshot.services.get(service_id)
+    if service and (ranges := [port for port in service.spec.ports if port.further_ports and not is_ingress(port)]):
+        demand = replace(demand, version=max(demand.version, needed_level(ServiceSpec(ports=ranges))))
     if service and has_low_priority(snapshot, service.spec.name):  # see `yielding`
         demand = replace(
             demand, resources=Resources(generic=spec.reservations.generic, shared=spec.reservations.shared)

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from swarm.specs.containers.cdi import offer_for
-from swarm.specs.networking.ports import PortKey, port_key
+from swarm.specs.networking.ports import PortKey, port_keys
 from swarm.v1.types_pb2 import Avoidance, GenericResource, Node, Resources, Task
 
 from orchestrator.core.queries.claims import Claim, claims_on, seniority
@@ -89,8 +89,7 @@ class NodeTally:
         self.tasks += 1
         self.by_service[task.service_id] = self.by_service.get(task.service_id, 0) + 1
         self.by_revision[task.revision_id] = self.by_revision.get(task.revision_id, 0) + 1
-        for port in task.host_ports:
-            self.host_ports[port_key(port)] = task.id
+        self.host_ports |= dict.fromkeys(port_keys(task.host_ports), task.id)
 
     def hold(self, claim: Claim) -> list[GenericResource] | None:
         """Counts a slot's claim, and returns its generic resources. None if others have taken that room meanwhile."""
@@ -138,8 +137,7 @@ def tally(snapshot: Snapshot, node: Node, without: str = "") -> NodeTally:
         if task.revision_id == without:
             continue
         made.held += task.resources
-        for port in task.host_ports:
-            made.host_ports[port_key(port)] = task.id
+        made.host_ports |= dict.fromkeys(port_keys(task.host_ports), task.id)
     for claim in sorted(claims_on(snapshot, node.id), key=seniority):
         if claim.task.revision_id != without:
             made.hold(claim)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from swarm.basics.clock import timestamp
-from swarm.specs.networking.ports import port_key
+from swarm.specs.networking.ports import port_keys
 from swarm.v1.types_pb2 import (
     TASK_STATE_ASSIGNED,
     TASK_STATE_READY,
@@ -128,7 +128,7 @@ class Assigner:
         counted = found.by_service.get(task.service_id, 0) - (1 if is_live(other) else 0)
         if limit and counted >= limit:
             return False
-        return all(found.host_ports.get(port_key(port), other.id) == other.id for port in task.host_ports)
+        return all(found.host_ports.get(key, other.id) == other.id for key in port_keys(task.host_ports))
 
     def _pod_resources(self, task: Task) -> list[GenericResource]:
         """The generic resources that the task and its sidecars hold."""

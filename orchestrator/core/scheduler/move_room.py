@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 
-from swarm.specs.networking.ports import port_key
+from swarm.specs.networking.ports import port_keys
 from swarm.v1.types_pb2 import Task
 
 from orchestrator.core.queries.claims import Claim
@@ -38,7 +38,7 @@ class MoveRoom:
         can_wait = all(map(self._still_runs, tasks))
         for each in self._arrivals:
             if each.has_stopped or can_wait:
-                task, ports = each.need.task, list(map(port_key, each.need.task.host_ports))
+                task, ports = each.need.task, list(port_keys(each.need.task.host_ports))
                 yield Claim(Task(id=task.id, node_id=each.node_id), each.need.demand.resources, ports, is_whole=True)
 
     def _still_runs(self, successor: Task) -> bool:

@@ -10,7 +10,7 @@ from functools import partial
 from itertools import groupby
 from sys import maxsize
 
-from swarm.specs.networking.ports import PortKey, port_key
+from swarm.specs.networking.ports import PortKey, port_keys
 from swarm.v1.types_pb2 import (
     TASK_CAUSE_NO_SUITABLE_NODE,
     Service,
@@ -43,7 +43,7 @@ class Placement:
 
     def place_anywhere(self, tasks: Iterable[Task]) -> Iterable[Change]:
         """Assigns each task to the best node that can run it, or lets it wait."""
-        for ports, alike in groupby(tasks, key=lambda task: tuple(map(port_key, task.host_ports))):
+        for ports, alike in groupby(tasks, key=lambda task: tuple(port_keys(task.host_ports))):
             yield from self._place_alike(list(alike), ports)
 
     def place_beside(self, task: Task, partner: Service) -> Iterable[Change]:

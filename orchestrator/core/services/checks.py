@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 
 from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from swarm.basics.names import STACK_LABEL, WIREGUARD_PORTS
-from swarm.specs.networking.ports import port_key
+from swarm.specs.networking.ports import port_keys
 from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, PortConfig, Service, ServiceSpec
 
 from orchestrator.core.allocator.networks import needs_mesh
@@ -60,9 +60,8 @@ def check_published_ports(snapshot: Snapshot, spec: ServiceSpec, *, service_id: 
     A port of the routing mesh is used on every node, so no other service can publish it in any mode. Several services can
     publish the same port in host mode. The scheduler then places their tasks on different nodes."""
     check_mesh_ports_unused(snapshot, spec)
-    wanted = [port for port in spec.ports if port.published_port]
-    for port in wanted:
-        key = port_key(port)
+    wanted = ((key, port) for port in spec.ports if port.published_port for key in port_keys([port]))
+    for key, port in wanted:
         if snapshot.cluster is not None and key == ("udp", snapshot.cluster.spec.data_path_port):
             raise AlreadyExists(
                 f'service "{spec.name}": the swarm uses port {key[1]}/udp for overlay networks; choose another port'
@@ -87,7 +86,7 @@ def check_mesh_ports_unused(snapshot: Snapshot, spec: ServiceSpec) -> None:
 
 
 def mesh_port(ports: Iterable[PortConfig]) -> int | None:
-    keys = map(port_key, ports)
+    keys = port_keys(ports)
     return next((number for protocol, number in keys if protocol == "udp" and number in WIREGUARD_PORTS), None)
 
 

@@ -51,7 +51,7 @@ def with_stand_ins(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> Snapshot
             route.domain = f"{number}.{spec.name}.invalid"
         for port in spec.ports:
             if port.mode != PUBLISH_MODE_HOST:
-                port.published_port = 0
+                port.published_port = port.further_ports = 0
         if (stored := snapshot.services.by_name(spec.name)) is None:
             changes.append(Create(Service(id=spec.name, spec=spec)))
         else:

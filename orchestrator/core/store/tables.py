@@ -15,7 +15,7 @@ from swarm.basics.names import STACK_LABEL
 from swarm.specs.containers.task_parts import image_users
 from swarm.specs.networking.mentions import addresses_in_settings, host_names
 from swarm.specs.networking.networks import partner_of
-from swarm.specs.networking.ports import PortKey, port_key
+from swarm.specs.networking.ports import PortKey, port_keys
 from swarm.specs.scheduling.declarations import Quorum, quorum_of
 from swarm.specs.storage.anonymous import AnonymousOwner, owner_of_anonymous
 from swarm.specs.storage.volumes import is_single_writer
@@ -433,9 +433,10 @@ class ServiceTable(Table[Service]):
             keys += [("routed", True), *(("domain", domain) for domain in {route.domain for route in obj.spec.routes})]
         for ports in (obj.spec.ports, obj.published_ports):
             keys += [
-                ("host port" if port.mode == PUBLISH_MODE_HOST else "port", port_key(port))
+                ("host port" if port.mode == PUBLISH_MODE_HOST else "port", key)
                 for port in ports
                 if port.published_port
+                for key in port_keys([port])
             ]
         return keys
 

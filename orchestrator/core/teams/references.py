@@ -13,6 +13,7 @@ from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.https.closed import open_routes
 from swarm.specs.https.proxies import PROXY_PORTS
 from swarm.specs.networking.domains import WILDCARD
+from swarm.specs.networking.ports import published_numbers, span
 from swarm.specs.teams.ownership import default_network_of, owns_domain, owns_name, owns_port, show_ports
 from swarm.v1 import types_pb2 as types
 from swarm.v1.teams_pb2 import TeamSpec
@@ -62,8 +63,8 @@ class References:
                 yield from self._of_domain(use.name)
             elif use.noun != "port":
                 yield from self._of_object(kinds.KINDS[use.noun], use.part)
-            elif not owns_port(self.team, use.part.published_port):
-                yield self._foreign_port(spec, use.part)
+            elif foreign := [number for number in published_numbers(use.part) if not owns_port(self.team, number)]:
+                yield self._foreign_port(spec, use.part, range(foreign[0], foreign[-1] + 1))
         for mount in (mount for container in containers_of(spec.task) for mount in container.mounts):
             yield from _hidden_password(mount.volume.spec)
 
@@ -116,21 +117,21 @@ class References:
             name=name,
         )
 
-    def _foreign_port(self, spec: types.ServiceSpec, port: types.PortConfig) -> Obstacle:
-        number, team = port.published_port, self.team
+    def _foreign_port(self, spec: types.ServiceSpec, port: types.PortConfig, foreign: range) -> Obstacle:
+        number, team = span(foreign.start, len(foreign) - 1), self.team
         route = f"{team.domains[0] if team.domains else 'DOMAIN'},port={port.target_port}"
         way = f"use `x-domains: ['{route}']`" if STACK_LABEL in spec.labels else f"use --domain {route}"
         if not team.domains:
             way += " with a domain that an administrator gives the team"
-        if number in PROXY_PORTS and port.protocol != types.PORT_PROTOCOL_UDP:
-            return Obstacle(f"port {number} is for the proxy, which serves the domains of all teams", way)
+        if foreign.start in PROXY_PORTS and port.protocol != types.PORT_PROTOCOL_UDP:
+            return Obstacle(f"port {foreign.start} is for the proxy, which serves the domains of all teams", way)
         if team.ports:
             way = f"publish one of its ports ({', '.join(map(show_ports, team.ports))})"
         else:
             way = f"leave it out if only the team's services connect; for HTTP {way}"
         publishers = (each for each in self.snapshot.services if not owns_name(team, each.spec.name))
-        is_taken = any(owns_port(other.spec, number) for other in self.snapshot.teams) or any(
-            (used.published_port, used.protocol) == (number, port.protocol)
+        is_taken = any(owns_port(other.spec, each) for other in self.snapshot.teams for each in foreign) or any(
+            used.protocol == port.protocol and any(each in foreign for each in published_numbers(used))
             for service in publishers
             for used in (*service.spec.ports, *service.published_ports)
         )

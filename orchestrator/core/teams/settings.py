@@ -32,7 +32,7 @@ _FREE = {
     "ReplicatedMode": "replicas",
     "ReplicatedJobMode": "total_completions max_concurrent",
     "UpdateConfig": "parallelism all_at_once delay failure_action monitor max_failure_ratio order",
-    "PortConfig": "name protocol target_port mode host_ip",
+    "PortConfig": "name protocol target_port mode host_ip further_ports",
     "Schedule": "cron time_zone concurrency catch_up",
     "ServiceDependency": "service condition",
     "Route": """domain path port protocol strip_path redirect issuer certificate basic_auth allow sticky max_body_bytes

@@ -10,7 +10,7 @@ from swarm.basics.names import DEFAULT_NETWORK, STACK_LABEL
 from swarm.specs.containers.secret_variables import secret_named
 from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.https.routes import route_secrets
-from swarm.specs.networking.ports import port_key
+from swarm.specs.networking.ports import port_key, span
 from swarm.specs.templates import in_service
 from swarm.v1 import types_pb2 as types
 
@@ -33,7 +33,9 @@ def of_service(spec: types.ServiceSpec) -> Iterator[Use]:
     for port in spec.ports:
         if port.published_port:
             protocol, number = port_key(port)
-            yield Use("port", f"{number}/{protocol}", port, port.host_ip and f"on {port.host_ip}")
+            yield Use(
+                "port", f"{span(number, port.further_ports)}/{protocol}", port, port.host_ip and f"on {port.host_ip}"
+            )
     for route in spec.routes:
         yield Use("domain", route.domain, route)
     for secret in route_secrets(spec.routes):

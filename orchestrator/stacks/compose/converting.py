@@ -182,12 +182,14 @@ def _report_unsupported(node: Node, shape: Shape, problems: Problems) -> None:
 def _check_ports(services: Mapping[str, Node], problems: Problems) -> None:
     """Reports a port of every host that two services publish."""
     holders: dict[tuple[str, str], str] = {}
+    reported: set[str] = set()
     for key, service in services.items():
         for port in service.value.get("ports", Node([])).value:
             published = port.get("published")
             if published not in (None, "", "0") and port.get("mode") == "ingress":
                 holder = holders.setdefault((published, port.get("protocol")), key)
-                if holder != key:
+                if holder != key and port.place not in reported:  # once for a range
+                    reported.add(port.place)
                     problems.error(port, f"port {published} is already published by {holder}; choose another one")
 
 

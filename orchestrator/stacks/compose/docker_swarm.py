@@ -17,6 +17,7 @@ from swarm.basics.names import STACK_LABEL
 from orchestrator.docker.loose import put, taken
 from orchestrator.docker.parts import CONTAINER_SPEC, SPAN, is_set
 from orchestrator.docker.table import FIELDS, MODES, UPDATE_DEFAULTS, DockerField
+from orchestrator.stacks.compose.port_ranges import with_ranges
 
 SHARED = "shared"
 _DOCKERS_POOL = ipaddress.ip_network("10.0.0.0/8")  # for overlay networks without a subnet of their own
@@ -277,8 +278,8 @@ def _ulimits(limits: Iterable[Spec]) -> Spec:
     return {limit["Name"]: {"soft": limit["Soft"], "hard": limit["Hard"]} for limit in limits}
 
 
-def _ports(ports: Iterable[Spec]) -> list[Spec]:
-    return [
+def _ports(ports: Iterable[Spec]) -> list[Any]:
+    return with_ranges([
         _filled({
             "target": port["TargetPort"],
             "published": str(port.get("PublishedPort") or ""),
@@ -286,7 +287,7 @@ def _ports(ports: Iterable[Spec]) -> list[Spec]:
             "mode": port["PublishMode"] if port["PublishMode"] != "ingress" else None,
         })
         for port in ports
-    ]  # fmt: skip
+    ])  # fmt: skip
 
 
 def _preferences(preferences: Iterable[Spec]) -> list[Spec]:

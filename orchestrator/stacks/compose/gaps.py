@@ -12,6 +12,7 @@ from typing import Any
 from swarm.basics.names import GAPS_LABEL
 from swarm.specs.gaps import SEPARATOR, gaps_of
 from swarm.specs.https.guards import guards_of, prefix_of
+from swarm.specs.networking.ports import each_port
 from swarm.specs.storage.volumes import volume_mounts
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import PORT_PROTOCOL_UDP, ServiceSpec
@@ -110,7 +111,7 @@ def _opened(gap: Gap, spec: ServiceSpec) -> set[Entrance]:
 def _entrances(spec: ServiceSpec) -> Iterator[Entrance]:
     for route in filter(_is_public, spec.routes):
         yield Entrance(route.port, route=str(prefix_of(route)))
-    for port in spec.ports:
+    for port in each_port(spec.ports):
         if not port.host_ip:
             yield Entrance(
                 port.target_port, "udp" if port.protocol == PORT_PROTOCOL_UDP else "tcp", port.published_port

@@ -16,6 +16,7 @@ from swarm.specs.syntax.fields import PROPAGATIONS
 
 from orchestrator.stacks.compose import syntaxes
 from orchestrator.stacks.compose.policy import POLICY
+from orchestrator.stacks.compose.port_ranges import single_ports
 from orchestrator.stacks.compose.shapes import (
     Boolean,
     BuildSource,
@@ -379,7 +380,7 @@ SERVICE = Record({
     "tty": Boolean().to("tty"),
     "stdin_open": Boolean().ignored("services have no interactive input; use `swarmctl exec`", False),
     "init": Boolean().to("init"),
-    "ports": Items(PORT, syntaxes.port_key, syntaxes.single_ports).to("publish", syntaxes.port_words),
+    "ports": Items(PORT, syntaxes.port_key, single_ports).to("publish", syntaxes.port_words),
     "x-domains": Texts().to("domain"),
     "expose": Texts(),  # services on one network reach all ports of each other
     "tmpfs": Texts(),

@@ -20,6 +20,7 @@ from orchestrator.stacks.compose.keys import PROJECT_DIRECTORY
 from orchestrator.stacks.compose.loading import NAME_VARIABLE, Project, Workspace
 from orchestrator.stacks.compose.nodes import Node, Problems
 from orchestrator.stacks.compose.openings import blank_variable
+from orchestrator.stacks.compose.port_ranges import with_ranges
 
 type Load = Callable[[Workspace, Problems], Project]
 _MARK = "\ufdd0"  # Unicode reserves this character for use inside programs
@@ -71,6 +72,8 @@ def _document(project: Project) -> dict[str, Any]:
     document: dict[str, Any] = _plain(project.model, {id(node) for node in _left_out(project)}, relative)
     for key, service in document["services"].items():
         _keep_blank_addresses(service, project.model.child("services").child(key))
+        if "ports" in service:
+            service["ports"] = with_ranges(service["ports"])
         for variables in _variable_tables(service):
             variables.update({name: project.variables.get(name) for name, value in variables.items() if value is None})
     head = {"name": project.name} if project.has_own_name else {}

@@ -201,14 +201,14 @@ class HealthTest(Command):
 class Items(Shape):
     """A list. An entry with the key of an earlier one replaces it; without keys, equal entries count once.
 
-    `split` makes several texts of one, as of a range of ports. `alone`: a text may stand without a list.
+    `split` makes several values of one entry, as of a range of ports. `alone`: a text may stand without a list.
     """
 
     def __init__(
         self,
         item: Shape,
         key: Callable[[Node], Any] | None = None,
-        split: Callable[[str], list[str]] | None = None,
+        split: Callable[[Node], list[Any]] | None = None,
         *,
         alone: bool = False,
     ) -> None:
@@ -227,20 +227,20 @@ class Items(Shape):
             with context.problems.at(child):
                 if child.value is None:
                     raise InvalidArgument("an entry of this list is empty; remove it")
-                found += [self.item.read(child.with_value(text), context) for text in self._texts(child.value, context)]
+                found += [self.item.read(child.with_value(value), context) for value in self._values(child, context)]
         return self._unique(node, found)
 
-    def _texts(self, value: Any, context: ReadContext) -> list[Any]:
-        """The entries that one value stands for. Raises InvalidArgument once, when the file has too many."""
-        if self._split is None or not isinstance(value, str):
-            return [value]
+    def _values(self, entry: Node, context: ReadContext) -> list[Any]:
+        """The values that one entry stands for. Raises InvalidArgument once, when the file has too many."""
+        if self._split is None:
+            return [entry.value]
         if context.split_count > MAX_SPLIT:
             return []
-        texts = self._split(value)
-        context.split_count += len(texts)
+        values = self._split(entry)
+        context.split_count += len(values)
         if context.split_count > MAX_SPLIT:
             raise InvalidArgument(f"the file names more than {MAX_SPLIT:,} ports; write fewer or shorter ranges")
-        return texts
+        return values
 
     def merged(self, old: Node, new: Node) -> Node:
         return self._unique(new, [*old.value, *new.value])

@@ -28,30 +28,6 @@ _MODES: Mapping[str, Mapping[str, Any]] = {
 }
 
 
-def single_ports(text: str) -> list[str]:
-    """Splits a range: `8000-8001:80-81` → `8000:80`, `8001:81`.
-
-    Many published ports for one target are a choice, and stay together."""
-    outside, colon, inside = text.rpartition(":")
-    target, slash, protocol = inside.partition("/")
-    ports = _range(target)
-    if len(ports) < 2:
-        return [text]
-    address, second_colon, published = outside.rpartition(":")
-    published_ports = _range(published) if published else [""] * len(ports)
-    if len(published_ports) != len(ports):
-        raise InvalidArgument(f"{text!r}: write ranges of the same length")
-    return [
-        f"{address}{second_colon}{outer}{colon}{inner}{slash}{protocol}"
-        for outer, inner in zip(published_ports, ports, strict=True)
-    ]
-
-
-def _range(text: str) -> list[str]:
-    match = re.fullmatch(r"([0-9]{1,5})-([0-9]{1,5})", text)
-    return [str(port) for port in range(int(match[1]), int(match[2]) + 1)] if match else [text]
-
-
 def port(text: str) -> Mapping[str, Any]:
     """Parses `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`."""
     match = _PORT.fullmatch(text)

@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterable
 
 from swarm.basics.names import some_of
 from swarm.network.addresses import join_address
+from swarm.specs.networking.ports import target_ports
 from swarm.v1.types_pb2 import PORT_PROTOCOL_UDP, Listener, PortConfig, Task
 
 ANY_ADDRESS = ("0.0.0.0", "::")
@@ -30,9 +31,11 @@ def address_on(task: Task, network_id: str) -> str:
 
 
 def tcp_targets(published: Collection[PortConfig]) -> set[int]:
-    """The tasks' ports behind published ones. If a port is published for both protocols, a program may use only UDP."""
-    udp = {port.target_port for port in published if port.protocol == PORT_PROTOCOL_UDP}
-    return {port.target_port for port in published} - udp
+    """The tasks' ports behind published ones. If a port is published for both protocols, a program may use only UDP.
+
+    The ports of a range do not count, because programs open them on demand."""
+    udp = target_ports(port for port in published if port.protocol == PORT_PROTOCOL_UDP)
+    return target_ports(port for port in published if not port.further_ports) - udp
 
 
 def closed_targets(listeners: Collection[Listener], targets: Collection[int]) -> list[int]:

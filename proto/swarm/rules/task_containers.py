@@ -9,6 +9,7 @@ from itertools import chain
 
 from swarm.basics.names import NO_NETWORK, task_labels, task_name
 from swarm.specs.networking.networks import endpoint_id, target_of
+from swarm.specs.networking.ports import each_port
 from swarm.specs.syntax.wording import enum_word
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
@@ -55,7 +56,7 @@ def as_container(
         container.spec.network_mode = next((one.network_id for one in container.endpoints), NO_NETWORK)
         return container
     container.pid = status.container.pid
-    container.ports.extend(map(_port, task.host_ports))
+    container.ports.extend(map(_port, each_port(task.host_ports)))
     container.endpoints.extend(
         _endpoint(task.id, one, networks.get(one.network_id, types.Network())) for one in task.attachments
     )

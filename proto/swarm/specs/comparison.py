@@ -11,6 +11,7 @@ from typing import Any
 from google.protobuf.descriptor import FieldDescriptor
 
 from swarm.specs.https.routes import match_labels, needs_default_port
+from swarm.specs.networking.ports import span
 from swarm.v1.types_pb2 import PORT_PROTOCOL_UDP, ServiceSpec
 
 IMAGE, RESTART = "image", "restart counter"
@@ -21,7 +22,9 @@ _NAMES = {
     **{f"task.container.{field}": IMAGE for field in ("image", "image_digest", "image_in_swarm")},
 }
 _ITEMS: Mapping[str, Callable[[Any], str]] = {  # the lists in which each item is a setting
-    "ports": lambda port: f"port {port.target_port}{'/udp' if port.protocol == PORT_PROTOCOL_UDP else ''}",
+    "ports": lambda port: (
+        f"port {span(port.target_port, port.further_ports)}{'/udp' if port.protocol == PORT_PROTOCOL_UDP else ''}"
+    ),
     "routes": lambda route: f"route {route.domain}{route.path}",
     "task.placement.constraints": lambda text: f"constraint {text}",
     "task.container.env": lambda entry: f"variable {entry.partition('=')[0]}",

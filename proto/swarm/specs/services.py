@@ -20,7 +20,7 @@ from swarm.specs.containers.task_parts import as_service, containers_of
 from swarm.specs.https.routes import Maintenance, Routes
 from swarm.specs.images.platforms import show_platforms
 from swarm.specs.networking.networks import SHARED, parse_attachment, target_of
-from swarm.specs.networking.ports import Ports, mapping_key, show_port
+from swarm.specs.networking.ports import Ports, check_entries, mapping_key, show_port
 from swarm.specs.scheduling.autoscaling import AUTOSCALE, check_autoscale
 from swarm.specs.scheduling.avoidance import Avoid, avoidance, show_avoidance
 from swarm.specs.scheduling.constraints import MAX_CONSTRAINTS, check_constraint, check_key
@@ -42,7 +42,6 @@ from swarm.specs.syntax.values import Choice, Count, Cpus, Memory, Number, Ratio
 from swarm.specs.templates import SAMPLE, expand_container, expanded_command, task_budget
 from swarm.v1 import types_pb2 as types
 
-MAX_PORTS = 1024
 MAX_NETWORKS = 64
 MAX_ALIASES = 256
 MAX_ALIAS = 253  # characters; the limit of a DNS name
@@ -313,7 +312,7 @@ SECTIONS = (
         One("endpoint-mode", "endpoint_mode", Choice(types.EndpointMode), "What the service's name resolves to",
             title="Endpoint mode", unset="vip"),
         Ports("publish", "ports", "PORTS", "8080:80, 53:53/udp, 127.0.0.1:8080:80 or published=8080,target=80,mode=host",
-            noun="a published port", short="p", title="Port", show=show_port, maximum=MAX_PORTS, lines=True),
+            noun="a published port", short="p", title="Port", show=show_port, lines=True),
         Routes(),
         Maintenance("maintenance", "maintenance", "Let its domains answer 503, while its tasks keep running",
             title="Maintenance"),
@@ -359,7 +358,7 @@ def name_of_image(image: str) -> str:
 
 def check_service_spec(spec: types.ServiceSpec) -> None:
     """Checks a spec without looking at the rest of the cluster. Raises InvalidArgument for the first problem."""
-    check_count("ports", len(spec.ports), MAX_PORTS)  # first, because this error is clearer than the one about size
+    check_entries(spec.ports)  # first, because this error is clearer than the one about size
     if spec.ByteSize() > MAX_SPEC_BYTES:
         raise refuse("spec", f"is {spec.ByteSize()} bytes large; at most {MAX_SPEC_BYTES} are allowed")
     expanded = types.ServiceSpec()

@@ -59,7 +59,9 @@ def print_services(managers: Managers, wanted: list[control.Filter], options: Sw
         ],
         identity=lambda summary: words.short_id(summary.service.id, options.no_trunc),
         document=as_json,
-        fields=lambda summary: docker_rows.service(docker_objects.service(summary, networks)),
+        fields=lambda summary: docker_rows.service(
+            docker_objects.service(summary, networks), summary.service.published_ports
+        ),
     )
 
 

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from swarm.basics.errors import FailedPrecondition, PermissionDenied, SwarmError
 from swarm.network.subnets import is_public
 from swarm.specs.https.proxies import PROXY_PORTS
+from swarm.specs.networking.ports import published_numbers
 from swarm.specs.teams.egress import METADATA, is_open
 from swarm.specs.teams.limits import task_limits
 from swarm.specs.teams.ownership import who_can
@@ -145,7 +146,7 @@ def may_connect(snapshot: Snapshot, team: TeamSpec, address: str, port: int, *, 
     is_node = is_own or any(node.description.address == address for node in snapshot.nodes)
     is_node |= snapshot.cluster is not None and address in snapshot.cluster.spec.proxy.addresses
     published = (each for service in snapshot.services for each in service.spec.ports if not each.host_ip)
-    is_published = is_node and (port in PROXY_PORTS or any(each.published_port == port for each in published))
+    is_published = is_node and (port in PROXY_PORTS or any(port in published_numbers(each) for each in published))
     egress = task_limits(snapshot.cluster, team).egress
     return is_open(egress, IPv4Network(address), port, is_host=is_own, is_public=is_published)
 

@@ -7,6 +7,7 @@ from swarm.basics.errors import InvalidArgument
 from swarm.network.mesh import is_mesh_address
 from swarm.network.subnets import is_public
 from swarm.specs.networking.domains import MAX_SUBNETS, check_stored, parse_domain, parse_subnet
+from swarm.specs.networking.ports import published_numbers
 from swarm.specs.scheduling.constraints import MAX_CONSTRAINTS, Constraint, check_constraint, parse_constraint
 from swarm.specs.syntax.checks import check_count, check_name, check_text, in_field, refuse
 from swarm.v1.routes_pb2 import ProxySpec
@@ -66,11 +67,12 @@ def public_addresses(node: Node) -> list[str]:
 def publishes_proxy_port(spec: ServiceSpec, cluster: Cluster, nodes: Iterable[Node]) -> int:
     """A port of the proxy that the service publishes on a proxy node, or 0. In host mode, other nodes may publish it."""
     for port in spec.ports:
-        if port.published_port in PROXY_PORTS and port.protocol != PORT_PROTOCOL_UDP:
+        number = next((each for each in PROXY_PORTS if each in published_numbers(port)), 0)
+        if number and port.protocol != PORT_PROTOCOL_UDP:
             constraints = list(map(parse_constraint, spec.task.placement.constraints))
             places = (node for node in nodes if all(each.allows(node) for each in constraints))
             if port.mode != PUBLISH_MODE_HOST or any(is_proxy_node(cluster, node) for node in places):
-                return port.published_port
+                return number
     return 0
 
 

@@ -2,13 +2,17 @@
 
 `0.0.0.0` keeps a port off IPv6 only for standalone containers. Services store it as "all addresses". In
 another form, stacks that name it would change at their next deployment. Docker's services ignore the address.
+
+An entry of a spec is one port, or a range if it has `further_ports`. Read entries with `port_keys`, `target_ports` or
+`each_port`, and write them with `as_entries`.
 """
 
 import ipaddress
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from contextlib import suppress
-from itertools import islice
+from copy import copy
+from itertools import islice, repeat
 from typing import Any
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
@@ -17,10 +21,13 @@ from swarm.network.addresses import bracketed
 from swarm.specs.syntax import wording
 from swarm.specs.syntax.checks import refuse
 from swarm.specs.syntax.fields import pairs
-from swarm.specs.syntax.setting import Many, SettingContext, unique
+from swarm.specs.syntax.setting import Given, Many, SettingContext, unique
 from swarm.v1 import types_pb2 as types
 
 MAX_CONTAINER_PORTS = 1 << 16  # that one container publishes, and that it exposes; each port of a range counts
+MAX_SERVICE_PORTS = 20_000  # each port of a range counts, because Docker's API lists each
+MAX_PORT_ENTRIES = 1024  # single ports and ranges of one service
+MAX_RELAYED_RANGE = 1024  # ports; the relay for IPv6 needs a socket for each
 type PortKey = tuple[str, int]  # protocol and published port
 SWARM_PORTS: Mapping[PortKey, str] = {  # what the swarm uses each port for
     ("tcp", ENROLMENT_PORT): "joining",
@@ -37,7 +44,69 @@ _EVERYWHERE = ("", "0.0.0.0", "0.0.0.0/0", "::", "[::]")
 
 
 def port_key(port: types.PortConfig) -> PortKey:
+    """The key of a single port, or of the first port of a range."""
     return _protocol(port), port.published_port
+
+
+def port_keys(entries: Iterable[types.PortConfig]) -> Iterator[PortKey]:
+    """The keys of all ports of these entries."""
+    for entry in entries:
+        yield from zip(repeat(_protocol(entry)), published_numbers(entry))
+
+
+def published_numbers(entry: types.PortConfig) -> range:
+    return _numbers(entry.published_port, entry)
+
+
+def target_ports(entries: Iterable[types.PortConfig]) -> set[int]:
+    return {number for entry in entries for number in _numbers(entry.target_port, entry)}
+
+
+def _numbers(first: int, entry: types.PortConfig) -> range:
+    return range(first, first + min(entry.further_ports, _HIGHEST) + 1)
+
+
+def each_port(entries: Iterable[types.PortConfig]) -> Iterator[types.PortConfig]:
+    """One new entry for each port."""
+    for entry in entries:
+        for number, target in zip(published_numbers(entry), _numbers(entry.target_port, entry), strict=True):
+            port = copy(entry)
+            port.published_port, port.target_port, port.further_ports = number, target, 0
+            yield port
+
+
+def as_entries(ports: Collection[types.PortConfig]) -> list[types.PortConfig]:
+    """The entries that a spec has for these single ports: ranges only if the ports would be too many.
+
+    So a spec that feature level 11 can store has the same form at every level, and for every client."""
+    return list(ports) if len(ports) <= MAX_PORT_ENTRIES else as_ranges(ports)
+
+
+def as_ranges(entries: Iterable[types.PortConfig]) -> list[types.PortConfig]:
+    """Joins the entries that continue each other, in any order. A range takes the place of its lowest port.
+
+    Ports that the swarm chooses stay single."""
+    ranges: dict[int, types.PortConfig] = {}  # by place
+    by_next: dict[tuple[object, ...], types.PortConfig] = {}  # by the port that would continue the range
+    for place, entry in sorted(enumerate(entries), key=lambda each: each[1].published_port):
+        kind = entry.name, entry.protocol, entry.mode, entry.host_ip, entry.target_port - entry.published_port
+        if joined := by_next.pop((*kind, entry.published_port), None):
+            joined.further_ports += entry.further_ports + 1
+        else:
+            joined = ranges[place] = copy(entry)
+        if entry.published_port:
+            by_next[*kind, published_numbers(entry).stop] = joined
+    return [ranges[place] for place in sorted(ranges)]
+
+
+def without_ports(entries: Iterable[types.PortConfig], keys: Container[PortKey]) -> list[types.PortConfig]:
+    """The entries that are left without these published ports."""
+    return as_entries([port for port in each_port(entries) if port_key(port) not in keys])
+
+
+def span(first: int, further: int) -> str:
+    """`80`, or `80-82` if two further ports follow."""
+    return f"{first}-{first + further}" if further else str(first)
 
 
 def mapping_key(mapping: types.PortMapping) -> PortKey:
@@ -167,69 +236,108 @@ def _port(word: str, text: str, where: str) -> int:
 
 
 def describe(ports: Iterable[types.PortConfig]) -> str:
-    """Writes ports as `*:8080->80/tcp, 127.0.0.1:53->53/udp`. A `?` means that the swarm has not chosen the port yet."""
+    """Writes ports as `*:8080-8081->80-81/tcp, 127.0.0.1:53->53/udp`.
+
+    A `?` means that the swarm has not chosen the port yet."""
     return ", ".join(
-        f"{bracketed(port.host_ip) or '*'}:{port.published_port or '?'}->{port.target_port}/{_protocol(port)}"
-        for port in ports
+        f"{bracketed(port.host_ip) or '*'}:{_outside(port) or '?'}->{_inside(port)}/{_protocol(port)}"
+        for port in as_ranges(ports)
     )
+
+
+def _outside(entry: types.PortConfig) -> str:
+    return span(entry.published_port, entry.further_ports) if entry.published_port else ""
+
+
+def _inside(entry: types.PortConfig) -> str:
+    return span(entry.target_port, entry.further_ports)
 
 
 class Ports(Many):
     """The published ports of a service."""
 
+    def apply(self, spec: types.ServiceSpec, given: Given, context: SettingContext) -> None:
+        """Changes single ports, so that a flag may name any part of a range."""
+        if any(map(given.get, (self.flag, self.add, self.rm))):
+            self.assign(spec, list(each_port(spec.ports)))
+            super().apply(spec, given, context)
+
     def parsed(self, texts: Iterable[str], where: str, context: SettingContext) -> list[Any]:
-        return at_most(self._maximum, (port for text in texts for port in published(text, where)), where)
+        return at_most(MAX_SERVICE_PORTS, (port for text in texts for port in published(text, where)), where)
 
     def without(self, items: list[Any], word: str, context: SettingContext) -> list[Any]:
         """Removes ports. `80` and `80/udp` name container ports; `8080:80` removes only one way to publish them, and
         `127.0.0.1:8080:80` only if it has this address."""
+        positions: dict[tuple[str, int], list[int]] = {}
+        for position, port in enumerate(items):
+            positions.setdefault(_target_key(port), []).append(position)
+        removed: set[int] = set()
         for wanted in published(word, f"--{self.rm}"):
-            left = [
-                port
-                for port in items
-                if not _same_port(port, wanted, wanted.published_port) or wanted.host_ip not in ("", port.host_ip)
-            ]
-            if len(left) == len(items):
-                there = ", ".join(map(_as_removed, items))
+            found = {position for position in positions.get(_target_key(wanted), ()) if _names(wanted, items[position])}
+            if not found:
+                there = ", ".join(map(_as_removed, as_ranges(items)))
                 raise FailedPrecondition(
                     f"--{self.rm} {word}: the service publishes no such port"
                     + (f"; write one of {there}" if there else "")
                 )
-            items = left
-        return items
+            removed |= found
+        return [port for position, port in enumerate(items) if position not in removed]
 
     def merged(self, items: list[Any], added: Iterable[Any]) -> list[Any]:
         """Adds ports. An added port replaces the same container port if the swarm had chosen the old published port."""
-        for new in added:
-            items = [port for port in items if not _same_port(port, new, port.published_port)]
-            items.append(new)
-        return items
+        ports = dict(enumerate([*items, *added]))
+        positions: dict[tuple[str, int, int], list[int]] = {}
+        for position, port in list(ports.items()):
+            if position >= len(items):
+                for number in (0, port.published_port):
+                    for replaced in positions.pop((*_target_key(port), number), ()):
+                        del ports[replaced]
+            positions.setdefault((*_target_key(port), port.published_port), []).append(position)
+        return as_entries(ports.values())
+
+    def show(self, spec: types.ServiceSpec, names: Mapping[str, str]) -> Iterable[str]:
+        return list(map(show_port, as_ranges(spec.ports)))
 
     def check(self, spec: types.ServiceSpec) -> None:
-        super().check(spec)
+        check_entries(spec.ports)
         for port in spec.ports:
-            _check_port(self.path, port)
             if spec.endpoint_mode == types.ENDPOINT_MODE_DNSRR and port.mode != types.PUBLISH_MODE_HOST:
                 raise refuse(
                     self.path,
                     f"port {port.published_port or port.target_port} cannot be published in ingress mode by a service with "
                     "endpoint mode dnsrr; publish it in host mode, or use endpoint mode vip",
                 )
-        keys = [f"{number}/{protocol}" for protocol, number in map(port_key, spec.ports) if number]
+        keys = [f"{number}/{protocol}" for protocol, number in port_keys(spec.ports) if number]
         unique(self.path, keys, "port {} is published twice")
 
 
+def check_entries(entries: Collection[types.PortConfig]) -> None:
+    """Raises InvalidArgument if an entry is invalid, or if a service cannot have that many entries or ports."""
+    if len(entries) > MAX_PORT_ENTRIES:
+        raise refuse(
+            "ports",
+            f"has {len(entries)} entries; at most {MAX_PORT_ENTRIES} are allowed, "
+            "but a range like 10000-20000:10000-20000 counts as one",
+        )
+    if sum(entry.further_ports + 1 for entry in entries) > MAX_SERVICE_PORTS:
+        raise refuse("ports", f"names more than {MAX_SERVICE_PORTS:,} ports; write fewer or shorter ranges")
+    for entry in entries:
+        _check_port("ports", entry)
+
+
 def _as_removed(port: types.PortConfig) -> str:
-    """`8080:80` or `53/udp`: the value of `--publish-rm` for this port."""
-    outside = f"{port.published_port}:" if port.published_port else ""
-    return f"{outside}{port.target_port}{'/udp' if _protocol(port) == 'udp' else ''}"
+    """`8080:80` or `53/udp`: the value of `--publish-rm` for this entry."""
+    outside = f"{_outside(port)}:" if port.published_port else ""
+    return f"{outside}{_inside(port)}{'/udp' if _protocol(port) == 'udp' else ''}"
 
 
-def _same_port(port: types.PortConfig, other: types.PortConfig, published_port: int) -> bool:
-    """Whether both have the same container port and protocol. If `published_port` is not 0, the published ports must
-    match too."""
-    same_target = port.target_port == other.target_port and _protocol(port) == _protocol(other)
-    return same_target and (not published_port or port.published_port == other.published_port)
+def _target_key(port: types.PortConfig) -> tuple[str, int]:
+    return _protocol(port), port.target_port
+
+
+def _names(wanted: types.PortConfig, port: types.PortConfig) -> bool:
+    """Whether `port` has the published port and the address of `wanted`, as far as that has them."""
+    return wanted.published_port in (0, port.published_port) and wanted.host_ip in ("", port.host_ip)
 
 
 def _check_port(field: str, port: types.PortConfig) -> None:
@@ -240,12 +348,12 @@ def _check_port(field: str, port: types.PortConfig) -> None:
             f"{field}.published_port",
             f"{port.published_port} is not a port; give a number from 1 to 65535, or none to have one chosen",
         )
-    purpose = SWARM_PORTS.get(port_key(port))
-    if purpose:
-        raise refuse(
-            f"{field}.published_port",
-            f"{port.published_port}/{_protocol(port)} is the swarm's own port, for {purpose}; choose another",
-        )
+    for (protocol, number), purpose in SWARM_PORTS.items():
+        if protocol == _protocol(port) and number in published_numbers(port):
+            raise refuse(
+                f"{field}.published_port", f"{number}/{protocol} is the swarm's own port, for {purpose}; choose another"
+            )
+    _check_range(field, port)
     if port.protocol not in types.PortProtocol.values():
         raise refuse(f"{field}.protocol", f"the protocol {port.protocol} is not known; use tcp or udp")
     if port.mode not in types.PublishMode.values():
@@ -255,10 +363,22 @@ def _check_port(field: str, port: types.PortConfig) -> None:
         raise refuse(f"{field}.host_ip", f"{port.host_ip!r} has a shorter form; write {shortest!r}")
 
 
+def _check_range(field: str, port: types.PortConfig) -> None:
+    if port.further_ports and not port.published_port:
+        raise refuse(f"{field}.published_port", f"the range {_inside(port)} needs its first published port")
+    if max(port.target_port, port.published_port) + port.further_ports > _HIGHEST:
+        raise refuse(f"{field}.further_ports", f"the range {_as_removed(port)} ends after 65535; write a shorter one")
+    if ":" in port.host_ip and port.further_ports >= MAX_RELAYED_RANGE:
+        raise refuse(
+            f"{field}.host_ip",
+            f"a range on an IPv6 address has at most {MAX_RELAYED_RANGE:,} ports; publish it on IPv4, or use the network host",
+        )
+
+
 def show_port(port: types.PortConfig) -> str:
     mode = wording.enum_word(types.PublishMode.DESCRIPTOR, port.mode) or "ingress"
     address = f"{bracketed(port.host_ip)}:" if port.host_ip else ""
-    return f"{address}{port.published_port or 'to be chosen'} -> {port.target_port}/{_protocol(port)} ({mode})"
+    return f"{address}{_outside(port) or 'to be chosen'} -> {_inside(port)}/{_protocol(port)} ({mode})"
 
 
 _NUMBERS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")

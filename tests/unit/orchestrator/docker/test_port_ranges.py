@@ -54,7 +54,7 @@ def test_flags_of_run_with_too_many_ports_are_refused(flag: str) -> None:
 @pytest.mark.parametrize("flag", ["publish", "publish-add"])
 def test_flags_of_services_with_too_many_ports_are_refused(flag: str) -> None:
     (setting,) = [each for each in settings() if getattr(each, "flag", "") == "publish"]
-    with pytest.raises(InvalidArgument, match=f"--{flag} names more than 1,024 ports"):
+    with pytest.raises(InvalidArgument, match=f"--{flag} names more than 20,000 ports"):
         setting.apply(types.ServiceSpec(), {flag: RANGES}, SettingContext())
 
 

@@ -81,11 +81,12 @@ def test_udp_flows_and_unanswered_attempts_leave_only_a_withdrawn_backend(backen
         assert destinations("tcp", "--state", "ESTABLISHED") == {VIP}
 
 
-def test_a_port_that_opens_loses_its_untranslated_flows(backend):
+@pytest.mark.parametrize("opened", [{5353}, set(range(1, 5354))], ids=["port", "range"])
+def test_a_port_that_opens_loses_its_untranslated_flows(backend, opened):
     with socket.socket(type=socket.SOCK_DGRAM) as client:
         for address in ((VIP, 5353), ("127.0.0.3", 5353), ("127.0.0.4", 5354)):
             client.sendto(b"?", address)
-    flush(opened={5353})
+    flush(opened=opened)
     assert destinations("udp") == {VIP, "127.0.0.4"}
 
 

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from agent.network.host.port_claims import PortClaims
-from agent.network.host.rules import PublishedPort
+from agent.network.host.published import PublishedPort
 
 
 class Kernel:
@@ -82,3 +82,14 @@ def test_a_port_that_opens_at_further_addresses_is_not_taken_from_a_program_ther
         assert claims(f"{number} . 0.0.0.0/0").claim([local]) == (local,), (
             "a service may close a port at some addresses"
         )
+
+
+def test_a_range_loses_only_the_port_of_a_program() -> None:
+    with listening() as server:
+        number = port_of(server)
+        whole = PublishedPort("tcp", number - 1, 80, (), further=2)
+        assert claims().claim([whole]) == (
+            PublishedPort("tcp", number - 1, 80, ()),
+            PublishedPort("tcp", number + 1, 82, ()),
+        )
+        assert claims(f"{number - 1}-{number + 1}").claim([whole]) == (whole,), "the service had it before the restart"

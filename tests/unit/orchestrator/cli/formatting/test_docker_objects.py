@@ -88,7 +88,7 @@ def test_the_content_of_a_config_is_bytes() -> None:
 
 
 def test_a_row_has_the_values_of_dockers_client() -> None:
-    row = docker_rows.service(docker_objects.service(summary(), {}))
+    row = docker_rows.service(docker_objects.service(summary(), {}), summary().service.published_ports)
     assert row == {
         "Mode": "replicated",
         "Replicas": "3/3",

@@ -401,6 +401,14 @@ def test_host_ports_are_used_once_a_node() -> None:
     assert "2 nodes use the host port already" in message(snap)
 
 
+def test_a_range_of_host_ports_uses_each_of_them() -> None:
+    web = revision()
+    relay, other = task(1, web, host_port=10_000), task(2, web, host_port=15_000)
+    relay.host_ports[0].further_ports = 10_000
+    snap, _ = run(snapshot(web, node("n1"), relay, other))
+    assert "the host port already" in message(snap)
+
+
 def test_replicas_per_node_are_limited() -> None:
     web = revision()
     web.spec.task.placement.max_replicas_per_node = 2

@@ -385,3 +385,11 @@ def test_the_advice_frees_a_team_of_its_groups_and_keeps_their_other_rights(swar
     swarm.run("admin", "team rm shop")
     left = swarm.served.api.snapshot.table(kinds.PROVIDER)["p1"].spec.groups
     assert dict(left) == {"cn=web devs": Rights(teams=[blog]), "ops": Rights(admin=True)}
+
+
+def test_a_team_must_own_every_port_of_a_range(swarm: Swarm) -> None:
+    line = "service create -d --name shop-relay --publish 8000-9999:8000-9999/udp nginx"
+    advice = swarm.refused("ann", line).rpartition("swarmctl ")[2]
+    assert advice == "team update --port-add 8010-9999 shop"
+    swarm.run("admin", advice)
+    swarm.run("ann", line)

@@ -102,6 +102,7 @@ def test_every_setting_survives_the_way_to_a_client_and_back() -> None:
         owner.ClearField(name)
     spec.without_effect[:] = WITHOUT_EFFECT
     spec.ports[0].ClearField("host_ip")
+    spec.ports[0].ClearField("further_ports")  # a short range comes back as single ports
     for name in ("virtual_ip", "port_mappings", "task_aliases", "host_aliases"):
         spec.task.networks[0].ClearField(name)
     container.secrets[0].gzip = container.configs[0].gzip = False

@@ -4,6 +4,7 @@ import json
 import re
 import textwrap
 from collections.abc import Collection, Mapping
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -15,6 +16,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
+from orchestrator.stacks.compose.printing import printed
 from orchestrator.stacks.compose.project_files import MAX_BYTES, MAX_FILES, FileAccess
 from orchestrator.stacks.model import Stack
 
@@ -761,3 +763,16 @@ def test_the_command_of_a_service_may_have_several_lines_as_in_compose() -> None
 def test_a_fence_of_markdown_is_named(text: str) -> None:
     with pytest.raises(InvalidArgument, match="is a fence of Markdown; remove"):
         stack(text % "services:\n  web: {image: x}")
+
+
+@pytest.mark.parametrize(
+    "entry",
+    ["127.0.0.1:10000-12000:20000-22000/udp", {"published": "10000-12000", "target": "20000-22000", "mode": "host"}],
+)
+def test_a_long_range_is_one_entry_in_the_spec_and_in_the_printed_file(entry: object) -> None:
+    (port,) = service(f"ports: [{json.dumps(entry)}]").ports
+    assert (port.published_port, port.target_port, port.further_ports) == (10000, 20000, 2000)
+    texts = {"/p/a.yaml": json.dumps({"services": {"web": {"image": "x", "ports": [entry]}}})}
+    workspace, read = Workspace(Path("/p"), {}, texts.get), partial(load, ["a.yaml"], name="s")
+    (written,) = printed(read(workspace, Problems()), workspace, read, Problems())["services"]["web"]["ports"]
+    assert list(service(f"ports: [{json.dumps(written)}]").ports) == [port]

@@ -84,7 +84,7 @@ def device(host: str, container: str, access: str) -> dict[str, str]:
 
 def tcp(published: int, target: int, host_ip: str = "", mode: str = "ingress") -> dict[str, Any]:
     port = {"name": "", "protocol": "tcp", "target_port": target, "published_port": published}
-    return {**port, "mode": mode, "host_ip": host_ip}
+    return {**port, "mode": mode, "host_ip": host_ip, "further_ports": 0}
 
 
 CREATE: list[tuple[list[str], dict[str, Any]]] = [
