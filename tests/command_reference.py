@@ -28,6 +28,7 @@ from agent.images import archives as image_archives
 from agent.images import contexts
 from agent.runtime import device_requests
 from orchestrator.cli.flags import text_files
+from orchestrator.cli.formatting import templates
 from orchestrator.cli.main import app
 from orchestrator.cli.startup.lazy import walk
 from orchestrator.core.controllers import runs
@@ -109,6 +110,10 @@ LIMITS = {
             "directory of the project that a service mounts",
             f"{project_files.MAX_FILES} files, {_size(MAX_UNPACKED_BYTES)}; compressed, {_size(project_files.MAX_BYTES)}",
         ),
+    ),
+    "Templates of `--format`": (
+        ("steps for one object; text that they handle", f"{templates.MAX_STEPS:,}; {_size(templates.MAX_CHARACTERS)}"),
+        ("output for a whole list", _size(templates.MAX_OUTPUT)),
     ),
     "Logs": (
         ("one line for a log server or Docker's API; a longer one arrives in pieces", _size(long_lines.PIECE_BYTES)),

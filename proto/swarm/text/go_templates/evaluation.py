@@ -174,6 +174,8 @@ class _Rendering:
         """Spends what it costs to handle the value once."""
         if isinstance(value, str):
             self._budget.spend(1, len(value))
+        elif isinstance(value, list):
+            self._budget.spend(0, len(value))
         elif isinstance(value, Mapping):
             self._budget.spend(len(value), sum(len(each) for each in chain(*value.items()) if isinstance(each, str)))
         return value

@@ -55,3 +55,31 @@ def test_a_wrong_template_is_explained(template: str, hint: str) -> None:
     with pytest.raises(InvalidArgument) as refused:
         Template(template).render(SERVICE)
     assert hint in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    ("template", "problem"),
+    [
+        ('{{pad "a" 0 9000000000}}', "a width must be"),
+        ('{{printf "%9000000000s" "a"}}', "a width must be"),
+        ('{{$a := "a"}}{{range 60}}{{$a = print $a $a}}{{end}}', "too much text"),
+        ('{{$a := pad "a" 0 900000}}{{join (split $a "") $a}}', "too much text"),
+        ("{{range 1000000000}}x{{end}}", "too many steps"),
+    ],
+)
+def test_a_template_has_limits(template: str, problem: str) -> None:
+    with pytest.raises(InvalidArgument, match=problem):
+        Template(template).render(SERVICE)
+
+
+def test_each_object_of_a_list_has_the_whole_limit() -> None:
+    template, large = Template("{{json .}}"), of_ours({"data": "a" * (4 << 20)})
+    assert all(len(template.render(large)) > 4 << 20 for _ in range(8))
+
+
+def test_the_output_for_a_whole_list_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orchestrator.cli.formatting.templates.MAX_OUTPUT", 5)
+    template = Template('{{"abc"}}')
+    assert template.render(SERVICE) == "abc"
+    with pytest.raises(InvalidArgument, match="filter the list"):
+        template.render(SERVICE)
