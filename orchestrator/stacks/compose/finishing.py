@@ -91,7 +91,7 @@ def _of_file(entry: Node, variables: Mapping[str, str], read_env: ReadEnv, probl
             raise InvalidArgument(f"{path} does not exist; write required: false if it may be missing")
         return {}
     if entry.get("format") == "raw":
-        pairs = [line.partition("=") for line in raw_lines(text)]
+        pairs = [line.partition("=") for line in raw_lines(text, path)]
         values: dict[str, str | None] = {key: value if equals else None for key, equals, value in pairs}
     else:
         values = environment_file(text, path, variables, problems)

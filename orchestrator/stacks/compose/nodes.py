@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import yaml
 from swarm.basics.errors import InvalidArgument, MissingInput
+from swarm.text.decoding import unwanted_character
 
 RESET, OVERRIDE = "!reset", "!override"
 MAX_NODES = 50_000  # aliases can multiply a small text
@@ -159,8 +160,8 @@ def parse(text: str, file: str, problems: Problems) -> list[Node]:
     except yaml.MarkedYAMLError as error:
         line, problem = _syntax_error(text, error)
         raise InvalidArgument(f"{file}:{line}: {problem}") from error
-    except yaml.YAMLError as error:
-        raise InvalidArgument(f"{file}: {error}") from error
+    except yaml.reader.ReaderError as error:
+        raise unwanted_character(text, chr(error.character), file) from error
     builder = _Builder(file, text)
     built = [builder.build(document, document.start_mark.line + 1, "", 0) for document in documents]
     for node in builder.repeated:

@@ -31,8 +31,20 @@ def is_text(data: bytes) -> bool:
 
 
 def unix_lines(text: str) -> str:
-    """Ends each line with \\n. Drops the byte order marks that joining several files leaves at the start of lines."""
-    return re.sub(r"(?m)^\ufeff+", "", re.sub(r"\r\n?", "\n", text))
+    """Ends each line with \\n, and drops its byte order marks."""
+    return without_marks(re.sub(r"\r\n?", "\n", text))
+
+
+def without_marks(text: str) -> str:
+    """Drops the byte order marks that joining several files leaves at the start of lines."""
+    return re.sub(r"(?m)^\ufeff+", "", text)
+
+
+def unwanted_character(text: str, character: str, file: str) -> InvalidArgument:
+    """The error for a character that the file must not have. It names the first line with it."""
+    line = text.partition(character)[0].count("\n") + 1
+    name = "a NUL character" if character == "\0" else f"the character U+{ord(character):04X}, which is not text"
+    return InvalidArgument(f"{file}:{line}: found {name}; write the line again, and save the whole file as UTF-8")
 
 
 def has_invalid_bytes(text: str) -> bool:

@@ -7,7 +7,7 @@ from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.instruction import HereDocument, Location
 from swarm.builds.dockerfile.limits import MAX_LINE_BYTES
 from swarm.builds.limits import MAX_DOCKERFILE_BYTES
-from swarm.text.decoding import decoded
+from swarm.text.decoding import decoded, without_marks
 from swarm.text.escaping import quoted
 
 _DIRECTIVE = re.compile(r"#\s*(syntax|escape|check)\s*=\s*(\S.*)", re.IGNORECASE)
@@ -59,7 +59,7 @@ class DockerfileReader:
         for number, line in enumerate(self._lines, 1):
             if number == 1 and line.startswith("#!"):
                 continue
-            found = _DIRECTIVE.fullmatch(line.strip())
+            found = _DIRECTIVE.fullmatch(without_marks(line).strip())
             if not found:
                 break
             name, location = found[1].lower(), Location(self._file, number)
@@ -73,7 +73,7 @@ class DockerfileReader:
         pieces: list[str] = []
         start, check = 0, ""
         while self._next < len(self._lines):
-            line = self._lines[self._next]
+            line = without_marks(self._lines[self._next])  # here-documents keep theirs
             self._next += 1
             if not line.strip() and pieces and self._next < len(self._lines):
                 self.empty_continuations.add(Location(self._file, start))

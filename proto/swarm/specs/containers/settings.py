@@ -17,6 +17,7 @@ from swarm.specs.images.references import parse_image_reference
 from swarm.specs.storage.volumes import check_volume_mount
 from swarm.specs.syntax import fields, wording
 from swarm.specs.syntax.checks import check_labels, check_text, in_field, refuse
+from swarm.specs.syntax.env_files import raw_lines
 from swarm.specs.syntax.setting import Flag, Given, Many, One, Pairs, Section, Setting, SettingContext, Switch, unique
 from swarm.specs.syntax.values import MAX_TEXT, MAX_UINT32, Count, Number, Span, Text, Words
 from swarm.text.signals import parse_signal
@@ -244,7 +245,7 @@ def file_variables(paths: Iterable[str], context: SettingContext) -> list[str]:
     """The entries of the files of --env-file. Raises InvalidArgument."""
     found = []
     for path in paths:
-        lines = fields.environment_file(context.read_text(path), path)
+        lines = raw_lines(context.read_text(path), path)
         if quoted := [line.partition("=")[0] for line in lines if re.match(r"""[^=]*=(['"]).*\1\s*(#|$)""", line)]:
             context.warn(f"{path}: unlike Compose, --env-file keeps the quotes in the value of {some_of(quoted, 3)}")
         found += lines

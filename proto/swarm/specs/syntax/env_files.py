@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from swarm.basics.errors import InvalidArgument
-from swarm.text.decoding import unix_lines
+from swarm.text.decoding import unix_lines, unwanted_character
 
 _KEY = re.compile(r"\s*(?:export\s+)?([^\s=:#'\"]+)\s*([=:])?")
 _OPENING_QUOTE = re.compile(r"[^\S\n]*(['\"])")
@@ -37,14 +37,27 @@ def _is_skipped(line: str) -> bool:
     return line.lstrip()[:1] in ("", "#")
 
 
-def raw_lines(text: str) -> list[str]:
-    """The lines that are neither empty nor comments."""
-    return [line.lstrip() for line in unix_lines(text).split("\n") if not _is_skipped(line)]
+def _checked(text: str, file: str) -> str:
+    """The text with Unix lines. Raises InvalidArgument for a NUL character, which no variable can have."""
+    text = unix_lines(text)
+    if "\0" in text:
+        raise unwanted_character(text, "\0", file)
+    return text
+
+
+def raw_lines(text: str, file: str) -> list[str]:
+    """The lines that are neither empty nor comments. Raises InvalidArgument, which shows no value."""
+    lines = enumerate(_checked(text, file).split("\n"), 1)
+    kept = {number: line.lstrip() for number, line in lines if not _is_skipped(line)}
+    for number, line in kept.items():
+        if not re.fullmatch(r"\S+", line.partition("=")[0]):
+            raise InvalidArgument(f"{file}:{number}: this line needs a name without spaces; write NAME=VALUE")
+    return list(kept.values())
 
 
 def entries(text: str, file: str) -> Iterator[EnvEntry]:
     """The entries of a `.env` file. A quoted value may span lines. Raises InvalidArgument, which shows no value."""
-    text = unix_lines(text) + "\n"
+    text = _checked(text, file) + "\n"
     position, number = 0, 1
     while position < len(text):
         end = text.index("\n", position)

@@ -6,7 +6,6 @@ import re
 from collections.abc import Iterable, Mapping
 
 from swarm.basics.errors import InvalidArgument
-from swarm.specs.syntax.env_files import raw_lines
 from swarm.specs.syntax.quantities import byte_count, count, truth
 from swarm.specs.syntax.values import MAX_UINT32
 from swarm.v1 import types_pb2 as types
@@ -104,13 +103,6 @@ def environment(words: Iterable[str], ours: Mapping[str, str], where: str = "--e
         elif name in ours:
             found[name] = ours[name]
     return [f"{name}={value}" for name, value in found.items()]
-
-
-def environment_file(text: str, path: str) -> list[str]:
-    """The lines of an --env-file, without comments and empty lines."""
-    kept = raw_lines(text)
-    environment(kept, {}, f"--env-file {path}:")  # only checks the lines; an error names the file
-    return kept
 
 
 def mount(text: str, where: str = "--mount") -> types.Mount:

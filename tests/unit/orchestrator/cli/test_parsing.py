@@ -199,12 +199,6 @@ def test_environment_takes_ours_and_the_last_of_a_name() -> None:
             fields.environment([text], ours)
 
 
-def test_environment_files_skip_comments() -> None:
-    assert fields.environment_file("# note\n\nA=1\n  B=2 # kept\nC\n", "f") == ["A=1", "B=2 # kept", "C"]
-    with pytest.raises(InvalidArgument, match="--env-file f"):
-        fields.environment_file("=x\n", "f")
-
-
 def test_small_flags() -> None:
     assert fields.spread("spread=node.labels.zone") == "node.labels.zone"
     assert fields.host("db:10.0.0.1") == "10.0.0.1 db"

@@ -17,7 +17,7 @@ from swarm.v1.types_pb2 import BackupPlan
 from orchestrator.cli.flags.text_files import read_text
 from orchestrator.features.https.client import dns_provider
 from orchestrator.stacks.compose.interpolation import environment_file
-from orchestrator.stacks.compose.nodes import Problems
+from orchestrator.stacks.compose.nodes import Problems, parse
 
 PLAN = BackupPlan(target="/b", secret="vault")
 AWKWARD = st.text("an #'\"\\$=:é", max_size=12)
@@ -67,7 +67,7 @@ def test_any_text_can_be_quoted_and_none_crashes_the_reader(text: str) -> None:
 
 
 def test_a_raw_value_is_the_rest_of_its_line() -> None:
-    assert raw_lines('\ufeff A="a\u2028b" # c \r\n # note\nB') == ['A="a\u2028b" # c ', "B"]
+    assert raw_lines('\ufeff A="a\u2028b" # c \r\n # note\nB', "f") == ['A="a\u2028b" # c ', "B"]
 
 
 @pytest.mark.parametrize("line", ["sesame", "sesame=1", "RESTIC_PASSWORD=sesame\0", "RESTIC_PASSWORD=a\xa0sesame"])
@@ -89,3 +89,31 @@ def test_only_the_comments_of_a_dns_secret_may_have_invalid_bytes() -> None:
     assert dns_provider._settings(AcmeJob(dns_settings=b"# B\xfcro\nprovider=ovh")) == {"provider": "ovh"}
     with pytest.raises(dns_provider.Problem, match="not valid UTF-8"):
         dns_provider._settings(AcmeJob(dns_settings=b"provider=ovh\nauth_password=gr\xfcn"))
+
+
+@pytest.mark.parametrize("read", [entries, raw_lines])
+@pytest.mark.parametrize(
+    ("saved", "line"),
+    [
+        (b"CITY=Berlin\r\n" + "TAG=sesame\r\n".encode("utf-16-le"), 2),
+        ("TAG=sesame\n".encode("utf-32"), 1),
+        (b"A=1\n\n# a\0\n", 3),
+        (b"A=1\nB=sesame\0\n", 2),
+    ],
+)
+def test_a_nul_character_is_refused_with_its_line(read, saved: bytes, line: int, tmp_path: Path) -> None:
+    (tmp_path / ".env").write_bytes(saved)
+    with pytest.raises(InvalidArgument, match=rf"^\.env:{line}: found a NUL character; .* UTF-8$"):
+        list(read(read_text(str(tmp_path / ".env")), ".env"))
+
+
+@pytest.mark.parametrize("line", ["=sesame", "export A=sesame", "A =sesame"])
+def test_a_bad_raw_line_is_named_but_not_shown(line: str) -> None:
+    with pytest.raises(InvalidArgument, match=r"^f:3: this line needs a name without spaces; write NAME=VALUE$"):
+        raw_lines(f"# note\nA=1\n{line}", "f")
+
+
+@pytest.mark.parametrize(("end", "name"), [("x\0:\0", "a NUL character"), ("\x1a", r"the character U\+001A")])
+def test_a_control_character_in_a_compose_file_is_refused_with_its_line(end: str, name: str) -> None:
+    with pytest.raises(InvalidArgument, match=rf"^compose\.yaml:3: found {name}.* UTF-8$"):
+        parse(f"# Grüße aus Köln\nservices: {{}}\n{end}", "compose.yaml", Problems())

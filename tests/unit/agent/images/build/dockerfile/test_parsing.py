@@ -64,6 +64,11 @@ def test_encodings_and_line_ends_make_no_difference(encoding: str, line_end: str
     assert parse(saved.encode(encoding), "Dockerfile") == parse(text.encode(), "Dockerfile")
 
 
+def test_the_byte_order_marks_of_joined_files_are_dropped_except_in_here_documents() -> None:
+    assert planned("\ufeffFROM a\n\ufeff# note\n\ufeffUSER b".encode()).config["User"] == "b"
+    assert last(Run, "RUN <<EOF\n\ufeffx\nEOF").arguments[-1] == "\ufeffx\n"
+
+
 def test_only_comments_may_have_another_encoding() -> None:
     assert planned(b"# Andr\xe9\nFROM a\nUSER b").config["User"] == "b"
     assert refusal(b"FROM a\nUSER Andr\xe9").startswith("Dockerfile:2: the instruction has a null byte or is not UTF-8")
