@@ -7,7 +7,7 @@ from pathlib import Path
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import task_name
 from swarm.rules.task_containers import as_container
-from swarm.specs.templates import Values, expanded
+from swarm.specs.templates import Values, expanded, shown_target
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
 from swarm.v1.node_pb2 import ArchivedLog
@@ -28,8 +28,10 @@ def container_view(
 
 
 def locate_volumes(view: LocalContainer, placeholders: Callable[[], Values], path_of: Callable[[str], Path]) -> None:
-    """Fills in the name and the host path of each volume in the view. The managers do not know these paths."""
+    """Fills in each mount's target, and each volume's name and host path. The managers do not know these paths."""
     for mount in view.mounts:
+        if "{{" in mount.target:
+            mount.target = shown_target(mount.target, placeholders())
         if mount.name:
             mount.name = expanded(mount.name, placeholders()) if "{{" in mount.name else mount.name
             mount.source = str(path_of(mount.name))

@@ -17,7 +17,13 @@ from orchestrator.stacks.handover import overlap, port_conflicts
 from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.validation.files import MAX_CONFIG_BYTES, MAX_OBJECT_NAME, MAX_SECRET_BYTES, check_file_spec
 from orchestrator.validation.networks import check_network_spec
-from orchestrator.validation.services import address_subject, check_fixed_address, check_kernel_names, check_sole_writer
+from orchestrator.validation.services import (
+    address_subject,
+    check_fixed_address,
+    check_kernel_names,
+    check_mount_placeholders,
+    check_sole_writer,
+)
 
 
 def offline_refusals(stack: Stack) -> Iterator[SwarmError]:
@@ -71,6 +77,7 @@ def _service_checks(stack: Stack) -> Iterator[Callable[[], None]]:
     for place, spec in enumerate(stack.services):
         earlier = stack.services[:place]
         yield partial(check_kernel_names, spec, known=types.ServiceSpec())
+        yield partial(check_mount_placeholders, spec, known=types.ServiceSpec())
         for mount in volume_mounts(spec.task):
             yield partial(check_sole_writer, spec, mount, volumes.get(mount.source, types.VolumeSpec()), earlier)
         for wanted in spec.task.networks:

@@ -1,12 +1,13 @@
 """The checks of a service that need no store, so that the managers and `stack config` can both make them."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.basics.names import capability_name, is_capability, is_container_sysctl
+from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.scheduling.modes import mode_name, most_replicas
 from swarm.specs.storage.volumes import is_directory, is_single_writer, volume_mounts
-from swarm.specs.templates import is_for_slot
+from swarm.specs.templates import is_for_slot, is_mount_template, is_own_label, mount_texts
 from swarm.v1 import types_pb2 as types
 
 
@@ -27,6 +28,40 @@ def check_kernel_names(spec: types.ServiceSpec, *, known: types.ServiceSpec) -> 
                 f'service "{spec.name}": a container cannot set the sysctl "{name[:80]}"; it has only net.…, fs.mqueue.…, '
                 "kernel.msg…, kernel.sem, kernel.shm… and kernel.domainname, so set others on the host"
             )
+
+
+def check_mount_placeholders(spec: types.ServiceSpec, *, known: types.ServiceSpec) -> None:
+    """Raises InvalidArgument if the placeholders of a mount cannot do what they say.
+
+    Mounts in `known`, the stored spec, pass. A service that has one must still take updates."""
+    stored = [(mount.source, mount_texts(mount)) for each in containers_of(known.task) for mount in each.mounts]
+    for mount in (mount for each in containers_of(spec.task) for mount in each.mounts):
+        if (mount.source, mount_texts(mount)) not in stored and (problem := next(_mount_problems(spec, mount), "")):
+            raise InvalidArgument(f'service "{spec.name}": the mount at {mount.target[:200]}: {problem}')
+
+
+def _mount_problems(spec: types.ServiceSpec, mount: types.Mount) -> Iterator[str]:
+    for subject, text in mount_texts(mount).items():
+        if "}}" in text.partition("{{")[2] and not is_mount_template(text):
+            yield (
+                f"{subject} may have only single placeholders of Docker, such as {{{{.Task.Slot}}}}; "
+                "put other text with braces into {{`…`}}"
+            )
+    for key, text in mount.volume.spec.labels.items():
+        if is_own_label(key) and is_mount_template(text):
+            yield f"the label {key} cannot have placeholders, because the managers act on it; write its value"
+    if not mount.source or _is_for_task(mount.source):
+        return
+    # A node has one volume of each name, with the options of the task that came first.
+    shares_name = not (is_for_slot(mount.source) or mode_name(spec).startswith("global"))
+    for key, text in mount.volume.spec.options.items():
+        if is_mount_template(text) and (_is_for_task(text) or (shares_name and is_for_slot(text))):
+            placeholder = "{{.Task.ID}}" if _is_for_task(text) else "{{.Task.Slot}}"
+            yield f"the option {key} differs between tasks, so the volume's name must differ too; add {placeholder} to it"
+
+
+def _is_for_task(text: str) -> bool:
+    return ".Task.ID" in text or ".Task.Name" in text
 
 
 def check_fixed_address(spec: types.ServiceSpec, address: str, network: types.NetworkSpec) -> None:
@@ -66,7 +101,7 @@ def check_sole_writer(
 
 def why_two_writers(spec: types.ServiceSpec, mount: types.Mount, declared: types.VolumeSpec) -> str:
     """Why two tasks of the service may use the volume at once. Empty if they cannot."""
-    if ".Task.ID" in mount.source or ".Task.Name" in mount.source:
+    if _is_for_task(mount.source):
         return ""
     if starts_first(spec):
         return "the order of updates or rollbacks is start-first"

@@ -70,6 +70,19 @@ def test_each_task_fills_in_the_placeholders(lab: TestLab) -> None:
         eventually(lambda name=f"web-{slot}": lab.resolve(tasks[0].id, name))
 
 
+def test_each_slot_mounts_its_own_directory(lab: TestLab, tmp_path: Path) -> None:
+    for slot in "12":
+        (tmp_path / slot).mkdir()
+        (tmp_path / slot / "owner").write_text(slot)
+    options = f"volume-opt=type=none,volume-opt=o=bind,volume-opt=device={tmp_path}/{{{{.Task.Slot}}}}"
+    create_web(lab, 2, "--mount", "source=own-{{.Task.Slot}},target=/data/{{.Task.Slot}}," + options)
+    tasks = lab.running("web")
+    assert len(tasks) == 2
+    for task in tasks:
+        pid, slot = lab.task_pid(task.id)[1], task.name.rpartition(".")[2]
+        assert Path(f"/proc/{pid}/root/data/{slot}/owner").read_text() == slot
+
+
 def test_scale_up_and_down_and_the_port_follows(lab: TestLab) -> None:
     create_web(lab, 1)
     lab.swarmctl("service", "scale", "web=5")

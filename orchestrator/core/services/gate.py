@@ -37,7 +37,7 @@ from orchestrator.core.teams.admission import check_changes
 from orchestrator.core.volumes.mount_changes import check_declared_options
 from orchestrator.core.volumes.single_writers import check_regained_volumes, check_writers, writer_warnings
 from orchestrator.core.volumes.slot_declarations import declare_slot_volumes
-from orchestrator.validation.services import check_kernel_names
+from orchestrator.validation.services import check_kernel_names, check_mount_placeholders
 
 
 class Admitted(NamedTuple):
@@ -63,6 +63,7 @@ class Proposal:
 _CHECKS: Sequence[Callable[[Snapshot, Proposal], None]] = (
     lambda snapshot, it: checks.check_name_free(snapshot, it.new.spec.name, own=it.old),
     lambda snapshot, it: check_kernel_names(it.new.spec, known=it.old.spec),
+    lambda snapshot, it: None if it.is_rollback else check_mount_placeholders(it.new.spec, known=it.old.spec),
     lambda snapshot, it: checks.check_published_ports(snapshot, it.new.spec, service_id=it.old.id),
     lambda snapshot, it: check_routes(snapshot, it.new.spec, it.old.spec),
     lambda snapshot, it: check_writers(snapshot, it.new.spec),

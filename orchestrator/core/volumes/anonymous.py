@@ -24,6 +24,7 @@ from swarm.specs.storage.anonymous import (
 )
 from swarm.specs.storage.roles import runs_database, seen_ports
 from swarm.specs.storage.writers import holds_data, image_volume, is_same_image
+from swarm.specs.templates import shown_target, values_of
 from swarm.v1.types_pb2 import (
     MOUNT_TYPE_VOLUME,
     NODE_CAUSE_SHUT_DOWN,
@@ -177,8 +178,7 @@ def _of_one(snapshot: Snapshot, service: Service, key: SlotKey) -> Iterator[Inhe
     holder, taken = holder_of(tasks), set[str]()
     upcoming = tasks[-1] if tasks and tasks[-1] is not holder and is_live(tasks[-1]) else None
     revision = snapshot.revisions.get(upcoming.revision_id) if upcoming is not None else None
-    mounts = service.spec.task.container.mounts
-    replaced = {normpath(each.target) for each in mounts if each.source or each.type != MOUNT_TYPE_VOLUME}
+    replaced = _replaced_targets(snapshot, service, holder or upcoming or Task())
     for volume in written_by(holder or Task()):
         if holder is not None and passes_on(snapshot, service, holder, volume, (revision or service).spec):
             moved = snapshot.volumes.by_name(volume.name) or Volume()
@@ -188,6 +188,16 @@ def _of_one(snapshot: Snapshot, service: Service, key: SlotKey) -> Iterator[Inhe
     if upcoming is not None and not has_used_volumes(upcoming):
         found = _taken_back(snapshot, service, tasks, is_first=holder is None)
         yield from (each for each in found if each.volume.target not in taken | replaced)
+
+
+def _replaced_targets(snapshot: Snapshot, service: Service, task: Task) -> set[str]:
+    """The paths at which the service gives this task's slot something other than an anonymous volume."""
+    mounts = service.spec.task.container.mounts
+    targets = [each.target for each in mounts if each.source or each.type != MOUNT_TYPE_VOLUME]
+    if any("{{" in target for target in targets):
+        values = values_of(task, service.spec, (snapshot.nodes.get(task.node_id) or Node()).description)
+        targets = [shown_target(target, values) for target in targets]
+    return set(map(normpath, targets))
 
 
 def _taken_back(snapshot: Snapshot, service: Service, tasks: Sequence[Task], *, is_first: bool) -> list[Inherited]:

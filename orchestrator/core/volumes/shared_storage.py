@@ -10,7 +10,7 @@ from itertools import islice
 from swarm.rules.task_causes import is_silent
 from swarm.specs.storage.volumes import is_directory, volume_mounts
 from swarm.specs.storage.writers import holds_data
-from swarm.specs.templates import in_slot
+from swarm.specs.templates import in_slot, is_for_slot
 from swarm.v1.types_pb2 import (
     TASK_STATE_ASSIGNED,
     Mount,
@@ -39,10 +39,21 @@ def shared_volumes(snapshot: Snapshot, spec: TaskSpec) -> Iterator[Mount]:
     """The writable mounts of volumes whose data a task on another node would find."""
     for mount in volume_mounts(spec):
         specs = mount.volume.spec, volume_named(snapshot, mount.source).spec
-        is_private = any(each in mount.source for each in (".Node.", ".Task.ID", ".Task.Name"))
         is_local = is_directory(*specs) or any(each.options.get("type") in _IN_MEMORY for each in specs)
-        if not (mount.read_only or is_private or is_local) and holds_data(mount, *specs):
+        if not (mount.read_only or _is_private(mount) or is_local) and holds_data(mount, *specs):
             yield mount
+
+
+def _is_private(mount: Mount) -> bool:
+    """Whether each node or task gets storage of its own. Options that name the slot count more than the volume's name."""
+
+    def differs(text: str) -> bool:
+        return "{{" in text and any(each in text for each in (".Node.", ".Task.ID", ".Task.Name"))
+
+    options = mount.volume.spec.options
+    if not mount.declared.id and differs(options.get("device", "")):
+        return True
+    return differs(mount.source) and not any(map(is_for_slot, options.values()))
 
 
 def allowed_nodes(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Iterator[Node]:

@@ -7,8 +7,8 @@ from functools import cached_property
 
 from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.storage.volumes import volume_mounts
-from swarm.specs.templates import expanded, in_slot, values_of
-from swarm.v1.types_pb2 import Service, Task, TaskSpec, VolumeSpec
+from swarm.specs.templates import expanded, expanded_labels, in_slot, values_of
+from swarm.v1.types_pb2 import Node, Service, Task, TaskSpec, VolumeSpec
 
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.store import Snapshot
@@ -80,7 +80,15 @@ class Users:
 
     def labels(self, name: str) -> Mapping[str, str]:
         """The labels that a task gives the volume. The reports of nodes have none."""
-        return next((each.spec.labels for each in self.mounts(name)), {})
+        mounted = next(iter(self.mounts(name)), None)
+        if mounted is None:
+            return {}
+        tasks = (each for each in self._snapshot.tasks.of_service(mounted.service.id) if mounted.slot in (0, each.slot))
+        task = max(tasks, key=lambda each: (bool(each.node_id), each.meta.created_index), default=None)
+        if task is None:
+            return mounted.spec.labels
+        node = self._snapshot.nodes.get(task.node_id) or Node()
+        return expanded_labels(mounted.spec.labels, values_of(task, mounted.service.spec, node.description))
 
     def names_of(self, service_id: str, slot: int) -> list[str]:
         """The sorted names of the volumes that a slot uses, with those of its sidecars."""

@@ -6,6 +6,7 @@ A new kind of value in a released field has an entry in `_NEW_VALUES`.
 """
 
 import math
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cache
 from typing import Any, NamedTuple
@@ -19,12 +20,17 @@ from swarm.basics.errors import FailedPrecondition
 from swarm.basics.packing import unpacked
 from swarm.v1 import types_pb2
 from swarm.v1.options_pb2 import known_since
+lazy from swarm.specs.templates import has_mount_templates
 
 OLDEST = 11  # of the previous release, which is the only one that may run beside this one
 SUPPORTED = 12  # the highest level that this program reads and writes
 
 GRPC_CHECKS = 12  # from this level on, nodes run checks with a grpc:// URL
-_NEW_VALUES = {"swarm.v1.HealthConfig.url": ("grpc://", GRPC_CHECKS)}  # by field: how the value begins, and its level
+# By field: what the new values have, a test for them, and their level.
+_NEW_VALUES: Mapping[str, tuple[str, Callable[[Any], bool], int]] = {
+    "swarm.v1.HealthConfig.url": ("grpc://", lambda url: url.startswith("grpc://"), GRPC_CHECKS),
+    "swarm.v1.ContainerSpec.mounts": ("placeholders outside the source", lambda it: has_mount_templates(it), 12),
+}
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
 UPGRADE_LABEL = "swarm.upgrade"  # the version that the swarm is upgraded to; the level does not rise while it is set
@@ -71,9 +77,9 @@ def needed_level(message: Message) -> Need:
     for field, value in message.ListFields():
         found = Need(_since(message.DESCRIPTOR, field.name), field.name)
         if new := _NEW_VALUES.get(field.full_name):
-            prefix, level = new
-            if value.startswith(prefix):
-                found = Need(level, f"{field.name} with {prefix}")
+            what, is_new, level = new
+            if is_new(value):
+                found = Need(level, f"{field.name} with {what}")
         for part in _parts(field, value):
             inner = needed_level(part)
             if inner.level > found.level:

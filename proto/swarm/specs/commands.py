@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from swarm.specs.containers.cdi import device_kind
 from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.scheduling.modes import set_mode
-from swarm.specs.templates import as_first_replica
+from swarm.specs.templates import as_first_replica, mount_as_first_replica
 from swarm.v1 import types_pb2 as types
 
 
@@ -37,7 +37,7 @@ def command_job(service: types.Service, name: str) -> types.ServiceSpec:
     for each in containers_of(task):
         each.env[:] = [as_first_replica(entry, service) for entry in each.env]
         for mount in each.mounts:
-            mount.source = as_first_replica(mount.source, service)
+            mount_as_first_replica(mount, service)
     for entry in service.spec.clone.env:
         job.clone.env.append(as_first_replica(entry, service))
     return job

@@ -5,6 +5,7 @@ The command line, Compose files and the API use this module. To add a setting, a
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
@@ -363,11 +364,11 @@ def check_service_spec(spec: types.ServiceSpec) -> None:
         raise refuse("spec", f"is {spec.ByteSize()} bytes large; at most {MAX_SPEC_BYTES} are allowed")
     expanded = types.ServiceSpec()
     expanded.CopyFrom(spec)
-    budget = task_budget()
+    budget, values = task_budget(), replace(SAMPLE, labels=spec.labels)
     for container in containers_of(expanded.task):
-        container.CopyFrom(expand_container(container, SAMPLE, budget))
+        container.CopyFrom(expand_container(container, values, budget))
         with in_field("task.container"):
-            expanded_command(container, SAMPLE, lambda kind, name: b"", budget)
+            expanded_command(container, values, lambda kind, name: b"", budget)
     for setting in settings():
         setting.check(expanded)
     _check_together(spec)

@@ -1,21 +1,22 @@
 """Fills in Docker Swarm's placeholders like `{{.Task.Slot}}`.
 
-Variables, host names, templated commands, and the secrets and configs that enable it are whole Go templates. Mount sources and
-log tags have single placeholders only, because the managers must tell from a mount's source what a task can reach.
+Variables, host names, templated commands, and the secrets and configs that enable it are whole Go templates. Mounts and
+log tags have single placeholders only, because the managers must tell from a mount what a task can reach.
 
 The agent fills them in for each task. The managers check them with `SAMPLE` when a service is written, so that users see a
 misspelled placeholder as an error.
 """
 
 import re
-from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
 from functools import partial
+from posixpath import normpath
 from typing import Any
 
 from swarm.basics.errors import InvalidArgument
-from swarm.basics.names import MAX_HOST_NAME, OWN_PLACEHOLDERS, is_host_name, is_volume_name, task_name
+from swarm.basics.names import MAX_HOST_NAME, OWN_PLACEHOLDERS, STACK_LABEL, is_host_name, is_volume_name, task_name
 from swarm.specs.syntax.checks import in_field
 from swarm.text.go_templates.evaluation import Dialect, Template
 from swarm.text.go_templates.functions import Functions
@@ -35,6 +36,9 @@ MAX_STEPS = 20_000
 MAX_CHARACTERS = 16 << 20
 MAX_NAME_STEPS = 2_000  # the managers evaluate the names of every task
 MAX_NAME_CHARACTERS = 1 << 20
+MAX_WORD_BYTES = (128 << 10) - 1  # of one variable or argument; MAX_ARG_STRLEN of Linux, without the final NUL
+MAX_WORDS_BYTES = 6 << 20  # of all together; Linux passes no more, whatever the size of the stack
+_PLAIN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
 _PLACEHOLDER = re.compile(
     r"""\{\{-?\s*+(?:(?:\.\w+)+(?<!\.Service\.Labels)|(?:index\s+\.Service\.Labels|secret|config|env)\s+"(?:(?!\}\})[^"\\])*"
     |"(?:(?!\}\})[^"\\])*"|`(?:(?!\}\})[^`])*`)\s*+-?\}\}""",
@@ -256,9 +260,28 @@ def expanded_file(data: bytes, subject: str, values: Values, lookup: Lookup, bud
 def expanded_command(container: types.ContainerSpec, values: Values, lookup: Lookup, budget: Budget) -> list[str]:
     """The words of a templated command and its arguments; otherwise none. See `expanded_file`."""
     words = (*container.command, *container.args) if container.templated_command else ()
-    return [  # a secret with invalid bytes must keep giving the password that its service knows
+    filled = [  # a secret with invalid bytes must keep giving the password that its service knows
         expanded_file(word.encode(), "the command", values, lookup, budget).decode(errors="replace") for word in words
     ]
+    for number, word in enumerate(filled, 1):
+        _check_word(f"word {number} of the command", word)
+    _check_total("the command", filled)
+    return filled
+
+
+def _check_word(subject: str, word: str) -> None:
+    """Raises InvalidArgument if no process can get this variable or argument. The error shows none of it."""
+    if "\0" in word:
+        raise InvalidArgument(f"{subject} gets a NUL character, which no process can receive; use a file instead")
+    if (size := len(word.encode())) > MAX_WORD_BYTES:
+        raise InvalidArgument(f"{subject} gets {size:,} bytes, but Linux allows {MAX_WORD_BYTES:,}; use a file instead")
+
+
+def _check_total(subject: str, words: Iterable[str]) -> None:
+    if sum(len(word.encode()) for word in words) > MAX_WORDS_BYTES:
+        raise InvalidArgument(
+            f"{subject} would exceed the {MAX_WORDS_BYTES >> 20} MiB that Linux allows; use files instead"
+        )
 
 
 def expanded_host_name(template: str, values: Values) -> str:
@@ -278,16 +301,15 @@ def expanded_host_name(template: str, values: Values) -> str:
 
 def has_placeholders(container: types.ContainerSpec) -> bool:
     """Whether there may be placeholders. A quick test that avoids computing their values."""
-    return any(
-        "{{" in text for text in (container.hostname, *container.env, *(mount.source for mount in container.mounts))
-    )
+    of_mounts = (text for mount in container.mounts for text in (mount.source, *mount_texts(mount).values()))
+    return any("{{" in text for text in (container.hostname, *container.env, *of_mounts))
 
 
 def expand_container(
     container: types.ContainerSpec, values: Values, budget: Budget | None = None
 ) -> types.ContainerSpec:
     """The container with all placeholders filled in, or the same object if it has none. Raises InvalidArgument if a
-    result is not a valid host name or volume name."""
+    result is not a valid host name, variable or mount."""
     if not has_placeholders(container):
         return container
     filled = types.ContainerSpec()
@@ -300,9 +322,14 @@ def expand_container(
         for number, entry in enumerate(container.env):
             subject = f"the variable {entry.partition('=')[0][:80]}"
             filled.env[number] = valid_unicode(_evaluated(entry, values, budget, subject))
+            if "{{" in entry:
+                _check_word(subject, filled.env[number])
+        _check_total("the variables", filled.env)
     with in_field("task.container.mounts"):
         for mount in filled.mounts:
             mount.source = _expanded_source(mount, values)
+            _fill_in_mount(mount, values)
+        _check_targets(container, filled)
     return filled
 
 
@@ -313,3 +340,92 @@ def _expanded_source(mount: types.Mount, values: Values) -> str:
     if mount.type == types.MOUNT_TYPE_VOLUME and source != template and not is_volume_name(source):
         raise InvalidArgument(f"the volume {template!r} becomes {source!r}, which is not a valid volume name")
     return source
+
+
+def mount_texts(mount: types.Mount) -> dict[str, str]:
+    """The texts of a mount that may have placeholders, besides its source. The keys name them in errors."""
+    volume = mount.volume.spec
+    return {
+        "the target": mount.target,
+        **{f"the label {key}": text for key, text in volume.labels.items()},
+        **{f"the option {key}": text for key, text in volume.options.items()},
+    }
+
+
+def is_mount_template(text: str) -> bool:
+    """Whether one of `mount_texts` has actions, and all of them are single placeholders of Docker or quoted texts.
+
+    Any other text stays as it is. The managers refuse it in a new mount, but a stored service may run with it."""
+    if "}}" not in text.partition("{{")[2]:
+        return False
+    try:
+        expanded(text, SAMPLE)
+    except InvalidArgument:
+        return False
+    return not any(found[1] in OWN_PLACEHOLDERS for found in _ACTION.finditer(text))
+
+
+def has_mount_templates(mounts: Iterable[types.Mount]) -> bool:
+    return any(is_mount_template(text) for mount in mounts for text in mount_texts(mount).values())
+
+
+def is_own_label(key: str) -> bool:
+    """Whether the swarm acts on this label of a volume. Rights and placement depend on it, so it is never filled in."""
+    return key == STACK_LABEL or key.startswith("swarm.")
+
+
+def expanded_labels(labels: Mapping[str, str], values: Values) -> dict[str, str]:
+    """The labels that a task gives to a volume."""
+    return {
+        key: expanded(text, values) if is_mount_template(text) and not is_own_label(key) else text
+        for key, text in labels.items()
+    }
+
+
+def shown_target(target: str, values: Values) -> str:
+    """The path at which a task has a mount. Unlike `expand_container`, it refuses no value."""
+    return expanded(target, values) if is_mount_template(target) else target
+
+
+def _fill_in_mount(mount: types.Mount, values: Values) -> None:
+    volume, subject = mount.volume.spec, f"the mount at {mount.target[:200]}"
+    mount.target = _with_names(mount.target, values, f"the target of {subject}")
+    for key, text in list(volume.options.items()):
+        volume.options[key] = _with_names(text, values, f"the option {key} of {subject}")
+    for key, text in expanded_labels(volume.labels, values).items():
+        volume.labels[key] = text
+
+
+def _with_names(text: str, values: Values, subject: str) -> str:
+    """Fills in a target or an option. Raises InvalidArgument, which shows no value, because options have passwords.
+
+    Each value must be a plain name. So whoever sets a label or a host name can neither leave a directory nor add an option."""
+    if not is_mount_template(text):
+        return text
+    values = replace(values, is_sample=False)  # a missing label would give the parent directory
+    for found in _ACTION.finditer(text):
+        is_quoted = found[1].startswith(('"', "`"))
+        if not (is_quoted or _PLAIN_NAME.fullmatch(expanded(found[0], values))):
+            raise InvalidArgument(
+                f"{found[0][:80]} in {subject} must stand for a name; "
+                "give it a value of letters, digits, '_', '.' and '-' that begins with a letter or digit"
+            )
+    return expanded(text, values)
+
+
+def _check_targets(written: types.ContainerSpec, filled: types.ContainerSpec) -> None:
+    """Raises InvalidArgument if a placeholder gives a mount the target of another one."""
+    counts = Counter(normpath(mount.target) for mount in filled.mounts)
+    for before, after in zip(written.mounts, filled.mounts, strict=True):
+        if before.target != after.target and counts[normpath(after.target)] > 1:
+            raise InvalidArgument(f"the target {before.target!r} becomes that of another mount; choose another one")
+
+
+def mount_as_first_replica(mount: types.Mount, service: types.Service) -> None:
+    """Applies `as_first_replica` to all texts of a mount."""
+    mount.source = as_first_replica(mount.source, service)
+    if is_mount_template(mount.target):
+        mount.target = as_first_replica(mount.target, service)
+    for texts in (mount.volume.spec.labels, mount.volume.spec.options):
+        for key in [key for key in texts if is_mount_template(texts[key])]:
+            texts[key] = as_first_replica(texts[key], service)

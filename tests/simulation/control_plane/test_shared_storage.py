@@ -97,12 +97,18 @@ def global_writer() -> types.ServiceSpec:
     return spec
 
 
-SOLE_WRITERS = {"volume": writer(), "directory": writer("/nfs/rows"), "single writer": single_writer()}
+SOLE_WRITERS = {
+    "volume": writer(),
+    "directory": writer("/nfs/rows"),
+    "single writer": single_writer(),
+    "directory of the slot": writer("rows-{{.Task.ID}}", options={**NFS, "device": ":/export/{{.Task.Slot}}"}),
+}
 OTHERS = {
     "application": application(writer()),
     "undeclared": undeclared(),
     "two replicas": writer(replicas=2),
     "global": global_writer(),
+    "directory of the node": writer(options={**NFS, "device": ":/export/{{.Node.Hostname}}"}),
     "pinned": edited(placement={"constraints": ["node.hostname==n4"]}),
     "also a local volume": edited(
         container={"mounts": [{"type": types.MOUNT_TYPE_VOLUME, "source": "own", "target": "/o"}]}

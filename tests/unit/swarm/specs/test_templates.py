@@ -9,6 +9,7 @@ from swarm.specs.templates import (
     as_first_replica,
     expand_container,
     expanded,
+    expanded_command,
     expanded_file,
     task_budget,
     values_of,
@@ -190,3 +191,27 @@ def test_what_comes_out_must_be_a_name() -> None:
         expand_container(types.ContainerSpec(hostname="{{.Service.Labels.up}}"), VALUES)
     with pytest.raises(InvalidArgument, match="has 86 characters; Linux allows 63"):
         expand_container(types.ContainerSpec(hostname="{{.Service.Name}}" + "a" * 83), VALUES)
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ('{{"\\x00"}}', "a NUL character"),
+        ('{{printf "%131072s" ""}}', "Linux allows"),
+        ("{{range 70}}" + "é" * 1000 + "{{end}}", "Linux allows"),
+    ],
+    ids=["nul", "long", "long in bytes"],
+)
+def test_what_no_process_can_get_is_refused(text: str, problem: str) -> None:
+    with pytest.raises(InvalidArgument, match=f"the variable A .*{problem}"):
+        variable(text)
+    container = types.ContainerSpec(args=["run", text], templated_command=True)
+    with pytest.raises(InvalidArgument, match=f"word 2 of the command .*{problem}"):
+        expanded_command(container, VALUES, lambda kind, name: b"", task_budget())
+
+
+def test_the_longest_variable_passes_but_not_many_of_them() -> None:
+    longest = '{{printf "%131069s" ""}}'
+    assert len(variable(longest)) == 131069
+    with pytest.raises(InvalidArgument, match="6 MiB"):
+        expand_container(types.ContainerSpec(env=["A=" + "a" * 131069] * 48 + [f"B={longest}"]), VALUES)
