@@ -9,8 +9,8 @@ from itertools import islice
 
 from swarm.rules.task_causes import is_silent
 from swarm.specs.storage.volumes import is_directory, volume_mounts
-from swarm.specs.storage.writers import holds_data
-from swarm.specs.templates import in_slot, is_for_slot
+from swarm.specs.storage.writers import has_storage_of_slot, holds_data
+from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import (
     TASK_STATE_ASSIGNED,
     Mount,
@@ -50,10 +50,9 @@ def _is_private(mount: Mount) -> bool:
     def differs(text: str) -> bool:
         return "{{" in text and any(each in text for each in (".Node.", ".Task.ID", ".Task.Name"))
 
-    options = mount.volume.spec.options
-    if not mount.declared.id and differs(options.get("device", "")):
+    if not mount.declared.id and differs(mount.volume.spec.options.get("device", "")):
         return True
-    return differs(mount.source) and not any(map(is_for_slot, options.values()))
+    return differs(mount.source) and not has_storage_of_slot(mount)
 
 
 def allowed_nodes(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Iterator[Node]:

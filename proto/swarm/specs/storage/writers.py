@@ -7,7 +7,7 @@ from posixpath import basename, normpath
 from swarm.basics.names import DATABASE_LABEL, PROJECT_PATHS_LABEL
 from swarm.specs.scheduling.declarations import label_of
 from swarm.specs.storage.volumes import is_cache, volume_mounts
-from swarm.specs.templates import in_service
+from swarm.specs.templates import in_service, is_for_slot
 from swarm.v1.types_pb2 import (
     MOUNT_TYPE_BIND,
     MOUNT_TYPE_TMPFS,
@@ -153,7 +153,13 @@ def source_of(spec: ServiceSpec, mount: Mount) -> str:
 
 
 def _is_written(mount: Mount) -> bool:
-    return not mount.read_only and not any(placeholder in mount.source for placeholder in _PER_TASK)
+    is_for_task = any(placeholder in mount.source for placeholder in _PER_TASK) and not has_storage_of_slot(mount)
+    return not mount.read_only and not is_for_task
+
+
+def has_storage_of_slot(mount: Mount) -> bool:
+    """Whether the volume's options lead each task of a slot to the same storage, whatever the volume's name."""
+    return any(map(is_for_slot, mount.volume.spec.options.values()))
 
 
 def _is_for_one_task(mount: Mount) -> bool:
