@@ -29,7 +29,11 @@ GRPC_CHECKS = 12  # from this level on, nodes run checks with a grpc:// URL
 # By field: what the new values have, a test for them, and their level.
 _NEW_VALUES: Mapping[str, tuple[str, Callable[[Any], bool], int]] = {
     "swarm.v1.HealthConfig.url": ("grpc://", lambda url: url.startswith("grpc://"), GRPC_CHECKS),
-    "swarm.v1.ContainerSpec.mounts": ("placeholders outside the source", lambda it: has_mount_templates(it), 12),
+    "swarm.v1.ContainerSpec.mounts": (
+        "placeholders outside the source",
+        lambda mounts: has_mount_templates(mounts),  # noqa: PLW0108 - keeps the import lazy
+        12,
+    ),
 }
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
