@@ -41,7 +41,7 @@ OUTSIDE_ROUTES = 5354  # routing table of the host, for replies to outside clien
 OUTSIDE_RULE_PRIORITY = 32765  # just before the main table, so that the rules of other programs come first
 OUTSIDE_MARK = 0x54000000  # of these connections; firewalls would let MARK_PREFIX pass
 REMOVAL_GROUP = 0x53574D00  # interface group that the kernel deletes in one step
-ROUTE_PROTOCOL = 0x53  # marks our route to the public address of a host behind 1:1 NAT
+ROUTE_PROTOCOL = 0x53  # marks our routes: the unreachable ones, and that to the host's public address behind 1:1 NAT
 VRRP = 112  # the IP protocol in which keepalived elects the holder of floating addresses
 MAX_ZONE = 65535
 

@@ -44,7 +44,7 @@ from agent.network.dns.client import ResolverClient
 from agent.network.dns.records import hosts_file, network_records, resolv_conf, searched_by_resolver
 from agent.network.flows import FlowCleaner
 from agent.network.holders import AddressHolders
-from agent.network.host import devices, routes, verification
+from agent.network.host import devices, routes, unreachable, verification
 from agent.network.host.forwarding import IPV4, Forwarding
 from agent.network.host.rules import publishers
 from agent.network.interface import ContainerNetwork
@@ -172,10 +172,11 @@ class LinuxDataPlane:
                 await self._rewire(container_id, lambda one: one.without(lambda each: bool(each.vni)))
 
     def _remove_swarm(self) -> None:
-        """Removes the swarm's tables, devices and task namespaces.
+        """Removes the swarm's tables, devices, task namespaces and routes.
 
         It tries every step even if one fails, because nothing cleans up later."""
         with contextlib.ExitStack() as steps:
+            steps.callback(unreachable.keep_only, frozenset())
             steps.callback(self._containers.tasks.remove)
             steps.callback(_remove_links)
             steps.callback(verification.remove_copies, self._tools.contexts)
@@ -259,6 +260,7 @@ class LinuxDataPlane:
         self._overlay_plane.withdraw_from_virtual_ips()
         self._holders.programmed()
         await self._resolver.set_networks(network_records(view))
+        await self._overlay_plane.remove_unreachable_routes()
         if errors:
             raise errors[0]
 

@@ -9,7 +9,7 @@ from swarm.host.process import run
 
 from agent.network import layout
 from agent.network.firewall.host import remove_rules
-from agent.network.host import devices, routes, verification
+from agent.network.host import devices, routes, unreachable, verification
 from agent.network.host.forwarding import Forwarding
 from agent.network.kernel.namespaces import write_sysctl
 from agent.network.kernel.netlink import NetlinkSocket
@@ -41,6 +41,7 @@ def _remove_own(run_directory: Path) -> list[str]:
         verification.remove_copies(contexts)
         delete(layout.TABLE, layout.STANDALONE_TABLE, rf"{layout.BUILD_TABLE_PREFIX}\d+")
         delete(layout.HANDOVER_TABLE, layout.VRRP_TABLE, layout.UNTRACKED_TABLE)
+        unreachable.keep_only(frozenset())
         Forwarding(run_directory, contexts).release()
         if delete(layout.FORWARDING_TABLE):
             return ["IP forwarding stays on until the next boot, because another program has a bridge or NAT rules."]

@@ -63,7 +63,7 @@ class Assigned:
         self.proxy = ProxyApplier(
             me,
             apply_proxy,
-            lambda index: self.networks.reached(index, NETWORKS_TIMEOUT),
+            self._until_networks,
             lambda: self._networks_applied(self.networks.applied_index),
             proxy_timeout,
         )
@@ -176,6 +176,11 @@ class Assigned:
         self.objects.update(mirror, complete=self._source is not AssignmentSource.DISK)
         if not self._is_unwritten:
             self._apply_tasks(mirror)
+
+    async def _until_networks(self, index: int) -> None:
+        """Delays a change of the proxy. Before the first view, its packets for tasks would take the default route."""
+        await self.networks.has_tried.wait()
+        await self.networks.reached(index, NETWORKS_TIMEOUT)
 
     def _submit_networks(self) -> None:
         mirror = self.mirror

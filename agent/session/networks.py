@@ -54,6 +54,7 @@ class NetworkApplier:
         self._history = 0  # indexes of different histories of the swarm are not comparable
         self.applied_index = 0
         self.error: SwarmError | None = None
+        self.has_tried = asyncio.Event()  # the first attempt to apply a view is over, whether it failed or not
 
     def submit(self, revision: int, index: int, view: Callable[[], NetworkView]) -> None:
         """Hands in the view of the assignments up to `index`.
@@ -97,6 +98,7 @@ class NetworkApplier:
             except SwarmError as error:
                 raise_if_cancelled()
                 self.error = error
+                self.has_tried.set()
                 self._networks &= networks  # the other networks may be gone
                 self._attempted.beat()
                 log.error("cannot update the networks, retrying: %s", error)
@@ -107,6 +109,7 @@ class NetworkApplier:
                 except TimeoutError:
                     self._wake.set()
                 continue
+            self.has_tried.set()
             delays = _BACKOFF.delays(self._rng)
             self.error = None
             self._applied_revision = revision

@@ -4,6 +4,7 @@ A shard runs several pytest workers, and each has its own shared lab. So whateve
 name that is unique to its process. A test with the marker `exclusive` runs alone, and with the default heartbeat period.
 
 A test fails if a daemon of its labs logs a traceback or an error of asyncio, unless the marker `logs_error` expects that.
+It also fails if a host sends a packet for a task outside the tunnels (`tests.support.strays`).
 """
 
 import os
@@ -102,7 +103,7 @@ def pytest_runtest_teardown(item: pytest.Function) -> Generator[None]:
         logged = daemon_logs.new_errors(item.fixturenames)
         errors = [error for error in logged if not any(re.search(one, error) for one in expected)]
         if errors:
-            pytest.fail("daemons logged errors:\n" + "\n".join(errors), pytrace=False)
+            pytest.fail("the labs had errors:\n" + "\n".join(errors), pytrace=False)
 
 
 @pytest.fixture(scope="session")

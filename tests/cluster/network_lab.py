@@ -32,7 +32,7 @@ from agent.network.interface import ContainerNetwork
 from agent.network.kernel import namespaces
 from agent.network.kernel.namespaces import NamespaceThreads
 from agent.network.view import HostPort, NetworkView, OverlayView
-from tests.support import daemon_logs
+from tests.support import daemon_logs, strays
 
 REPOSITORY = Path(__file__).parents[2]
 WAIT = 5.0
@@ -423,7 +423,8 @@ async def laboratory(hosts: int = 2, mtu: int = 1500, *, swarm: bool = True) -> 
     try:
         with daemon_logs.watching(lambda: daemon_logs.files(lab.directory, "*/log", "*/state/logs/*.log")):
             await lab.up(swarm=swarm)
-            yield lab
+            with strays.watching(f"{lab.prefix}sw", "p200"):
+                yield lab
     finally:
         await lab.down()
 

@@ -55,7 +55,7 @@ SHARDS = (
         "networks",
         "cluster/encryption/*test_* cluster/ipv6/*test_* cluster/*_networks.py cluster/test_dns.py cluster/test_drift.py "
         "cluster/test_forwarding.py cluster/test_overlay.py cluster/test_providers.py cluster/test_published_ports.py "
-        "cluster/test_vip.py cluster/test_outside_clients.py cluster/test_port_ranges.py",
+        "cluster/test_vip.py cluster/test_outside_clients.py cluster/test_port_ranges.py cluster/test_strays.py",
     ),
     Shard(
         "teams",

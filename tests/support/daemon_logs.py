@@ -19,13 +19,12 @@ _ERROR = re.compile(
 
 @dataclass(eq=False)
 class _Watch:
-    read: Callable[[], Mapping[str, str]]
+    find: Callable[[], list[str]]
     owner: str
     seen: set[str] = field(default_factory=set)
 
     def new_errors(self) -> list[str]:
-        found = [f"{name}: {entry}" for name, text in self.read().items() for entry in errors_in(text)]
-        new = [error for error in found if error not in self.seen]
+        new = [error for error in self.find() if error not in self.seen]
         self.seen.update(new)
         return new
 
@@ -46,10 +45,15 @@ def files(directory: Path, *patterns: str) -> dict[str, str]:
     return {str(path.relative_to(directory)): path.read_text(errors="replace") for path in paths}
 
 
-@contextlib.contextmanager
-def watching(read: Callable[[], Mapping[str, str]]) -> Iterator[None]:
+def watching(read: Callable[[], Mapping[str, str]]) -> contextlib.AbstractContextManager[None]:
     """`read` returns the text of each log, by a name. It is called a last time when the block ends."""
-    watch = _Watch(read, _owners[-1])
+    return reporting(lambda: [f"{name}: {entry}" for name, text in read().items() for entry in errors_in(text)])
+
+
+@contextlib.contextmanager
+def reporting(find: Callable[[], list[str]]) -> Iterator[None]:
+    """Like `watching`, for errors that are in no log. `find` returns all of them so far."""
+    watch = _Watch(find, _owners[-1])
     _watches.append(watch)
     try:
         yield

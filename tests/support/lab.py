@@ -20,13 +20,15 @@ from pathlib import Path
 from typing import Any
 
 from swarm.network.addresses import join_address
+from swarm.network.subnets import site_of
 from swarm.v1 import control_pb2
 
 from orchestrator.lab import amounts, faults, hosts, lab
 from orchestrator.lab.formation import CALL_TIMEOUT, ask_managers
 from orchestrator.lab.layout import STATE_ROOT, Fault, LabHost, LabLayout, LabOptions, load
+from orchestrator.lab.outside import machine
 from orchestrator.lab.quickstart import BUSYBOX, EXAMPLE
-from tests.support import commands, daemon_logs, inventory
+from tests.support import commands, daemon_logs, inventory, strays
 from tests.support.waiting import TIMEOUT, eventually
 
 SWARMCTL = Path(sys.executable).parent / "swarmctl"
@@ -473,7 +475,9 @@ def temporary_lab(
     with lab_name() as name:
         new = TestLab(asyncio.run(lab.up(name, managers, workers, print, with_registry=with_registry, options=options)))
         new.swarmctl("swarm", "update", "--dispatcher-heartbeat", HEARTBEAT)
-        yield new
+        of_machine = map(site_of, asyncio.run(machine.read()).networks)
+        with strays.watching(new.layout.switch_namespace, "uplink", of_machine):
+            yield new
 
 
 def isolate(lab: TestLab, *names: str) -> None:

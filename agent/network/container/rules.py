@@ -20,11 +20,15 @@ servers answer from it and some programs listen only there.
 
 Only hosts open connections on the ingress network. A task with a raw socket can bypass its own table, so the receiver also
 drops those that come from another MAC than a bridge's, or from a task's address.
+
+If the interface of an overlay is gone or down, its packets would take the default route. They are dropped there. The host
+cannot do that: it has no route to an internal network, and other containers may call a real network with the same addresses.
 """
 
 import ipaddress
+import itertools
 import socket
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache
 
@@ -245,8 +249,18 @@ def task_tables(
         refusals.append(f'oifname "{ingress.name}" ct direction original ct state new reject')
         chains |= _ingress_chains(ingress, wiring.primary, macs)
     chains["output_filter"] = Chain(tuple(refusals), "type filter hook output priority 0; policy accept;")
+    if strays := tuple(_stray_rules(wiring)):
+        chains["strays"] = Chain(strays, "type filter hook postrouting priority 0; policy accept;")
     table = replace(balancers, sets={**balancers.sets, **calls.SETS}, chains=chains)
     return (table,) if ingress is None else (table, _egress_table(ingress, macs))
+
+
+def _stray_rules(wiring: Wiring) -> Iterator[str]:
+    """Rules that drop an overlay's packets on the other interfaces that lead outside."""
+    subnets = {one: ipaddress.IPv4Interface(one.cidr).network for one in wiring.interfaces}
+    for overlay, way_out in itertools.permutations(wiring.interfaces, 2):
+        if overlay.vni and way_out.gateway and not way_out.ingress and not subnets[overlay].overlaps(subnets[way_out]):
+            yield f'oifname "{way_out.name}" ip daddr {subnets[overlay]} drop'
 
 
 def _ingress_chains(ingress: Interface, primary: Interface | None, macs: Mapping[int, str]) -> dict[str, Chain]:

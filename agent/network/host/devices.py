@@ -106,7 +106,7 @@ def read(expected: Iterable[Overlay]) -> HostState:
     wanted = {overlay.vni: overlay for overlay in expected}
     with NetlinkSocket() as netlink:
         links = {link.name: link for link in rtnetlink.list_links(netlink) if link.alias.startswith(ALIAS)}
-        addresses = rtnetlink.list_addresses(netlink)
+        addresses = rtnetlink.list_routed_addresses(netlink)
         tunnel_entries = rtnetlink.list_neighbours(netlink, socket.AF_BRIDGE)
         neighbours = rtnetlink.list_neighbours(netlink, socket.AF_INET)
     overlays: dict[int, Overlay] = {}

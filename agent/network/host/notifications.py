@@ -17,7 +17,7 @@ from pathlib import Path
 
 from agent.network.kernel import rtnetlink
 from agent.network.kernel.netlink import NETLINK_NETFILTER, NETLINK_ROUTE, RECEIVE_BYTES, attributes, messages
-from agent.network.layout import COPY_SUFFIX, REMOVAL_GROUP, TABLE, ours
+from agent.network.layout import COPY_SUFFIX, REMOVAL_GROUP, ROUTE_PROTOCOL, TABLE, ours
 
 BUFFER_BYTES = 4 << 20  # the kernel uses it only for unread messages
 MAX_READS = 10_000  # of one socket in one call
@@ -33,7 +33,7 @@ _TABLE_NAME, _THREAD_NAME = 1, 3
 
 class HostChange(enum.Flag):
     NONE = 0
-    OURS = enum.auto()  # our tables or interfaces
+    OURS = enum.auto()  # our tables, interfaces or routes
     RULESET = enum.auto()  # any table
     ANY = OURS | RULESET
 
@@ -45,7 +45,7 @@ class Notifications:
         self._tables: set[str] = set()  # of the transaction whose last message is still to come
         self._devices: dict[int, rtnetlink.Link] = {}  # our bridges and tunnels, as last notified
         with contextlib.ExitStack() as opened:
-            self._links = opened.enter_context(_subscribe(NETLINK_ROUTE, _LINKS_AND_ADDRESSES))
+            self._links = opened.enter_context(_subscribe(NETLINK_ROUTE, _LINKS_AND_ADDRESSES | _ROUTES))
             self._rules = opened.enter_context(_subscribe(NETLINK_NETFILTER, _NFTABLES))
             self.close = opened.pop_all().close
 
@@ -72,7 +72,8 @@ class Notifications:
         return HostChange.ANY if any(name.startswith(TABLE) for name in tables) else HostChange.RULESET
 
     def _of_link(self, kind: int, body: bytes) -> HostChange:
-        if kind == rtnetlink.RTM_DELADDR:
+        is_our_route = kind == rtnetlink.RTM_DELROUTE and rtnetlink.route_protocol(body) == ROUTE_PROTOCOL
+        if is_our_route or kind == rtnetlink.RTM_DELADDR:
             return HostChange.OURS
         if kind not in (rtnetlink.RTM_NEWLINK, rtnetlink.RTM_DELLINK) or body[0] == socket.AF_BRIDGE:
             return HostChange.NONE

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from swarm.basics.names import MARK_MASK
 
+from agent.network.host import unreachable
 from agent.network.kernel import rtnetlink
 from agent.network.kernel.netlink import NetlinkSocket
 from agent.network.kernel.rtnetlink import RT_TABLE_MAIN, KernelRoute, Link, MarkRule
@@ -89,9 +90,13 @@ def _links(netlink: NetlinkSocket, indexes: Collection[int]) -> Iterator[Link]:
 
 
 def _hidden(routes: Sequence[KernelRoute], bridges: Collection[int]) -> list[KernelRoute]:
-    """The routes that would lead to the subnets of these bridges without them."""
-    subnets = [route.destination for route in routes if route.index in bridges]
-    return [route for route in routes if route.index not in bridges and any(map(route.destination.overlaps, subnets))]
+    """The routes that would lead to the subnets of overlays without ours: those of these bridges, and the unreachable ones."""
+
+    def is_ours(route: KernelRoute) -> bool:
+        return route.index in bridges or unreachable.is_ours(route)
+
+    subnets = {route.destination for route in routes if is_ours(route)}
+    return [route for route in routes if not is_ours(route) and any(map(route.destination.overlaps, subnets))]
 
 
 def _pass_strict_filter(interface: str) -> None:

@@ -64,7 +64,7 @@ def keep_local(public: str) -> None:
     """Makes `public` the only address with our local route. If it is empty, none has it."""
     with NetlinkSocket() as netlink:
         routes = rtnetlink.list_routes(netlink)
-    found = {str(one.destination[0]) for one in routes if one.protocol == ROUTE_PROTOCOL and not one.is_unicast}
+    found = {str(one.destination[0]) for one in routes if one.protocol == ROUTE_PROTOCOL and not one.in_main_table}
     for address in found - {public}:
         iproute.change_local_route("del", address, ROUTE_PROTOCOL)
     if public and public not in found:

@@ -137,7 +137,7 @@ def host_table(
     chains = {**opened.chains, **_filters(tunnel_port), "source_nat": _postrouting(ordered)}
     chains |= replies.chains({overlay.subnet for overlay in ordered if overlay.gateway})
     if subnet := next((overlay.subnet for overlay in ordered if overlay.encrypted and overlay.ingress), ""):
-        # If another program deletes its bridge, the packets of published ports and the proxy would follow the default route.
+        # Another program's route can win over ours (`unreachable`). Even then, no packet of this network may leave plain.
         rule = f'ip daddr {subnet} oifname != "{BRIDGE_PREFIX}*" oifname != "lo" drop'
         answer = f"{replies.IS_OUTSIDER} ct direction reply accept"
         chains["astray"] = Chain((answer, rule), "type filter hook postrouting priority 0; policy accept;")

@@ -8,8 +8,9 @@ Message layouts: linux/netfilter/nfnetlink_conntrack.h.
 
 import socket
 import struct
-from collections.abc import Iterable, Set
+from collections.abc import Callable, Collection, Iterable, Set
 from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import NamedTuple
 
@@ -27,6 +28,7 @@ from agent.network.kernel.netlink import (
 _CT_DELETE, _CT_GET = 0x102, 0x101  # subsystem 1, messages 2 and 1
 _NFGENMSG = struct.pack("=BBH", socket.AF_INET, 0, 0)
 CTA_TUPLE_ORIG, CTA_TUPLE_REPLY, CTA_STATUS, CTA_ZONE, CTA_FILTER, CTA_STATUS_MASK = 1, 2, 3, 18, 25, 26
+CTA_MARK = 8
 CTA_FILTER_ORIG_FLAGS, CTA_FILTER_REPLY_FLAGS = 1, 2
 FILTER_IP_SRC, FILTER_PROTO_NUM, FILTER_DST_PORT = 1, 8, 32
 IPS_SEEN_REPLY, IPS_CONFIRMED, IPS_SRC_NAT, IPS_DST_NAT = 2, 8, 16, 32
@@ -53,6 +55,8 @@ class Flow(NamedTuple):
     port: int  # that the client called
     status: int
     answering: str  # the source of the replies
+    calling: str  # the client's own address
+    mark: int
 
 
 def flush(backends: Set[Backend], opened: Set[int] = frozenset()) -> set[Flow]:
@@ -81,6 +85,24 @@ def flush_attempts(attempts: Set[Flow]) -> None:
 def flush_masqueraded(protocol: int) -> None:
     """Removes the conntrack entries of this IP protocol whose source is translated."""
     _remove(_flows(_Selector(protocol, having=IPS_SRC_NAT)))
+
+
+def flush_translated(subnets: Collection[IPv4Network], *, is_foreign: Callable[[Flow], bool]) -> None:
+    """Removes the entries that turn another address into one in these subnets, in either direction.
+
+    `is_foreign`: whether the client is outside the subnets, whatever its address."""
+
+    def is_inside(address: str) -> bool:
+        return any(IPv4Address(address) in subnet for subnet in subnets)
+
+    def leads_inside(flow: Flow) -> bool:
+        if flow.status & IPS_DST_NAT and is_inside(flow.answering):
+            return True
+        return bool(flow.status & IPS_SRC_NAT) and is_inside(flow.calling) and not is_foreign(flow)
+
+    protocols = socket.IPPROTO_TCP, socket.IPPROTO_UDP, socket.IPPROTO_ICMP
+    selectors = (_Selector(protocol, having) for protocol in protocols for having in (IPS_SRC_NAT, IPS_DST_NAT))
+    _remove(filter(leads_inside, _flows(*selectors)))
 
 
 @dataclass(frozen=True)
@@ -157,7 +179,8 @@ def _count_flows() -> int:
 def _decode_flow(body: bytes) -> Flow:
     parts = attributes(body[4:])
     zone = attribute(CTA_ZONE, parts[CTA_ZONE]) if CTA_ZONE in parts else b""
-    called = attributes(attributes(parts[CTA_TUPLE_ORIG])[CTA_TUPLE_PROTO])
+    original = attributes(parts[CTA_TUPLE_ORIG])
+    called = attributes(original[CTA_TUPLE_PROTO])
     replying = attributes(attributes(parts[CTA_TUPLE_REPLY])[CTA_TUPLE_IP])
     return Flow(
         key=nested(CTA_TUPLE_ORIG, parts[CTA_TUPLE_ORIG]) + zone,
@@ -165,4 +188,6 @@ def _decode_flow(body: bytes) -> Flow:
         port=int.from_bytes(called.get(CTA_PROTO_DST_PORT, b""), "big"),
         status=int.from_bytes(parts[CTA_STATUS], "big"),
         answering=socket.inet_ntoa(replying[CTA_IP_SRC]),
+        calling=socket.inet_ntoa(attributes(original[CTA_TUPLE_IP])[CTA_IP_SRC]),
+        mark=int.from_bytes(parts.get(CTA_MARK, b""), "big"),
     )

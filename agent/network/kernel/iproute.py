@@ -54,7 +54,9 @@ def start_bridge(name: str, cidrs: Collection[str]) -> None:
     """Gives a bridge these addresses, removes its other IPv4 addresses, and brings it up."""
     index = socket.if_nametoindex(name)
     with NetlinkSocket() as netlink:  # pyroute2 fails a dump if a container gets an interface meanwhile
-        stale = [cidr for owner, cidr in rtnetlink.list_addresses(netlink) if owner == index and cidr not in cidrs]
+        # The kernel restores a lost route only for an address that is added again.
+        intact = {cidr for owner, cidr in rtnetlink.list_routed_addresses(netlink) if owner == index and cidr in cidrs}
+        stale = [cidr for owner, cidr in rtnetlink.list_addresses(netlink) if owner == index and cidr not in intact]
     with opened(f"start the bridge {name}") as iproute:
         for cidr in stale:
             with as_os_error(f"remove the address {cidr} from {name}", ignore=GONE):

@@ -48,7 +48,7 @@ IFA_F_TEMPORARY, IFA_F_PERMANENT = 0x01, 0x80  # in IPv4, the first means a seco
 IFA_F_DADFAILED, IFA_F_DEPRECATED, IFA_F_TENTATIVE = 0x08, 0x20, 0x40
 RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_PRIORITY, RTA_PREFSRC, RTA_TABLE = 1, 4, 5, 6, 7, 15
 RTA_METRICS, RTA_MULTIPATH, RTA_VIA = 8, 9, 18
-RT_TABLE_MAIN, RTPROT_STATIC, RTN_UNICAST, RTNH_F_ONLINK = 254, 4, 1, 4
+RT_TABLE_MAIN, RTPROT_STATIC, RTN_UNICAST, RTN_UNREACHABLE, RTNH_F_ONLINK = 254, 4, 1, 7, 4
 FRA_IIFNAME, FRA_PRIORITY, FRA_FWMARK, FRA_TABLE, FRA_FWMASK = 3, 6, 10, 15, 16
 FR_ACT_TO_TBL = 1
 
@@ -225,6 +225,28 @@ def delete_route_in(table: int, content: bytes) -> NetlinkRequest:
     return NetlinkRequest(RTM_DELROUTE, 0, content + u32(RTA_TABLE, table), f"remove a route from table {table}", GONE)
 
 
+def _unreachable_route(subnet: str, metric: int, protocol: int) -> bytes:
+    network = ipaddress.IPv4Network(subnet)
+    head = _ROUTE.pack(socket.AF_INET, network.prefixlen, 0, 0, RT_TABLE_MAIN, protocol, 0, RTN_UNREACHABLE, 0)
+    return head + attribute(RTA_DST, network.network_address.packed) + u32(RTA_PRIORITY, metric)
+
+
+def add_unreachable_route(subnet: str, metric: int, protocol: int) -> NetlinkRequest:
+    """Adds the route before others with the same destination and metric. It replaces none."""
+    payload = _unreachable_route(subnet, metric, protocol)
+    return NetlinkRequest(RTM_NEWROUTE, NLM_F_CREATE, payload, f"add the unreachable route to {subnet}", EXISTS)
+
+
+def delete_unreachable_route(subnet: str, metric: int, protocol: int) -> NetlinkRequest:
+    payload = _unreachable_route(subnet, metric, protocol)
+    return NetlinkRequest(RTM_DELROUTE, 0, payload, f"remove the unreachable route to {subnet}", GONE)
+
+
+def route_protocol(body: bytes) -> int:
+    """The `KernelRoute.protocol` in a message about a route."""
+    return int(_ROUTE.unpack_from(body)[5])
+
+
 def _mark_rule(rule: MarkRule) -> bytes:
     head = _ROUTE.pack(socket.AF_INET, 0, 0, 0, _short_table(rule.table), 0, 0, FR_ACT_TO_TBL, 0)
     head += u32(FRA_PRIORITY, rule.priority) + u32(FRA_FWMARK, rule.mark) + u32(FRA_FWMASK, rule.mask)
@@ -317,6 +339,16 @@ def decode_link(body: bytes) -> Link:
 def list_addresses(netlink: NetlinkSocket) -> list[tuple[int, str]]:
     """All IPv4 addresses as (interface index, CIDR)."""
     return [(one.index, one.cidr) for one in list_all_addresses(netlink, socket.AF_INET)]
+
+
+def list_routed_addresses(netlink: NetlinkSocket) -> list[tuple[int, str]]:
+    """Like `list_addresses`, without those whose interface lacks the route to their subnet."""
+    routes = {(route.index, route.destination) for route in list_routes(netlink) if route.in_main_table}
+    return [
+        (index, cidr)
+        for index, cidr in list_addresses(netlink)
+        if (index, ipaddress.IPv4Interface(cidr).network) in routes
+    ]
 
 
 def list_all_addresses(netlink: NetlinkSocket, wanted: int = socket.AF_UNSPEC) -> list[Address]:

@@ -14,7 +14,7 @@ from agent.network.container.interfaces import Tools
 from agent.network.container.rules import Backends, BridgeMacs, Mappings, Rules, balancing, port_mappings, withdrawn
 from agent.network.container.sandboxes import Sandboxes
 from agent.network.flows import FlowCleaner
-from agent.network.host import devices, verification
+from agent.network.host import devices, unreachable, verification
 from agent.network.host.egress import confined_table, read_refused
 from agent.network.host.port_claims import PortClaims
 from agent.network.host.published import PublishedPort, relayed_ports
@@ -55,6 +55,7 @@ class OverlayPlane:
         # The addresses and numbers of published UDP ports that have a backend and no untranslated flows.
         self._open_udp: set[tuple[str, int]] = set()
         self._host: HostState | None = None  # None: unknown, read the kernel
+        self._unreachable: frozenset[str] | None = None  # the subnets that have that route; None: read the kernel
         self._host_table = HostTables(tools)
         self._usage_table: NftTable | None = None
         self._confined: dict[str, Confined] = {}  # by task
@@ -73,6 +74,7 @@ class OverlayPlane:
                 known = self.overlays.get(interface.network_id)
                 if known is not None:
                     overlays.setdefault(interface.network_id, known)
+        await self._add_unreachable_routes(unreachable.routed_subnets(overlays.values()))
         in_mesh = view.mesh is not None or any(overlay.encrypted for overlay in overlays.values())
         if in_mesh:
             async with self._mesh.applying(view):
@@ -85,6 +87,22 @@ class OverlayPlane:
             self._usage_table = None
             await self._threads.run(interfaces.program_host, self._tools, traffic.installation(table))
             self._usage_table = table
+
+    async def _add_unreachable_routes(self, subnets: frozenset[str]) -> None:
+        """Comes before all steps that may be slow or fail, because the proxy also starts after a failed view."""
+        known = await self._threads.run(unreachable.subnets) if self._unreachable is None else self._unreachable
+        if missing := subnets - known:
+            self._unreachable = None
+            await self._threads.run(unreachable.add, missing)
+        self._unreachable = known | subnets
+
+    async def remove_unreachable_routes(self) -> None:
+        """Gives the subnets of removed networks back to the host. The devices and the host's table come first."""
+        subnets = unreachable.routed_subnets(self.overlays.values())
+        if subnets != self._unreachable:
+            self._unreachable = None
+            await self._threads.run(unreachable.keep_only, subnets)
+            self._unreachable = subnets
 
     async def _program_devices(self, view: NetworkView, overlays: dict[str, Overlay]) -> HostState:
         wanted = desired(view, overlays, self._tunnels)
@@ -174,12 +192,12 @@ class OverlayPlane:
 
     def forget_kernel(self) -> None:
         """Forgets what was programmed, so the next view reads the devices again and rewrites the tables."""
-        self._host = self._usage_table = None
+        self._host = self._usage_table = self._unreachable = None
         self._host_table.forget()
         self._mesh.forget_kernel()
 
     async def differences(self) -> list[str]:
-        """A sentence for each device and table that another program changed."""
+        """A sentence for each device, route and table that another program changed."""
         found = await self._mesh.differences()
         if self._host is not None:
             current = await self._threads.run(devices.read, tuple(self.overlays.values()))
@@ -187,4 +205,7 @@ class OverlayPlane:
         # The usage table names the tunnel devices, so it can be compared only if they exist.
         if not found and self._usage_table is not None and self._usage_table.chains:
             found += await self._threads.run(verification.table_differences, self._tools.contexts, self._usage_table)
+        if self._unreachable:
+            missing = self._unreachable - await self._threads.run(unreachable.subnets)
+            found += (f"the unreachable route to {subnet} is gone" for subnet in sorted(missing))
         return found + await self._host_table.differences()

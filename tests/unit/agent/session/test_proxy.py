@@ -6,7 +6,9 @@ import random
 from collections.abc import AsyncIterator
 from pathlib import Path
 
+import pytest
 from google.protobuf.message import Message
+from swarm.basics.errors import InternalError
 from swarm.basics.packing import packed
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1 import dispatcher_pb2 as dispatcher
@@ -125,6 +127,24 @@ async def test_a_restarted_agent_leaves_its_proxy_alone_until_a_session_brings_t
         await until(lambda: node.assigned.networks.applied_index == 1)
         await node.receive(2, *PROXY_NODE, complete=True)
         assert node.snapshots == before.snapshots
+
+
+async def test_the_proxy_does_not_start_before_the_first_view_however_slow_it_is(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("agent.session.assigned.NETWORKS_TIMEOUT", 0)
+    snapshots_before_the_view = []
+
+    async def fail_slowly(*_: object) -> None:
+        await asyncio.sleep(0.05)
+        snapshots_before_the_view.append(len(node.snapshots))
+        raise InternalError("the mesh cannot be set up")
+
+    monkeypatch.setattr(FakeDataPlane, "apply", fail_slowly)
+    async with running(tmp_path) as node:
+        await node.assigned.receive(dispatcher.Assignments(epoch=1, index=1, changes=PROXY_NODE, complete=True))
+        await until(lambda: node.snapshots and snapshots_before_the_view)
+        assert snapshots_before_the_view[0] == 0
 
 
 async def test_acknowledgements_wait_for_the_proxy_and_networks_do_not(tmp_path: Path) -> None:
