@@ -19,7 +19,7 @@ from agent.network import plane
 from agent.network.bridge import devices as bridge_devices
 from agent.network.bridge import plane as bridge_plane
 from agent.network.container import calls, interfaces, rules, sandboxes
-from agent.network.host import devices, port_claims, verification
+from agent.network.host import devices, port_claims, unreachable, verification
 from agent.network.kernel import conntrack, iproute, namespaces
 from agent.network.kernel.ruleset import NftTable, difference, replacement
 from agent.network.layout import belongs_to_swarm, port_alias
@@ -88,6 +88,7 @@ class Kernel:
         self.rng = rng
         self.fault_rate = 0.0
         self.state = HostState()
+        self.unreachable: set[str] = set()  # the subnets with that route
         self.standalone_bridges: set[str] = set()
         self.ports: dict[str, Port] = {}
         self.tables: dict[Path, dict] = {HOST: {}}  # by namespace
@@ -111,6 +112,11 @@ class Kernel:
                 "apply_changes": self.apply_changes,
                 "our_links": lambda: list(self.ports.values()),
                 "unfilter_our_bridges": nothing,
+            },
+            unreachable: {
+                "subnets": lambda: frozenset(self.unreachable),
+                "add": lambda subnets: self.may_fail() or self.unreachable.update(subnets),
+                "keep_only": self.keep_unreachable,
             },
             interfaces: {
                 "build": self.build,
@@ -177,6 +183,7 @@ class Kernel:
         for vni in self.state.overlays.keys() & changes.removed_overlays:
             self.remove_overlay(vni)
         for overlay in (*changes.changed_overlays, *changes.added_overlays):
+            assert unreachable.routed_subnets([overlay]) <= self.unreachable, "the route comes before the bridge"
             self.may_fail()
             with in_mesh() if overlay.encrypted else contextlib.nullcontext():
                 self.flush_entries(overlay.vni)
@@ -187,6 +194,10 @@ class Kernel:
             require(all(vni in self.state.overlays for vni, _, _ in added))
             kept = {key: value for key, value in getattr(self.state, kind).items() if key not in removed}
             self.state = replace(self.state, **{kind: kept | {(vni, key): value for vni, key, value in added}})
+
+    def keep_unreachable(self, subnets) -> None:
+        assert unreachable.routed_subnets(self.state.overlays.values()) <= subnets, "the route goes after the bridge"
+        self.unreachable &= subnets
 
     def flush_entries(self, vni: int) -> None:
         entries = self.state.forwards, self.state.neighbours

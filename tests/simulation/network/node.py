@@ -197,6 +197,7 @@ class Node:
 
         overlays = {one.network_id: one for one in self.plane.overlays()} | realised(seen)
         assert not changes(kernel.state, desired(seen, overlays))
+        assert kernel.unreachable == {one.subnet for one in overlays.values() if one.gateway}
         networks = {**overlays, LOCAL.id: BRIDGE}
         assert {port.name: (port.bridge, port.mtu) for port in kernel.ports.values()} == {
             one.port: (one.bridge, networks[one.network_id].mtu) for one in sandboxes.interfaces()

@@ -65,7 +65,7 @@ async def leave_and_join(node: Node) -> None:
     await asyncio.gather(node.verify(), node.plane.clear())
     node.containers = {name: {LOCAL.id} for name in node.containers if name in STANDALONE}
     kernel = node.kernel
-    assert len(kernel.ports) == len(node.containers)
+    assert len(kernel.ports) == len(node.containers) and not kernel.unreachable
     assert not (kernel.state.overlays or kernel.mesh.linked or kernel.resolver.networks or node.reported.peer.keys)
     await node.plane.start()
     await node.change_view()

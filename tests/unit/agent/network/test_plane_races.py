@@ -14,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 from agent.network import plane as plane_module
 from agent.network.container import interfaces
 from agent.network.dns.client import ResolverClient
-from agent.network.host import devices, verification
+from agent.network.host import devices, unreachable, verification
 from agent.network.kernel import namespaces
 from agent.network.kernel.ruleset import NftTable
 from agent.network.overlay_plan import HostChanges, HostState
@@ -59,6 +59,9 @@ def plane_on(kernel: Kernel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(devices, "underlay", lambda _: devices.Underlay(1500, True))
     monkeypatch.setattr(devices, "read", lambda _: HostState())
     monkeypatch.setattr(devices, "apply_changes", kernel.apply_changes)
+    monkeypatch.setattr(unreachable, "subnets", frozenset)
+    monkeypatch.setattr(unreachable, "add", lambda _: None)
+    monkeypatch.setattr(unreachable, "keep_only", lambda _: None)
     monkeypatch.setattr(interfaces, "program_host", lambda *_: None)
     monkeypatch.setattr(plane_module, "_remove_links", lambda: None)
     monkeypatch.setattr(verification, "remove_copies", lambda _: None)
