@@ -423,7 +423,7 @@ async def laboratory(hosts: int = 2, mtu: int = 1500, *, swarm: bool = True) -> 
     try:
         with daemon_logs.watching(lambda: daemon_logs.files(lab.directory, "*/log", "*/state/logs/*.log")):
             await lab.up(swarm=swarm)
-            with strays.watching(f"{lab.prefix}sw", "p200"):
+            with strays.watching(f"{lab.prefix}sw", "p200", (one.subnet for one in (INGRESS, BACKEND, OTHER, CLOSED))):
                 yield lab
     finally:
         await lab.down()

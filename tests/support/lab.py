@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm.network.addresses import join_address
-from swarm.network.subnets import site_of
+from swarm.network.subnets import DEFAULT_POOL, site_of
 from swarm.v1 import control_pb2
 
 from orchestrator.lab import amounts, faults, hosts, lab
@@ -476,7 +476,7 @@ def temporary_lab(
         new = TestLab(asyncio.run(lab.up(name, managers, workers, print, with_registry=with_registry, options=options)))
         new.swarmctl("swarm", "update", "--dispatcher-heartbeat", HEARTBEAT)
         of_machine = map(site_of, asyncio.run(machine.read()).networks)
-        with strays.watching(new.layout.switch_namespace, "uplink", of_machine):
+        with strays.watching(new.layout.switch_namespace, "uplink", [DEFAULT_POOL], of_machine):
             yield new
 
 

@@ -9,8 +9,6 @@ import subprocess
 from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network
 
-from swarm.network.subnets import DEFAULT_POOL
-
 from orchestrator.lab import wiring
 from tests.support import daemon_logs
 
@@ -20,7 +18,7 @@ _TABLE = """table bridge strays {{
   type filter hook prerouting priority -300;
   iifname "{outside}" accept
   {real}
-  ip daddr {pool} add @seen {{ ip saddr . ip daddr . th dport }} drop
+  ip daddr {{ {subnets} }} add @seen {{ ip saddr . ip daddr . th dport }} drop
  }}
 }}
 """
@@ -28,12 +26,12 @@ _ELEMENT = re.compile(r"([\d.]+) \. ([\d.]+) \. (\d+) counter packets (\d+)")
 
 
 @contextlib.contextmanager
-def watching(switch: str, outside: str, real: Iterable[IPv4Network] = ()) -> Iterator[None]:
-    """Watches the switch in this namespace.
+def watching(switch: str, outside: str, subnets: Iterable[str], real: Iterable[IPv4Network] = ()) -> Iterator[None]:
+    """Watches the switch in this namespace for packets to the overlays' `subnets`.
 
-    `outside`: the one port that leads to no host. `real`: networks that hosts may call, although they are in the pool."""
+    `outside`: the one port that leads to no host. `real`: networks that hosts may call, although they overlap."""
     accepted = "; ".join(f"ip daddr {network} accept" for network in real)
-    table = _TABLE.format(outside=outside, real=accepted, pool=DEFAULT_POOL)
+    table = _TABLE.format(outside=outside, real=accepted, subnets=", ".join(subnets))
 
     def nft(*words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         command = ["nsenter", f"--net={wiring.NAMESPACES / switch}", "nft", "--numeric", *words]
