@@ -268,8 +268,11 @@ async def provide_devices(launch: Launch) -> None:
 
 def _with_devices(wanted: ContainerSettings, requests: list[DeviceRequest], files: cdi.CdiFiles) -> ContainerSettings:
     hook = shutil.which(device_requests.NVIDIA_HOOK)
-    choice = device_requests.choose(requests, files.offers(), Path(hook) if hook else None)
-    edits = (*files.edits(choice.names), *choice.hook_edits)
+    try:
+        choice = device_requests.choose(requests, files.offers(), Path(hook) if hook else None)
+        edits = (*files.edits(choice.names), *choice.hook_edits)
+    except FailedPrecondition as error:  # a bad file may be the one with the device
+        raise FailedPrecondition("; ".join((str(error), *files.skipped()))) from None
     cdi.check_mounts(edits)
     who = identity(wanted.rootfs, wanted.user)
     return replace(wanted, devices=(*wanted.devices, *cdi.device_nodes(edits, who.uid, who.gid)), cdi_edits=edits)

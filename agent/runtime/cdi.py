@@ -66,19 +66,25 @@ class _File:
 type _Kinds = dict[str, dict[str, _Device]]  # by kind and name
 
 
+@dataclass(frozen=True)
+class _Contents:
+    kinds: _Kinds
+    skipped: list[str]  # a sentence for each bad file
+
+
 class CdiFiles:
     """The devices in these directories. A later directory overrides an earlier one. All methods read files."""
 
     def __init__(self, directories: Sequence[Path] = ()) -> None:
         self._directories = directories
-        self._known: tuple[object, _Kinds] = (None, {})
+        self._known: tuple[object, _Contents] = (None, _Contents({}, []))
 
     def offers(self) -> list[GenericResource]:
         """The host's CDI devices as generic resources.
 
         A GPU has several names, such as its index and its UUID. Only the first is counted."""
         offers = []
-        for kind, devices in sorted(self._kinds().items()):
+        for kind, devices in sorted(self._contents().kinds.items()):
             first: dict[str, str] = {}
             for name in [name for name in devices if name != ALL] or [ALL]:
                 own = devices[name].own
@@ -89,7 +95,7 @@ class CdiFiles:
 
     def edits(self, wanted: Iterable[tuple[str, str]]) -> list[Edits]:
         """Takes kinds and names. Raises FailedPrecondition if no file has one of them."""
-        kinds, found = self._kinds(), []
+        kinds, found = self._contents().kinds, []
         for kind, name in wanted:
             devices = kinds.get(kind, {})
             if name in devices:
@@ -101,7 +107,11 @@ class CdiFiles:
                 raise FailedPrecondition(f"no CDI file in {places} has the device {kind}={name}; {_STALE}")
         return [*(each.common for each in found), *(each.own for each in found)]
 
-    def _kinds(self) -> _Kinds:
+    def skipped(self) -> list[str]:
+        """For each file that does not count because it is bad, a sentence with its path and the reason."""
+        return self._contents().skipped
+
+    def _contents(self) -> _Contents:
         versions = dict(self._files())
         if versions != self._known[0]:
             self._known = versions, _read_all(versions)
@@ -144,9 +154,10 @@ def _host_path(node: Json) -> str:
     return str(node.get("hostPath") or node["path"])
 
 
-def _read_all(paths: Iterable[Path]) -> _Kinds:
+def _read_all(paths: Iterable[Path]) -> _Contents:
     """Later files override earlier ones. A bad file is skipped with a warning."""
     files: list[_File] = []
+    skipped = []
     for path in paths:
         try:
             new = _read(path)
@@ -154,7 +165,8 @@ def _read_all(paths: Iterable[Path]) -> _Kinds:
             if len({(each.kind, name) for each in kept for name in each.devices}) > MAX_NAMES:
                 raise InvalidArgument(f"a node can offer at most {MAX_NAMES} names of devices")
         except InvalidArgument as error:
-            log.warning("the CDI file %s is skipped: %s", path, error)
+            skipped.append(f"the CDI file {path} is skipped: {error}")
+            log.warning("%s", skipped[-1])
             continue
         for old in filter(new.replaces, files):
             log.info("the CDI file %s replaces %s", path, old.path)
@@ -162,7 +174,7 @@ def _read_all(paths: Iterable[Path]) -> _Kinds:
     kinds: _Kinds = {}
     for each in files:
         kinds.setdefault(each.kind, {}).update(each.devices)
-    return kinds
+    return _Contents(kinds, skipped)
 
 
 def _read(path: Path) -> _File:

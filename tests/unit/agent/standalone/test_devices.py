@@ -37,3 +37,18 @@ async def test_the_user_gets_the_gpu_once_the_host_has_it(
     await agent.find("web").start()
     (container,) = host.runtime.held.values()
     assert [(node.path, node.uid, node.gid) for node in container.settings.devices] == [("/dev/gpu0", 1000, 100)]
+
+
+async def test_a_missing_gpu_names_the_bad_cdi_file(
+    host: Host, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backends = host.backends
+    monkeypatch.setattr(host, "backends", lambda: replace(backends(), cdi=CdiFiles([tmp_path])))
+    monkeypatch.setenv("PATH", str(tmp_path))  # without NVIDIA's hook
+    (tmp_path / "nvidia.yaml").write_text("kind: nvidia.com/gpu")
+    agent = await host.agent()
+    await agent.create(request("web", host={"device_requests": [{"count": 1, "capabilities": ["gpu"]}]}))
+    with pytest.raises(
+        FailedPrecondition, match=r"no CDI file .*nvidia\.yaml is skipped: the field 'devices' is missing"
+    ):
+        await agent.find("web").start()
