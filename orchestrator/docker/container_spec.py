@@ -100,6 +100,10 @@ def read_container(document: Loose) -> containers.LocalContainerSpec:
     with parsing("the networks"):
         _read_networks(spec, host, rest)
     _check(spec)
+    if host.get("Runtime") == "nvidia":
+        raise InvalidArgument(
+            "HostConfig.Runtime: the swarm has one runtime; write --gpus all in place of --runtime nvidia"
+        )
     refuse_unknown({**rest, "HostConfig": host}, _IGNORED)
     return spec
 

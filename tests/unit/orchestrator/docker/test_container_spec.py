@@ -195,3 +195,8 @@ def test_an_image_id_and_limits_for_windows_are_accepted() -> None:
     document = {"Image": "ab" * 32, "HostConfig": {"CpuCount": 2}}
     assert read(document).task.container.image == "ab" * 32
     assert discarded(loose(document)) == ["CpuCount is not supported and was ignored"]
+
+
+def test_the_refusal_of_nvidias_runtime_says_how_to_get_a_gpu() -> None:
+    with pytest.raises(InvalidArgument, match="write --gpus all in place of --runtime nvidia"):
+        read_container(parse(b'{"Image": "web", "HostConfig": {"Runtime": "nvidia"}}'))
