@@ -45,6 +45,12 @@ def _checked(text: str, file: str) -> str:
     return text
 
 
+def _check_lone_name(name: str, where: str) -> None:
+    """A name alone takes its value from the environment, or is dropped. So a garbled line must not pass for one."""
+    if not name.isascii():
+        raise InvalidArgument(f"{where}: this line is not NAME=VALUE; write it again, and save the whole file as UTF-8")
+
+
 def raw_lines(text: str, file: str) -> list[str]:
     """The lines that are neither empty nor comments. Raises InvalidArgument, which shows no value."""
     lines = enumerate(_checked(text, file).split("\n"), 1)
@@ -52,6 +58,8 @@ def raw_lines(text: str, file: str) -> list[str]:
     for number, line in kept.items():
         if not re.fullmatch(r"\S+", line.partition("=")[0]):
             raise InvalidArgument(f"{file}:{number}: this line needs a name without spaces; write NAME=VALUE")
+        if "=" not in line:
+            _check_lone_name(line, f"{file}:{number}")
     return list(kept.values())
 
 
@@ -70,6 +78,7 @@ def entries(text: str, file: str) -> Iterator[EnvEntry]:
             end = key.end() + len(value.written)
             yield EnvEntry(number, key[1], value)
         elif key and _is_skipped(text[key.end() : end]):
+            _check_lone_name(key[1], f"{file}:{number}")
             yield EnvEntry(number, key[1], None)
         elif not _is_skipped(line):
             raise InvalidArgument(f"{file}:{number}: this line is not NAME=VALUE")

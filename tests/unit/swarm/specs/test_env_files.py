@@ -107,6 +107,13 @@ def test_a_nul_character_is_refused_with_its_line(read, saved: bytes, line: int,
         list(read(read_text(str(tmp_path / ".env")), ".env"))
 
 
+@pytest.mark.parametrize("read", [entries, raw_lines])
+def test_a_line_that_bash_appended_to_a_file_of_powershell_is_refused(read, tmp_path: Path) -> None:
+    (tmp_path / ".env").write_bytes("CITY=Köln\r\n".encode("utf-16") + b"TAG=v12\n")
+    with pytest.raises(InvalidArgument, match=r"^\.env:2: this line is not NAME=VALUE; .* UTF-8$"):
+        list(read(read_text(str(tmp_path / ".env")), ".env"))
+
+
 @pytest.mark.parametrize("line", ["=sesame", "export A=sesame", "A =sesame"])
 def test_a_bad_raw_line_is_named_but_not_shown(line: str) -> None:
     with pytest.raises(InvalidArgument, match=r"^f:3: this line needs a name without spaces; write NAME=VALUE$"):
