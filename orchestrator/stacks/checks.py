@@ -94,7 +94,7 @@ def _volume_refusals(stack: Stack, current: CurrentObjects) -> Iterator[SwarmErr
     for name in sorted({m.source for m in mounts if m.source in options and _storage(m) != options[m.source]}):
         yield FailedPrecondition(
             f'volume "{name}" keeps the driver and the driver_opts that it was created with; give the new one another '
-            "name, or first remove the services that mount it"
+            "name, or first remove the services that mount it, and then the volume"
         )
 
 

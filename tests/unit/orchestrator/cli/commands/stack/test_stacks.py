@@ -80,6 +80,7 @@ def test_a_volume_keeps_the_options_that_it_was_made_with(swarmctl: Run, script:
     script.answers = swarm(stored("s_web", device="other"))
     done = swarmctl("stack", "deploy", "-c", str(compose), "s")
     assert 'volume "s_data" keeps the driver and the driver_opts' in done.err
+    assert "remove the services that mount it, and then the volume" in " ".join(done.err.split())
     assert all(method.startswith(("List", "Get", "Check", "Abandon")) for method, _ in script.requests)
 
 
