@@ -178,7 +178,7 @@ def _ranges(  # noqa: PLR0917 – the parts of one port, and their source text
     opened = _range(outside, text, where) if outside and outside != "0" else None
     if opened is not None and len(opened) != len(inside):
         raise InvalidArgument(
-            f"{where} {text!r}: {len(opened)} published ports cannot map to {len(inside)} ports of the container; "
+            f"{where} {text!r}: the published range has {len(opened)} ports, and the container's has {len(inside)}; "
             "write ranges of the same length"
         )
     return [

@@ -71,6 +71,8 @@ def entries(text: str, file: str) -> Iterator[EnvEntry]:
         end = text.index("\n", position)
         line = text[position:end].strip()
         if (key := _KEY.match(text, position, end)) and key[2]:
+            if key[1].startswith("$"):  # as in PowerShell's `$env:TAG="v1"`
+                raise InvalidArgument(f"{file}:{number}: a name cannot begin with $; write NAME=VALUE")
             try:
                 value = _value(text, key.end())
             except InvalidArgument as error:

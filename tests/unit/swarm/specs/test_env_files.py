@@ -114,6 +114,12 @@ def test_a_line_that_bash_appended_to_a_file_of_powershell_is_refused(read, tmp_
         list(read(read_text(str(tmp_path / ".env")), ".env"))
 
 
+@pytest.mark.parametrize("line", ['$env:TAG="v1"', "$TAG=v1"])
+def test_an_assignment_of_powershell_is_refused(line: str) -> None:
+    with pytest.raises(InvalidArgument, match=r"^\.env:2: a name cannot begin with \$; write NAME=VALUE$"):
+        list(entries(f"A=1\n{line}\n", ".env"))
+
+
 @pytest.mark.parametrize("line", ["=sesame", "export A=sesame", "A =sesame"])
 def test_a_bad_raw_line_is_named_but_not_shown(line: str) -> None:
     with pytest.raises(InvalidArgument, match=r"^f:3: this line needs a name without spaces; write NAME=VALUE$"):
