@@ -10,7 +10,8 @@ from dataclasses import dataclass, field
 
 from swarm.basics.clock import Clock, timestamp
 from swarm.concurrency.timers import sleep_about
-from swarm.network.listeners import accepts, address_on, closed_targets, tcp_targets
+from swarm.network.listeners import accepts, address_on, closed_targets
+from swarm.specs.networking.ports import tcp_targets
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2 import ServiceEndpoint
 

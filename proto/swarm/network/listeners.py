@@ -4,8 +4,7 @@ from collections.abc import Collection, Iterable
 
 from swarm.basics.names import some_of
 from swarm.network.addresses import join_address
-from swarm.specs.networking.ports import target_ports
-from swarm.v1.types_pb2 import PORT_PROTOCOL_UDP, Listener, PortConfig, Task
+from swarm.v1.types_pb2 import Listener, Task
 
 ANY_ADDRESS = ("0.0.0.0", "::")
 NOT_READY = "not ready"  # begins the status message of a task that lacks a port or fails its readiness check
@@ -30,16 +29,8 @@ def address_on(task: Task, network_id: str) -> str:
     return next((each.address.partition("/")[0] for each in task.attachments if each.network_id == network_id), "")
 
 
-def tcp_targets(published: Collection[PortConfig]) -> set[int]:
-    """The tasks' ports behind published ones. If a port is published for both protocols, a program may use only UDP.
-
-    The ports of a range do not count, because programs open them on demand."""
-    udp = target_ports(port for port in published if port.protocol == PORT_PROTOCOL_UDP)
-    return target_ports(port for port in published if not port.further_ports) - udp
-
-
 def closed_targets(listeners: Collection[Listener], targets: Collection[int]) -> list[int]:
-    """The `tcp_targets` that are closed by mistake.
+    """Those of the `targets` of published ports that are closed by mistake.
 
     Many services publish ports that they open rarely or never, such as 443 beside 80, or FTP's passive ports. So while
     one target is open, another counts only if the task listens on it at a loopback address."""

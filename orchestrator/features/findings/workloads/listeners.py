@@ -4,9 +4,10 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from swarm.basics.clock import seconds_of
-from swarm.network.listeners import accepts, address_on, closed_targets, tcp_targets, where_listening
+from swarm.network.listeners import accepts, address_on, closed_targets, where_listening
 from swarm.rules.routing import routed_service, task_port
 from swarm.specs.https.routes import route_name
+from swarm.specs.networking.ports import tcp_targets
 from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding

@@ -62,6 +62,14 @@ def target_ports(entries: Iterable[types.PortConfig]) -> set[int]:
     return {number for entry in entries for number in _numbers(entry.target_port, entry)}
 
 
+def tcp_targets(entries: Collection[types.PortConfig]) -> set[int]:
+    """The tasks' ports behind published ones. If a port is published for both protocols, a program may use only UDP.
+
+    The ports of a range do not count, because programs open them on demand."""
+    udp = target_ports(port for port in entries if port.protocol == types.PORT_PROTOCOL_UDP)
+    return target_ports(port for port in entries if not port.further_ports) - udp
+
+
 def _numbers(first: int, entry: types.PortConfig) -> range:
     return range(first, first + min(entry.further_ports, _HIGHEST) + 1)
 
