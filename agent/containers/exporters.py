@@ -5,6 +5,8 @@ only the given port there, whatever the exporter responds. It does not parse the
 """
 
 import asyncio
+import gzip
+import io
 import socket
 import zlib
 from collections.abc import AsyncIterator
@@ -28,6 +30,7 @@ _HEADERS = (
     ("X-Prometheus-Scrape-Timeout-Seconds", f"{EXPORTER_TIMEOUT:g}"),
 )
 _GZIP = 16 + zlib.MAX_WBITS
+_HTTP_PORT = 80
 
 
 async def scrape(pid: int, port: int, path: str) -> ScrapeTaskResponse:
@@ -55,30 +58,48 @@ async def _address_of(pid: int, port: int) -> str:
 
 
 async def _page(pid: int, address: str, port: int, path: str) -> ScrapeTaskResponse:
-    host = f"localhost:{port}"
     for _ in range(1 + MAX_REDIRECTS):
         path = quote(path, safe="/?&=%:,+;@")
         with await socket_beside(pid, socket.AF_INET6 if ":" in address else socket.AF_INET) as connection:
             connection.bind((address, 0))  # fails for an address of another host, on which a task may listen too
             await asyncio.get_running_loop().sock_connect(connection, (address, port))
-            head, parts = await get_response(connection, path, [("Host", host), *_HEADERS])
+            head, parts = await get_response(connection, path, [("Host", f"localhost:{port}"), *_HEADERS])
             headers = dict(head.headers)
             if head.status_code == 200:
                 is_open_metrics = headers.get(b"content-type", b"").startswith(b"application/openmetrics-text")
-                return ScrapeTaskResponse(page=await _compressed(parts), is_open_metrics=is_open_metrics)
+                page = await _as_gzip(parts, headers.get(b"content-encoding", b"").lower())
+                return ScrapeTaskResponse(page=page, is_open_metrics=is_open_metrics)
         if head.status_code not in _REDIRECTS:
             raise FailedPrecondition(f"HTTP status {head.status_code} for {path.partition('?')[0]}")
-        path = _redirected(host, path, headers.get(b"location", b"").decode("latin-1"))
+        path = _redirected(address, port, path, headers.get(b"location", b"").decode("latin-1"))
     raise FailedPrecondition(f"more than {MAX_REDIRECTS} redirects")
 
 
-def _redirected(host: str, path: str, location: str) -> str:
+def _redirected(address: str, port: int, path: str, location: str) -> str:
     """The path to which a redirect leads. Raises FailedPrecondition if it is not on the same port."""
     with suppress(ValueError):
-        url = urlsplit(urljoin(f"http://{host}{path}", location))
-        if (url.scheme, url.netloc) == ("http", host):
+        url = urlsplit(urljoin(f"http://localhost:{port}{path}", location))
+        if url.scheme == "http" and url.hostname in ("localhost", address) and (url.port or _HTTP_PORT) == port:
             return (url.path or "/") + (f"?{url.query}" if url.query else "")
     raise FailedPrecondition("a redirect to another host or port, or to HTTPS")
+
+
+async def _as_gzip(parts: AsyncIterator[bytes], encoding: bytes) -> bytes:
+    """The page, compressed once. Some exporters compress it unasked. Raises FailedPrecondition."""
+    if encoding in (b"", b"identity"):
+        return await _compressed(parts)
+    if encoding not in (b"gzip", b"x-gzip"):
+        raise FailedPrecondition("the page has a Content-Encoding other than gzip")
+    page = bytearray()
+    async for part in parts:
+        page += part
+        _check_sizes(0, len(page))
+    try:
+        with gzip.GzipFile(fileobj=io.BytesIO(page)) as file:  # seeking decompresses, but keeps nothing
+            _check_sizes(await asyncio.to_thread(file.seek, (MAX_PAGE_MIB << 20) + 1), len(page))
+    except gzip.BadGzipFile, EOFError, zlib.error:
+        raise FailedPrecondition("the page's Content-Encoding is gzip, but its data is not") from None
+    return bytes(page)
 
 
 async def _compressed(parts: AsyncIterator[bytes]) -> bytes:
@@ -89,6 +110,10 @@ async def _compressed(parts: AsyncIterator[bytes]) -> bytes:
     async for part in parts:
         size += len(part)
         page += compressor.compress(part)
-        if size > MAX_PAGE_MIB << 20 or len(page) > MAX_COMPRESSED_MIB << 20:
-            raise FailedPrecondition(f"the page has over {MAX_PAGE_MIB} MiB, or {MAX_COMPRESSED_MIB} MiB compressed")
+        _check_sizes(size, len(page))
     return bytes(page + compressor.flush())
+
+
+def _check_sizes(plain: int, compressed: int) -> None:
+    if plain > MAX_PAGE_MIB << 20 or compressed > MAX_COMPRESSED_MIB << 20:
+        raise FailedPrecondition(f"the page has over {MAX_PAGE_MIB} MiB, or {MAX_COMPRESSED_MIB} MiB compressed")

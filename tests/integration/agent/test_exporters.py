@@ -11,6 +11,7 @@ from tests.support.exporters import Exporters, exporters, ok
 
 pytestmark = pytest.mark.root
 PAGE = b"# HELP umbrellas In the stand.\n# TYPE umbrellas gauge\numbrellas 3\n"
+GZIP = "Content-Encoding: gzip\r\n"
 
 
 @pytest.fixture
@@ -29,9 +30,27 @@ async def test_the_page_arrives_unchanged_wherever_the_exporter_listens(task: Ex
     assert gzip.decompress((await scrape(task.pid, 9100, "/metrics")).page) == PAGE
 
 
-@pytest.mark.parametrize("location", ["/metrics/?a=b", "metrics/?a=b", "http://localhost:9100/metrics/?a=b"])
-async def test_a_redirect_on_the_same_port_is_followed(task: Exporters, location: str) -> None:
-    await task.serve(9100, lambda path: ok(PAGE) if path == "/metrics/?a=b" else redirect(location))
+@pytest.mark.parametrize(
+    ("port", "base"),
+    [
+        (9100, "/"),
+        (9100, ""),
+        (9100, "http://localhost:9100/"),
+        (9100, "http://127.0.0.1:9100/"),
+        (80, "http://localhost/"),
+        (80, "HTTP://LOCALHOST:80/"),
+    ],
+)
+async def test_a_redirect_on_the_same_port_is_followed(task: Exporters, port: int, base: str) -> None:
+    await task.serve(port, lambda path: ok(PAGE) if path == "/metrics/?a=b" else redirect(f"{base}metrics/?a=b"))
+    assert gzip.decompress((await scrape(task.pid, port, "/metrics")).page) == PAGE
+
+
+@pytest.mark.parametrize(
+    "body", [gzip.compress(PAGE), gzip.compress(PAGE[:9]) + gzip.compress(PAGE[9:])], ids=["whole", "in parts"]
+)
+async def test_a_page_that_is_always_compressed_is_not_compressed_again(task: Exporters, body: bytes) -> None:
+    await task.serve(9100, lambda _: ok(body, GZIP))
     assert gzip.decompress((await scrape(task.pid, 9100, "/metrics")).page) == PAGE
 
 
@@ -40,12 +59,17 @@ async def test_a_redirect_on_the_same_port_is_followed(task: Exporters, location
     [
         (redirect("http://localhost:9101/"), "a redirect to another host or port"),
         (redirect("//127.0.0.1:9101/"), "a redirect to another host or port"),
+        (redirect("http://localhost/"), "a redirect to another host or port"),
+        (redirect("http://localhost:x/"), "a redirect to another host or port"),
         (redirect("http://["), "a redirect to another host or port"),
         (redirect("/again"), "more than 3 redirects"),
         (b"HTTP/1.0 404 No\r\n\r\nsecret", "HTTP status 404 for /metrics"),
         (b"-ERR unknown command\r\n\r\n", "no complete HTTP response"),
         (b"", "no complete HTTP response"),
         (ok(PAGE, "Content-Length: 999\r\n"), "no complete HTTP response"),
+        (ok(PAGE, GZIP), "the page's Content-Encoding is gzip, but"),
+        (ok(gzip.compress(PAGE, mtime=0)[:-9], GZIP), "the page's Content-Encoding is gzip, but"),
+        (ok(PAGE, "Content-Encoding: br\r\n"), "the page has a Content-Encoding other than gzip"),
         (None, "no complete response within 0.2 s"),
     ],
 )
@@ -65,7 +89,9 @@ async def test_a_failure_has_its_reason_and_no_page(
 async def test_the_size_of_a_page_is_limited(task: Exporters) -> None:
     await task.serve(1, lambda _: ok(bytes(17 << 20)))
     await task.serve(2, lambda _: ok(random.Random(1).randbytes(4 << 20)))
-    for port in (1, 2):
+    await task.serve(3, lambda _: ok(gzip.compress(bytes(17 << 20)), GZIP))
+    await task.serve(4, lambda _: ok(gzip.compress(random.Random(1).randbytes(4 << 20), 0), GZIP))
+    for port in (1, 2, 3, 4):
         assert (await scrape(task.pid, port, "/")).problem == "the page has over 16 MiB, or 3 MiB compressed"
 
 
