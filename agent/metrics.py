@@ -129,6 +129,9 @@ async def _add_containers(page: Page, member: JoinedNode, runtime: Runtime, host
         for counter in (table.FAILED_PROBES, table.OOM_KILLS):  # `increase()` misses a series' first value
             page.add(counter, 0, *worker.service)
         page.add(table.CPU, stats.cpu_seconds, *labels)
+        if stats.cpu_periods:
+            page.add(table.CPU_PERIODS, stats.cpu_periods, *labels)
+            page.add(table.THROTTLED_PERIODS, stats.throttled_periods, *labels)
         page.add(table.MEMORY, stats.memory_bytes, *labels)
         if stats.memory_limit < host.memory_limit:  # without a limit, the runtime reports the host's memory
             page.add(table.MEMORY_LIMIT, stats.memory_limit, *labels)

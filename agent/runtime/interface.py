@@ -188,6 +188,8 @@ class ContainerStats:
     sent_bytes: int = 0
     read_bytes: int = 0  # from disks
     written_bytes: int = 0
+    cpu_periods: int = 0  # in which it ran under a CPU limit
+    throttled_periods: int = 0  # in which it reached that limit
 
 
 @dataclass(frozen=True)

@@ -33,6 +33,7 @@ def stats(host: Hierarchies, parent: str, name: str, pid: int) -> ContainerStats
         cpu_seconds = _number(cpu, "cpuacct.usage") / 1e9
         used = _number(memory, "memory.usage_in_bytes") - _counters(memory, "memory.stat").get("total_inactive_file", 0)
         limit_file, disk_file = "memory.limit_in_bytes", "blkio.throttle.io_service_bytes"
+    periods = _counters(cgroups.group_of(host, "cpu", parent, name), "cpu.stat")
     host_memory = os.sysconf("SC_PHYS_PAGES") * _PAGE
     received, sent = traffic(text_or_empty(Path(f"/proc/{pid}/net/dev"))) if pid else (0, 0)
     read, written = disk_traffic(text_or_empty(disk / disk_file)) if disk else (0, 0)
@@ -45,6 +46,8 @@ def stats(host: Hierarchies, parent: str, name: str, pid: int) -> ContainerStats
         sent_bytes=sent,
         read_bytes=read,
         written_bytes=written,
+        cpu_periods=periods.get("nr_periods", 0),
+        throttled_periods=periods.get("nr_throttled", 0),
     )
 
 

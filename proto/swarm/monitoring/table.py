@@ -187,6 +187,14 @@ VIRTUAL_IP_CONNECTIONS = _agent.gauge(
     "service",
 )
 CPU = _agent.counter("swarm_container_cpu_seconds", "CPU time that the container used.", *CONTAINER)
+CPU_PERIODS = _agent.counter(
+    "swarm_container_cpu_periods",
+    "Scheduling periods, usually of 100 ms, in which the container ran. Absent without a CPU limit.",
+    *CONTAINER,
+)
+THROTTLED_PERIODS = _agent.counter(
+    "swarm_container_cpu_throttled_periods", "Periods in which it reached its CPU limit, and had to wait.", *CONTAINER
+)
 MEMORY = _agent.gauge(
     "swarm_container_memory_bytes", "Memory that the container uses, without the inactive page cache.", *CONTAINER
 )

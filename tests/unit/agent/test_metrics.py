@@ -40,13 +40,13 @@ async def test_the_page_describes_the_node_and_its_containers(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("is_limited", [True, False])
-async def test_only_a_real_memory_limit_is_exported(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_limited: bool
-) -> None:
+async def test_only_real_limits_are_exported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_limited: bool) -> None:
     limit = 1 << 20 if is_limited else host_usage(tmp_path).memory_limit
 
     async def stats(_: str) -> ContainerStats:
-        return ContainerStats(0.0, 0, 0, memory_limit=limit)
+        return ContainerStats(
+            0.0, 0, 0, memory_limit=limit, cpu_periods=8 * is_limited, throttled_periods=2 * is_limited
+        )
 
     node = Node(tmp_path)
     await node.running("t1")
@@ -57,6 +57,9 @@ async def test_only_a_real_memory_limit_is_exported(
         await node.close()
     limits = [value for name, value in found.items() if name.startswith("swarm_container_memory_limit_bytes")]
     assert limits == ([limit] if is_limited else [])
+    periods = {name.partition("{")[0]: value for name, value in found.items() if "_periods_" in name}
+    expected = {"swarm_container_cpu_periods_total": 8, "swarm_container_cpu_throttled_periods_total": 2}
+    assert periods == (expected if is_limited else {})
 
 
 async def test_a_host_outside_a_swarm_has_metrics_too(tmp_path: Path) -> None:

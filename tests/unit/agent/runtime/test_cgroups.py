@@ -31,6 +31,17 @@ def test_layouts() -> None:
     assert unified.version_2_only and unified.roots == (ROOT,) and unified.controller("memory") == ROOT
 
 
+@pytest.mark.parametrize("version", [1, 2])
+def test_throttling_is_read_from_the_cpu_controller(tmp_path: Path, version: int) -> None:
+    separate = tuple((controller, tmp_path / controller) for controller in ("cpu", "cpuacct"))
+    found = Hierarchies(separate) if version == 1 else Hierarchies(unified=tmp_path / "cpu")
+    for controller in ("cpu", "cpuacct"):
+        (tmp_path / controller / "swarm/abc").mkdir(parents=True)
+    (tmp_path / "cpu/swarm/abc/cpu.stat").write_text("nr_periods 40\nnr_throttled 10\n")
+    used = usage.stats(found, "/swarm", "abc", 0)
+    assert used is not None and (used.cpu_periods, used.throttled_periods) == (40, 10)
+
+
 def test_usage_of_version_2(tmp_path: Path) -> None:
     group = tmp_path / "swarm/abc"
     group.mkdir(parents=True)
