@@ -73,7 +73,7 @@ volumes:
 
 def queries() -> list[str]:
     """Those that a quiet swarm answers. Those about requests need a proxy, and have a test beside it."""
-    others = "swarm_route_(responses|latency)|ALERTS|swarm_finding|update_start|virtual_ip"
+    others = "swarm_route_(responses|latency)|ALERTS|swarm_finding|update_start|virtual_ip|cpu_periods"
     return [query for query in grafana_queries("web", NODE) if not re.search(others, query)]
 
 

@@ -5,6 +5,7 @@ import re
 from collections.abc import Callable
 from urllib.parse import quote
 
+from orchestrator.monitoring.panels.definitions import INTERNAL, STACK
 from orchestrator.monitoring.panels.model import filled
 from orchestrator.monitoring.settings import DASHBOARDS
 
@@ -36,10 +37,14 @@ class Prometheus:
         return {(each["name"], each["finding"]) for each in alerts}
 
 
-def grafana_queries(service: str, node: str, step: int = 30) -> set[str]:
-    """Those of all panels and annotations in Grafana's files."""
+def grafana_queries(service: str, node: str, step: int = 30, *, internal: bool = False) -> set[str]:
+    """Those of all panels and annotations in Grafana's files.
+
+    `internal` chooses the charts of services without a domain, instead of all the others."""
     found = set()
     for document in (json.loads(path.read_text()) for path in DASHBOARDS):
         targets = [target for panel in document["panels"] for target in panel.get("targets", ())]
         found |= {each["expr"] for each in (*targets, *document["annotations"].get("list", ()))}
+    of_internal = {query for chart in STACK.sections[INTERNAL] for query in chart.lines.values()}
+    found = found & of_internal if internal else found - of_internal
     return {filled(query, service=service, node=node, seconds=600, step=step) for query in found}

@@ -53,7 +53,7 @@ def _of_losses(chart: model.Chart, label: str) -> Iterator[str]:
     yield f"group by ({model.grouping(label)}) ({series})"
     if tasks := chart.tasks:
         of_tasks = _of_changing_tasks if tasks.is_rate else _of_new_tasks
-        yield of_tasks(tasks.targets, tasks.containers, "task" if label == "task" else "")
+        yield of_tasks(tasks.targets, tasks.containers, label if label in ("task", "service") else "")
 
 
 def _of_new_tasks(targets: str, containers: str, by: str) -> str:
@@ -69,6 +69,6 @@ def _of_changing_tasks(targets: str, containers: str, by: str) -> str:
 
     Prometheus knows a task's container earlier than its target."""
     seen = " or ".join(f"last_over_time({each}[$__rate_interval])" for each in (targets, containers))
-    ran = f"group by (task, task_id) ({seen})"
+    ran = f"group by (service, task, task_id) ({seen})"
     changing = f"{ran} unless on (task_id) ({targets} and {targets} offset $__rate_interval)"
     return f"count by ({by}) ({changing}) / count by ({by}) ({ran}) {_TOO_MUCH}"

@@ -2,6 +2,7 @@
 
 * `model`: what a panel consists of, and how the variables of its queries get their values
 * `counting`: queries that count events exactly
+* `libraries`: queries for the requests that services count themselves
 * `definitions`: the dashboards
 
 After a change, `python -m tests.grafana_dashboards` writes Grafana's files again.

@@ -4,12 +4,15 @@ The cluster's metrics move with the leader, so `max by` joins their series. No q
 No panel calls a service healthy: that is for the findings, because a crash loop has its tasks most of the time.
 """
 
+from orchestrator.monitoring.panels import libraries
 from orchestrator.monitoring.panels.counting import MINUTE, STEP, Counter
 from orchestrator.monitoring.panels.model import (
     CRITICAL,
+    NO_LIMITS,
     WARNING,
     Chart,
     Dashboard,
+    Exporters,
     Figure,
     TablePanel,
     Thresholds,
@@ -18,8 +21,9 @@ from orchestrator.monitoring.panels.model import (
 
 MOST_SERIES = 20  # that a query returns for one point in time
 DAY = 86400
+INTERNAL = "Internal requests"  # the section for services without a domain
 
-_SERVICE, _NODE = 'service=~"$service"', 'instance=~"$node"'
+_SERVICE, _NODE = libraries.SERVICE, 'instance=~"$node"'
 _DAEMONS = f'{_NODE}, service=""'  # tasks export `process_*` too
 _RESPONSES = Counter("swarm_route_responses_total", _SERVICE)
 _LATENCIES = Counter("swarm_route_latency_seconds_bucket", _SERVICE)
@@ -37,6 +41,7 @@ _NONE_WANTED, _FEW_WANTED = Thresholds(((1, CRITICAL),)), Thresholds(((1, WARNIN
 _ERROR_LIMITS = Thresholds(((0.01, WARNING), (0.05, CRITICAL)))  # the alert fires at the second
 _LATENCY_LIMITS = Thresholds(((1, WARNING), (2.5, CRITICAL)))
 _HOST_LIMITS = Thresholds(((0.75, WARNING), (0.9, CRITICAL)))
+_THROTTLING_LIMITS = Thresholds(((0.25, WARNING),))
 _EXPIRY_LIMITS = Thresholds(((DAY, WARNING), (7 * DAY, "")), below=CRITICAL)
 
 # The value is the time at which an update or a rollback began, in milliseconds.
@@ -86,6 +91,22 @@ def _request_figures(by: str = "") -> tuple[Figure, ...]:
     )
 
 
+def _service_figures(by: str = "") -> tuple[Figure, ...]:
+    """The figures of single services. Without a domain, they are those that the service counts itself.
+
+    Totals never include those, because one visitor's request may cause many internal ones."""
+    own = (
+        libraries.requests(MINUTE),
+        libraries.share("5xx", MINUTE),
+        libraries.share("4xx", MINUTE),
+        libraries.latency(0.95, MINUTE),
+    )
+    return tuple(
+        figure._replace(query=f"{figure.query} or on ({by}) {query}")
+        for figure, query in zip(_request_figures(by), own, strict=True)
+    )
+
+
 def _request_charts(by: str) -> tuple[Chart, ...]:
     line = f"{{{{{by}}}}}"
     return _from(
@@ -96,6 +117,20 @@ def _request_charts(by: str) -> tuple[Chart, ...]:
         Chart("Latency", Unit.SECONDS, {"p95": _latency(0.95), "p50": _latency(0.5)}, _LATENCY_LIMITS),
     )
 
+
+def _internal_chart(title: str, unit: Unit, query: str, limits: Thresholds = NO_LIMITS) -> Chart:
+    targets = f"up{{{_SERVICE}}}"
+    is_sum = unit is Unit.PER_SECOND  # a task that is not scraped yet does not distort a share or a percentile
+    tasks = Exporters(targets, f"swarm_container_memory_bytes{{{_SERVICE}}}", is_rate=True) if is_sum else None
+    return Chart(title, unit, {"{{service}}": _top(query)}, limits, source=targets, host_label="node", tasks=tasks)
+
+
+_INTERNAL_CHARTS = (
+    _internal_chart("Requests", Unit.PER_SECOND, libraries.requests(STEP)),
+    _internal_chart("Errors (5xx)", Unit.SHARE, libraries.share("5xx", STEP), _ERROR_LIMITS),
+    _internal_chart("Errors (4xx)", Unit.SHARE, libraries.share("4xx", STEP)),
+    _internal_chart("Latency (p95)", Unit.SECONDS, libraries.latency(0.95, STEP), _LATENCY_LIMITS),
+)
 
 # ---------------------------------------------------------------------------------------------------------------- tasks
 
@@ -122,6 +157,14 @@ def _cpu(labels: str, by: str, window: str = STEP) -> str:
     return _rate(f"swarm_container_cpu_seconds_total{{{labels}}}", by, window)
 
 
+def _throttled(labels: str, by: str, window: str = STEP) -> str:
+    """The share of their scheduling periods in which the containers reached their CPU limits."""
+    throttled, periods = (
+        _rate(f"swarm_container_cpu_{each}_total{{{labels}}}", by, window) for each in ("throttled_periods", "periods")
+    )
+    return f"{throttled} / ({periods} > 0)"
+
+
 def _memory(labels: str, by: str) -> str:
     joined = "max" if by == "task" else "sum"  # during an update, a task and its successor have the same name
     return f"{joined} by ({by}) (swarm_container_memory_bytes{{{labels}}})"
@@ -137,6 +180,7 @@ def _usage_charts(labels: str, by: str) -> tuple[Chart, ...]:
     return _from(
         f"swarm_container_memory_bytes{{{labels}}}",
         Chart("CPU (100 % is one core)", Unit.CORES, {line: _top(_cpu(labels, by))}),
+        Chart("CPU throttling", Unit.SHARE, {line: _top(_throttled(labels, by))}, _THROTTLING_LIMITS, reaches=1),
         Chart("Memory", Unit.BYTES, {line: _top(_memory(labels, by))}),
         _transfers("Network", labels, received="network_receive", sent="network_transmit"),
     )
@@ -166,8 +210,9 @@ _SERVICES = TablePanel(
         Figure("Tasks", Unit.COUNT, _EXPECTED),
         Figure("Missing", Unit.COUNT, _MISSING, _NONE_WANTED),
         Figure("Failed", Unit.COUNT, _FAILED.total("service"), _FEW_WANTED),
-        *_request_figures("service"),
+        *_service_figures("service"),
         Figure("CPU", Unit.CORES, _cpu(_SERVICE, "service", MINUTE)),
+        Figure("Throttled", Unit.SHARE, _throttled(_SERVICE, "service", MINUTE), _THROTTLING_LIMITS),
         Figure("Memory", Unit.BYTES, _memory(_SERVICE, "service")),
     ),
 )
@@ -267,13 +312,19 @@ NODE = Dashboard(
 )
 STACK = Dashboard(
     (*_TASK_FIGURES, _OUT_OF_MEMORY, *_request_figures()),
-    {"Requests": _request_charts("service"), "Tasks": _TASK_CHARTS, "Usage": _usage_charts(_SERVICE, "service")},
+    {
+        "Requests": _request_charts("service"),
+        INTERNAL: _INTERNAL_CHARTS,
+        "Tasks": _TASK_CHARTS,
+        "Usage": _usage_charts(_SERVICE, "service"),
+    },
     (_SERVICES,),
 )
 SERVICE = Dashboard(
-    (Figure("Expected tasks", Unit.COUNT, f"sum({_EXPECTED})"), *STACK.figures),
+    (Figure("Expected tasks", Unit.COUNT, f"sum({_EXPECTED})"), *_TASK_FIGURES, _OUT_OF_MEMORY, *_service_figures()),
     {
         "Requests": _request_charts("route"),
+        INTERNAL: _INTERNAL_CHARTS,
         "Tasks": _TASK_CHARTS,
         "Usage": (*_usage_charts(_SERVICE, "task"), *_MORE_USAGE),
     },

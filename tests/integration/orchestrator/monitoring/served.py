@@ -6,10 +6,11 @@ import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from swarm.identity.peers import LOCAL_PEER, Peer
+from swarm.identity.peers import LOCAL_PEER, Peer, Role
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1.dashboards_pb2 import Dashboard, DashboardRequest, PrometheusRequest, PrometheusResponse
@@ -80,7 +81,8 @@ class Agent(NodeUsageServicer):
 @asynccontextmanager
 async def agent_of(server: Server, state: Snapshot, directory: Path) -> AsyncIterator[Agent]:
     async with AsyncExitStack() as stack:
-        made, rpc = Agent(server, state), RpcServer()
+        # Only a manager may send queries of any length.
+        made, rpc = Agent(server, state), RpcServer(with_rights=lambda peer: replace(peer, role=Role.MANAGER))
         add_NodeUsageServicer_to_server(made, rpc.server)
         rpc.listen_unix(directory / "agent")
         await rpc.start()

@@ -127,7 +127,7 @@ async def test_each_panel_has_data_over_minutes_and_days(
         assert (list(found.notices), found.kept_seconds, found.end - found.start) == ([], 21 * DAY, seconds)
         assert [each.title for each in found.figures] == [each.title for each in panels.figures]
         assert [each.title for each in found.charts] == [
-            each.title for charts in panels.sections.values() for each in charts
+            each.title for title, charts in panels.sections.items() if title != definitions.INTERNAL for each in charts
         ]
         assert [each.title for each in found.tables] == [each.title for each in panels.tables]
         assert not any(math.isnan(cell.value) for each in found.tables for row in each.rows for cell in row.cells)

@@ -15,6 +15,7 @@ from tests.grafana_dashboards import FILES, text_of
 
 FILTERED = (
     r'\w+\{service=~"\$service"[^}]*\}',
+    r'"protocol", "grpc", "", ""',
     r'(up|process_start_time_seconds)\{service=""\}',  # these only choose among the service's series
     r"(\w+ )?(by|on|group_left) \([^)]*\)|\[\S+?\]|\w+\(|\b(and|or|unless)\b|offset \S+",
 )
