@@ -1,6 +1,6 @@
 """The volumes that leave a drained node, and those that stay, in words."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
 from swarm.basics.names import some_of
@@ -19,7 +19,7 @@ class Departures(NamedTuple):
     volumes: Sequence[VolumeDeparture]
 
     def leaving(self) -> list[str]:
-        return [each.name for each in self.volumes if not each.cause and not self._is_stranded(each)]
+        return [each.name for each in self._leaving()]
 
     def left_behind(self) -> list[str]:
         """The volumes with data that a drain should have moved."""
@@ -29,6 +29,18 @@ class Departures(NamedTuple):
         """One sentence, or none."""
         return [f"Would move from {self.name}: {some_of(leaving)}"] if (leaving := self.leaving()) else []
 
+    def interruption(self) -> list[str]:
+        """One sentence about the services whose volumes would move, or none."""
+        services = sorted({service for each in self._leaving() for service in each.services})
+        rule = "Moving a volume interrupts its service: the tasks that use it stop, and start again on the new node"
+        return [f"{rule}. This affects {some_of(services)}"] if services else []
+
+    def each_move(self) -> Iterator[str]:
+        """What `would_move` and `interruption` sum up, with a sentence for each volume and service."""
+        for each in self._leaving():
+            yield f"volume {each.name} moves from {self.name}"
+            yield from (f"moving the volume {each.name} interrupts {service}" for service in each.services)
+
     def staying(self, verb: str, moved: Collection[str] = ()) -> list[str]:
         """A sentence for each cause. It leaves out the old contents of the volumes that have `moved`."""
         by_cause: dict[str, list[str]] = {}
@@ -37,6 +49,9 @@ class Departures(NamedTuple):
                 why = why_stays(each.cause) if each.cause else f"{self.name} is down"
                 by_cause.setdefault(why, []).append(each.name or _FURTHER)
         return [f"{verb} on {self.name}: {', '.join(names)} ({why})" for why, names in by_cause.items()]
+
+    def _leaving(self) -> list[VolumeDeparture]:
+        return [each for each in self.volumes if not each.cause and not self._is_stranded(each)]
 
     def _is_stranded(self, volume: VolumeDeparture) -> bool:
         """A move that has begun outlasts a short silence of the node."""

@@ -17,13 +17,14 @@ _VERBS = {
     UNAFFECTED: "keeps serving",
 }
 _BAD = (NEEDS_PERSON, LOSES_DATA)
+_NO_QUORUM = "The managers have no quorum, so they replace no tasks"
 
 
 def forecast_findings(forecast: Forecast) -> list[Finding]:
     """The forecast as findings.
 
     Those that are no notes need the user's attention. Advice that several effects share follows the last of them."""
-    found = [] if forecast.keeps_quorum else [Finding(problem="The managers have no quorum, so they replace no tasks")]
+    found = [] if forecast.keeps_quorum else [Finding(problem=_NO_QUORUM)]
     affected = (each for each in forecast.effects if each.reason)
     for _, group in groupby(affected, key=lambda each: (each.type, each.outcome)):
         found += _findings(list(group))
@@ -35,6 +36,17 @@ def forecast_findings(forecast: Forecast) -> list[Finding]:
     elif not forecast.effects:
         found.append(Finding(problem="There are no services", note=True))
     return found
+
+
+def outcomes(forecast: Forecast) -> Iterator[str]:
+    """A sentence for everything that is affected. They have no times and counts, so they stay the same while those change."""
+    if not forecast.keeps_quorum:
+        yield _NO_QUORUM
+    for each in forecast.effects:
+        if each.reason:
+            loss = ", and loses data" if each.outcome == LOSES_DATA else ""
+            stay = ", and a task of it stays on the node" if each.is_left_running else ""
+            yield f"{each.type} {each.name} is affected, and {_VERBS.get(each.outcome, each.outcome)}{loss}{stay}"
 
 
 def statement(finding: Finding) -> str:

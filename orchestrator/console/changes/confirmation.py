@@ -121,7 +121,7 @@ def _news(seen: Mapping[str, str], subject: Subject[Any]) -> list[str]:
 
 def _sentences(plan: Plan) -> dict[str, str]:
     """What the user confirms, by digest."""
-    sentences = (plan.question, *plan.lines, *plan.warnings)
+    sentences = (plan.question, *plan.lines, *plan.warnings, *plan.gist)
     return {hashlib.sha256(each.encode()).hexdigest()[:12]: each for each in sentences}
 
 

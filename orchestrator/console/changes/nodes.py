@@ -15,7 +15,7 @@ from orchestrator.console.changes.plan import ConsoleChange, Form, Plan, Subject
 from orchestrator.console.paths import node_path
 from orchestrator.console.reading import read_routes
 from orchestrator.wording.departures import Departures
-from orchestrator.wording.forecasts import forecast_findings, statement
+from orchestrator.wording.forecasts import forecast_findings, outcomes, statement
 from orchestrator.wording.objects import name_of
 from orchestrator.wording.users import when
 
@@ -53,7 +53,7 @@ def _drain(session: Session, node: types.Node, _: Form) -> Plan:
     (forecast,) = get_forecast(session.overview(), ForecastRequest(drain=node.id)).forecasts
     listed = session.control().call(lambda stub: stub.ListDepartures, control.GetRequest(reference=node.id))
     volumes, findings = Departures(node, name_of(node), listed.departures), forecast_findings(forecast)
-    warnings = [" → ".join(filter(None, (statement(each), each.advice))) for each in findings if not each.note]
+    risks = [" → ".join(filter(None, (statement(each), each.advice))) for each in findings if not each.note]
     return Plan(
         f"Drain {name_of(node)}?",
         [
@@ -61,8 +61,10 @@ def _drain(session: Session, node: types.Node, _: Form) -> Plan:
             "Its page shows each task until that has stopped. Wait for that before you switch the host off",
         ],
         partial(_make_available, session, node, types.AVAILABILITY_DRAIN),
-        warnings=[*warnings, *volumes.staying("Would stay")],
+        warnings=volumes.staying("Would stay"),
         outlook=[*(statement(each) for each in findings if each.note), *volumes.would_move()],
+        risks=[*risks, *volumes.interruption()],
+        gist=[*outcomes(forecast), *volumes.each_move()],
     )
 
 

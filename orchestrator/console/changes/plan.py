@@ -38,7 +38,9 @@ class Report(NamedTuple):
 
 @dataclass(frozen=True)
 class Plan:
-    """What a change would do. The user confirms the question, the lines and the warnings."""
+    """What a change would do. The user confirms the question, the lines, the warnings and the gist.
+
+    The outlook and the risks are only shown, because they have figures and names of tasks that may differ a moment later."""
 
     question: str
     lines: Sequence[str]
@@ -46,7 +48,9 @@ class Plan:
     carry_out: Callable[[], object]
     _: KW_ONLY
     warnings: Sequence[str] = ()
-    outlook: Sequence[str] = ()  # may differ a moment later, such as the names of tasks
+    outlook: Sequence[str] = ()  # shown like the lines
+    risks: Sequence[str] = ()  # shown like the warnings
+    gist: Sequence[str] = ()  # what the outlook and the risks mean for each object, without figures
     is_final: bool = False  # nothing can undo it
     asks_for: str = ""  # the label of a text that must never be in an address or on a page
 

@@ -57,8 +57,11 @@ def _planned(session: Session, question: str, tried: Changed, carry_out: Callabl
     """Shows the dry run `tried`, as the command does."""
     before, response = tried
     found = differences(before.spec, response.service.spec, network_names(session.control()))
-    outlook = list(effects(response.preview))
-    return Plan(question, list(difference_lines(found)), carry_out, warnings=response.warnings, outlook=outlook)
+    lines, preview = list(difference_lines(found)), response.preview
+    if response.service.spec == before.spec:
+        lines.append("Its settings stay as they are")
+    gist = ["Replaces or stops tasks"] if preview.replaced or preview.removed else []
+    return Plan(question, lines, carry_out, warnings=response.warnings, outlook=list(effects(preview)), gist=gist)
 
 
 def _scale(session: Session, service: Service, form: Form) -> Plan:

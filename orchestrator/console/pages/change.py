@@ -24,7 +24,10 @@ def question_page(asked: Question) -> Page:
         action="change",
         class_="actions",
     )
-    warnings = (tag("p", "Warning: ", prose(with_short_digests(each)), class_="warning") for each in plan.warnings)
+    warnings = (
+        tag("p", "Warning: ", prose(with_short_digests(each)), class_="warning")
+        for each in (*plan.risks, *plan.warnings)
+    )
     return _dialog(with_short_digests(plan.question), _list([*plan.lines, *plan.outlook]), *warnings, answer)
 
 

@@ -95,7 +95,7 @@ def _preview(managers: Managers, request: control.GetRequest, name: str) -> None
     """Names the volumes that would move, and those that would stay. The forecast has only what services notice."""
     departures = managers.call(lambda stub: stub.ListDepartures, request).departures
     volumes = Departures(get_node(managers, request.reference), name, departures)
-    for sentence in (*volumes.would_move(), *volumes.staying("Would stay")):
+    for sentence in (*volumes.would_move(), *volumes.interruption(), *volumes.staying("Would stay")):
         output.note(sentence)
 
 
