@@ -10,13 +10,13 @@ import io
 import os
 import zlib
 from collections.abc import Iterable
-from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from swarm.basics.errors import InternalError, InvalidArgument, ResourceExhausted, is_disk_full
 from swarm.specs.containers.file_paths import files_of, mode_of
 from swarm.specs.containers.files import MAX_UNPACKED_BYTES
+from swarm.specs.containers.secret_values import variable_value
 from swarm.specs.templates import Values, expanded_command, expanded_file, task_budget
 from swarm.v1 import types_pb2 as types
 
@@ -26,7 +26,6 @@ from agent.runtime.secret_variables import SecretVariables
 from agent.session.objects import NamedObjects
 
 TIMEOUT = 20.0  # seconds to wait for the content from the managers
-MAX_VALUE = 120 << 10  # bytes; Linux allows 128 KiB for a variable with its name
 
 
 class _File(NamedTuple):
@@ -87,20 +86,9 @@ async def _contents(
     variables = {}
     for used in container.secret_variables:
         secret = await objects.get(types.Secret, used.id, TIMEOUT)
-        variables[used.target] = environment[used.target] = _value(used, await content(secret.spec))
+        variables[used.target] = environment[used.target] = variable_value(used, await content(secret.spec))
     contents = [await content(spec) for spec in (*secrets, *configs)]
     return contents, variables, expanded_command(container, values, lookup, budget)
-
-
-def _value(variable: types.FileReference, content: bytes) -> str:
-    """Drops line breaks at the end, as `$(cat FILE)` does. Raises InvalidArgument, which shows none of the content."""
-    if b"\0" not in content and len(content) <= MAX_VALUE:
-        with suppress(UnicodeDecodeError):
-            return content.decode().rstrip("\r\n")
-    raise InvalidArgument(
-        f'secret "{variable.name}" cannot be the variable {variable.target}: it is not text of at most '
-        f"{MAX_VALUE >> 10} KiB; use it as a file"
-    )
 
 
 def _by_target(references: Iterable[types.FileReference], specs: Iterable[types.FileSpec]) -> dict[str, bytes]:

@@ -210,7 +210,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
         written = await self._write(
             kind.message,
             request.request_id,
-            lambda snapshot: plain.update_object(snapshot, kind, request, ids=self.ids),
+            lambda snapshot: plain.update_on_request(snapshot, kind, request, ids=self.ids),
         )
         current = written or find(self.store.snapshot(), kind, request.reference)
         return control_pb2.ObjectResponse(object=packed(without_hidden(current)))

@@ -112,7 +112,7 @@ def _changes(
     if isinstance(part, control_pb2.CheckStackRequest.File):
         spec = types_pb2.FileSpec()
         spec.CopyFrom(part.spec)
-        spec.data = bytes(min(part.size, MAX_CONFIG_BYTES + 1))  # only its size is checked
+        spec.data = b"x" * min(part.size, MAX_CONFIG_BYTES + 1)  # only its size is checked
         return plain.create_object(snapshot, generic.file_kind(part.kind), packed(spec), ids=ids)
     if isinstance(part, types_pb2.NetworkSpec):
         check_network_spec(part)

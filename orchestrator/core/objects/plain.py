@@ -18,7 +18,7 @@ from swarm.specs.storage.patterns import check_pattern, check_pattern_spec
 from swarm.specs.storage.volumes import check_volume_spec
 from swarm.specs.syntax.checks import check_labels, check_name
 from swarm.v1 import control_pb2
-from swarm.v1.types_pb2 import ServiceSpec
+from swarm.v1.types_pb2 import Secret, ServiceSpec
 from swarm.v1.users_pb2 import User
 
 from orchestrator.core.identity.users import specs as user_specs
@@ -28,6 +28,7 @@ from orchestrator.core.objects import backups, logins, sources, teams
 from orchestrator.core.objects import volumes as declarations
 from orchestrator.core.objects.in_use import Uses, check_removable, closed_rollbacks
 from orchestrator.core.queries.lookup import find
+from orchestrator.core.services.secret_variables import check_new_content
 from orchestrator.core.store import Change, Create, Kind, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.hidden import keep_hidden, values_at
 from orchestrator.validation import trust
@@ -162,6 +163,19 @@ def update_object(
         changed.ClearField("meta")
         return [Create(changed)]
     return [Update(changed)] if changed != stored else []
+
+
+def update_on_request(
+    snapshot: Snapshot, kind: Kind[Any], request: control_pb2.UpdateObjectRequest, *, ids: IdSource
+) -> list[Change]:
+    """The changes that update an object for a user.
+
+    A secret's new content must suit the services as they are. A release may change them too, so it checks them instead."""
+    changes = update_object(snapshot, kind, request, ids=ids)
+    for change in changes:
+        if isinstance(change, Create) and isinstance(change.object, Secret):
+            check_new_content(snapshot, change.object.spec)
+    return changes
 
 
 def removal_warnings(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> Iterator[str]:

@@ -24,6 +24,7 @@ from orchestrator.core.services.references import with_object_ids
 from orchestrator.core.services.revisions import next_revision
 from orchestrator.core.services.rollbacks import remember_routes
 from orchestrator.core.services.routes import release_routes
+from orchestrator.core.services.secret_variables import check_new_variables
 from orchestrator.core.services.verdicts import last_served, with_served
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 from orchestrator.core.volumes.left_directories import inherited_directories
@@ -42,6 +43,7 @@ def create_service(
     `spec` must be valid. With `take_routes`, the service takes its routes from other services of its stack.
     For `in_release` see `Proposal`. Raises NotFound, and what the gate raises."""
     stored = with_object_ids(snapshot, spec)
+    check_new_variables(snapshot, stored, types_pb2.ServiceSpec())
     service = types_pb2.Service(id=ids(), spec=stored, revision_id=ids(), waiting=bool(stored.depends_on))
     service.keeps_hostnames, service.created_by_level = True, SUPPORTED
     service.slot_data.extend(inherited_directories(snapshot, service))
@@ -78,6 +80,8 @@ def update_service(
             f'mode: service "{spec.name}" is {mode_name(service.spec)} and cannot change that; create another'
         )
     stored = with_object_ids(snapshot, spec)
+    if not is_rollback:
+        check_new_variables(snapshot, stored, service.spec)
     postpone_declarations(stored, service.spec)
     taken = release_routes(snapshot, stored) if take_routes else ()
     current = snapshot.revisions.get(service.revision_id)

@@ -264,12 +264,12 @@ def expanded_command(container: types.ContainerSpec, values: Values, lookup: Loo
         expanded_file(word.encode(), "the command", values, lookup, budget).decode(errors="replace") for word in words
     ]
     for number, word in enumerate(filled, 1):
-        _check_word(f"word {number} of the command", word)
+        check_word(f"word {number} of the command", word)
     _check_total("the command", filled)
     return filled
 
 
-def _check_word(subject: str, word: str) -> None:
+def check_word(subject: str, word: str) -> None:
     """Raises InvalidArgument if no process can get this variable or argument. The error shows none of it."""
     if "\0" in word:
         raise InvalidArgument(f"{subject} gets a NUL character, which no process can receive; use a file instead")
@@ -323,7 +323,7 @@ def expand_container(
             subject = f"the variable {entry.partition('=')[0][:80]}"
             filled.env[number] = valid_unicode(_evaluated(entry, values, budget, subject))
             if "{{" in entry:
-                _check_word(subject, filled.env[number])
+                check_word(subject, filled.env[number])
         _check_total("the variables", filled.env)
     with in_field("task.container.mounts"):
         for mount in filled.mounts:

@@ -1,0 +1,36 @@
+"""Keeps services from getting a secret as a variable that no process can receive. Pure."""
+
+from swarm.specs.containers.secret_values import variable_value
+from swarm.specs.containers.task_parts import containers_of
+from swarm.specs.syntax.checks import in_field
+from swarm.v1.types_pb2 import FileReference, FileSpec, ServiceSpec
+
+from orchestrator.core.store import Snapshot, kinds
+
+
+def check_new_variables(snapshot: Snapshot, spec: ServiceSpec, before: ServiceSpec) -> None:
+    """Checks the variables that `before` lacks, or has from another version of their secret. Raises InvalidArgument."""
+    known = _variables(before)
+    for variable in _variables(spec):
+        if variable not in known:
+            _check(spec, variable, snapshot.table(kinds.SECRET)[variable.id].spec)
+
+
+def check_new_content(snapshot: Snapshot, secret: FileSpec) -> None:
+    """Checks a secret for all services that would get it as a variable. Raises InvalidArgument."""
+    for service in snapshot.services:
+        if service.removing or service.spec.task.HasField("one_off"):
+            continue
+        for variable in _variables(service.spec):
+            if variable.name == secret.name:
+                _check(service.spec, variable, secret)
+
+
+def _variables(spec: ServiceSpec) -> list[FileReference]:
+    return [variable for container in containers_of(spec.task) for variable in container.secret_variables]
+
+
+def _check(spec: ServiceSpec, variable: FileReference, secret: FileSpec) -> None:
+    if not secret.template_driver:  # only the node knows what a template becomes
+        with in_field(f'service "{spec.name}"'):
+            variable_value(variable, secret.data)
