@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from google.protobuf.message import Message
 from swarm.basics.names import some_of, task_name
+from swarm.specs.containers.files import Files
 from swarm.specs.containers.settings import CONTAINER, Environment
 from swarm.specs.services import SECTIONS
 from swarm.specs.syntax.setting import Pairs
@@ -37,7 +38,7 @@ class Difference(NamedTuple):
 
 def differences(old: types.ServiceSpec, new: types.ServiceSpec, names: Mapping[str, str]) -> Iterator[Difference]:
     """The settings in which two specs differ. `names` maps the ids of the objects in the specs to their names."""
-    masked_old, masked_new = _mask_options(old), _mask_options(new)
+    masked_old, masked_new = _masked(old), _masked(new)
     for section in SECTIONS:
         for setting in section.settings:
             before, after = list(setting.show(old, names)), list(setting.show(new, names))
@@ -52,7 +53,10 @@ def differences(old: types.ServiceSpec, new: types.ServiceSpec, names: Mapping[s
                 yield _compare_keys(title, setting.value(old) or {}, setting.value(new) or {})
             else:
                 shown = [*setting.show(masked_old, names), *setting.show(masked_new, names)]
-                yield _compare_texts(title, before, after, dict(zip([*before, *after], shown, strict=True)))
+                found = _compare_texts(title, before, after, dict(zip([*before, *after], shown, strict=True)))
+                if isinstance(setting, Files):
+                    found = found._replace(changed=[f"{each} (other content)" for each in found.changed])
+                yield found
 
 
 def difference_lines(found: Iterable[Difference]) -> Iterator[str]:
@@ -69,11 +73,13 @@ def task_spec(revision: types.ServiceRevision) -> types.ServiceSpec:
     return types.ServiceSpec(name=revision.spec.name, task=revision.spec.task)
 
 
-def _mask_options(spec: types.ServiceSpec) -> types.ServiceSpec:
-    """A copy without the values of the options of its log driver and its volumes."""
+def _masked(spec: types.ServiceSpec) -> types.ServiceSpec:
+    """A copy without the values of the options of its log driver and its volumes, and without the ids of its files."""
     masked = deepcopy(spec)
     for options in (masked.task.log.options, *(mount.volume.spec.options for mount in masked.task.container.mounts)):
         options.update(dict.fromkeys(options, "…"))
+    for file in (*masked.task.container.secrets, *masked.task.container.configs):
+        file.ClearField("id")
     return masked
 
 

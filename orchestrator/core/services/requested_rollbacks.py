@@ -1,12 +1,15 @@
 """`service rollback`: which change it undoes, or why it changes nothing. `undoing` does the rest. Pure."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator, Sequence
 
 from swarm.basics.errors import FailedPrecondition, NotFound
 from swarm.basics.ids import IdSource
 from swarm.specs.comparison import with_settings
+from swarm.specs.containers.secret_variables import secrets_of
+from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.previous_specs import recorded_spec
 from swarm.specs.scheduling.autoscaling import keep_count
+from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2
 
 from orchestrator.core.queries.update_status import is_automatic_rollback, is_paused
@@ -26,7 +29,7 @@ from orchestrator.core.services.rollbacks import restored_spec, restored_whole_s
 from orchestrator.core.services.routes import name_secrets
 from orchestrator.core.services.undoing import Why, earlier_revision, undo
 from orchestrator.core.services.verdicts import last_served
-from orchestrator.core.store import Snapshot, Update, copy_of
+from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 
 
 def roll_back_service(
@@ -92,7 +95,7 @@ def restore_previous_spec(
         _check_not_one_way(snapshot, service, target)
         changed, revisions = undo(snapshot, service, restored, Why(), now, ids=ids, target=target)
         keep_count(service, changed)
-        update = admit(snapshot, Proposal(service, changed, revisions, is_rollback=True))
+        update = _admit_rollback(snapshot, service, changed, revisions)
     return scale_sidecars(snapshot, service, restored, update)
 
 
@@ -172,7 +175,27 @@ def _return_to(
     changed.ClearField("canary")
     which = "its previous version" if target.id == service.previous_revision_id else f"revision {target.number}"
     _check_possible(snapshot, service, changed.spec, which, problem)
-    return admit(snapshot, Proposal(service, changed, revisions, is_rollback=True))
+    return _admit_rollback(snapshot, service, changed, revisions)
+
+
+def _admit_rollback(
+    snapshot: Snapshot, service: types_pb2.Service, changed: types_pb2.Service, revisions: Sequence[Change]
+) -> Admitted:
+    admitted = admit(snapshot, Proposal(service, changed, revisions, is_rollback=True))
+    return Admitted(admitted.changes, [*admitted.warnings, *_secret_warnings(snapshot, service.spec, changed.spec)])
+
+
+def _secret_warnings(snapshot: Snapshot, now: types_pb2.ServiceSpec, restored: types_pb2.ServiceSpec) -> Iterator[str]:
+    """A sentence for each secret whose rotation the rollback undoes."""
+    secrets, current = snapshot.table(kinds.SECRET), secrets_of(*containers_of(now.task))
+    rotated = {each.name for each in current}
+    fresh = {each.id for each in secrets_of(*containers_of(restored.task))} - {each.id for each in current}
+    for secret in filter(None, map(secrets.get, sorted(fresh))):
+        if (name := secret.spec.name) in rotated and secrets.is_outdated(secret):
+            yield (
+                f"the rollback gives {now.name} the old content of secret {name} (version {secret.number or 1}); "
+                f"if that no longer works, `{swarmctl('secret rotate {}', name)}` gives it the newest again"
+            )
 
 
 def _check_possible(

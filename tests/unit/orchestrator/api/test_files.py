@@ -127,8 +127,7 @@ def test_new_content_rolls_the_services_and_a_rollback_brings_the_old_content_ba
     before = use(managers, secrets=[types.FileReference(name="key", target="/etc/key")])
     untouched = use(managers, "cache", secrets=[types.FileReference(name="other")])
     assert run("secret", "update", "-d", "key", write("two")) == "key\nweb\n"
-    old, new = (line.split()[:3] for line in run("service", "diff", "web").splitlines())
-    assert (old[:2], new[:2]) == (["-", "Secrets:"], ["+", "Secrets:"]) and old != new
+    assert run("service", "diff", "web") == "~ Secrets: key on /etc/key (other content)\n"
     after = managers.api.snapshot.services[before.id]
     assert (secret_of(managers), after.previous_revision_id) == (b"two", before.revision_id)
     assert after.spec.task.container.secrets[0].target == "/etc/key"
