@@ -62,8 +62,9 @@ def follows_content(service: types.Service, file: File) -> bool:
 
 
 def replaces_tasks(service: types.Service, file: File) -> bool:
-    """Whether new content replaces the service's tasks. It does not if only routes use the file."""
-    return follows_content(service, file) and bool(references(types.ServiceSpec(task=service.spec.task), file))
+    """Whether new content replaces the service's tasks. It does not if it is stopped, or only routes use the file."""
+    is_in_tasks = bool(references(types.ServiceSpec(task=service.spec.task), file))
+    return is_in_tasks and not service.stopped and follows_content(service, file)
 
 
 def check_routes(managers: Caller[ControlStub], secret: types.FileSpec) -> None:

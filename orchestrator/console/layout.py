@@ -9,7 +9,7 @@ from swarm.http.messages import Document, Request
 from orchestrator.console.compression import compressed
 from orchestrator.console.dashboards import page as dashboards
 from orchestrator.console.markup import Markup, Page, tag
-from orchestrator.console.pages import logs, terminal
+from orchestrator.console.pages import change, logs, terminal
 from orchestrator.console.paths import FRONT
 from orchestrator.console.rights import Rights
 
@@ -31,7 +31,7 @@ HEADERS = {
     "Cache-Control": "no-store",
 }
 _STATIC = Path(__file__).parent / "static"
-_FILES = ("page.css", "page.js", "icon.svg", *dashboards.FILES, *logs.FILES, *terminal.FILES)
+_FILES = ("page.css", "page.js", "icon.svg", *change.FILES, *dashboards.FILES, *logs.FILES, *terminal.FILES)
 _TYPES = {".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml"}
 
 

@@ -8,6 +8,7 @@ from orchestrator.stacks.states import has_served
 from orchestrator.wording import words
 
 CURRENT = "current"
+_PLANNED = {"Creating": "Creates", "Updating": "Updates", "Stopping": "Stops", "Removing": "Removes"}
 
 
 def outcome_of(release: stacks.Release, releases: Sequence[stacks.Release]) -> str:
@@ -37,6 +38,12 @@ def images_of(release: stacks.Release, releases: Sequence[stacks.Release] = (), 
 def commit_of(release: stacks.Release | stacks.StackRequest, *, whole: bool = False) -> str:
     commit, dash, dirty = release.commit.partition("-")
     return words.short_hash(commit, whole=whole) + dash + dirty
+
+
+def planned_steps(dry_run: stacks.Release) -> list[str]:
+    """The steps of a dry run that change something, such as `Removes shop_extra` and `Updates config shop_site`."""
+    steps = (step.partition(" ") for step in dry_run.steps)
+    return [f"{_PLANNED[verb]} {subject.removeprefix('service ')}" for verb, _, subject in steps if verb in _PLANNED]
 
 
 def changes_of(release: stacks.Release) -> str:

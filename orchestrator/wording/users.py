@@ -34,6 +34,11 @@ def described(rights: Rights) -> list[str]:
     return [*roles, *teams]
 
 
+def existing_user_warning(name: str) -> str:
+    """For a request that gives rights, and so looks as if it were meant to create the user."""
+    return f'user "{name}" exists already, so this gives access to that account; for somebody else, choose another name'
+
+
 def rights_of(user: User) -> str:
     return ", ".join([*described(user.spec.rights), *(f"group {group}" for group in user.account.groups)]) or "none"
 

@@ -19,7 +19,7 @@ from swarm.basics.ids import id_source
 
 from orchestrator.client.calls import retry_conflicts
 from orchestrator.console.changes import nodes, secrets, services, stacks, users
-from orchestrator.console.changes.plan import CONTENT, HOST, ConsoleChange, Form, Plan, Report, Subject
+from orchestrator.console.changes.plan import CONTENT, FILE, HOST, ConsoleChange, Form, Plan, Report, Subject
 from orchestrator.console.paths import FRONT
 
 if TYPE_CHECKING:
@@ -34,6 +34,7 @@ CHANGES: Mapping[str, ConsoleChange[Any]] = {
     **_OF_ADMINISTRATORS,
 }
 REQUEST, SEEN, SHOWN = "request", "seen", "shown"  # the fields with the id, the facts, and the digests of the sentences
+TAB = "tab"  # the field that differs each time that a confirmation is shown
 _INCOMPLETE = "this form is incomplete; go back and try again"
 
 
@@ -78,7 +79,7 @@ def _ask_once(session: Session, rights: Rights, form: Form) -> Question | Stale:
     if seen != subject.facts:
         return Stale(_news(seen, subject), subject.page, _path(form))
     plan = CHANGES[form["change"]].plan(session, subject.stored, form)
-    return Question(plan, {**form, SHOWN: " ".join(_sentences(plan))}, subject.page)
+    return Question(plan, {**form, SHOWN: " ".join(_sentences(plan)), TAB: id_source()()}, subject.page)
 
 
 def confirm(session: Session, rights: Rights, form: Form) -> Report | Stale | str:
@@ -126,5 +127,7 @@ def _sentences(plan: Plan) -> dict[str, str]:
 
 
 def _path(form: Form, **more: str) -> str:
-    asked = {name: value for name, value in form.items() if name not in (REQUEST, SEEN, SHOWN, CONTENT, HOST)}
+    asked = {
+        name: value for name, value in form.items() if name not in (REQUEST, SEEN, SHOWN, TAB, CONTENT, FILE, HOST)
+    }
     return f"change?{urlencode({**asked, **more})}"

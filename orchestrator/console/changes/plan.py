@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 type Form = Mapping[str, str]
 type Facts = Mapping[str, str]  # short texts by their titles; addresses hold them, so they must not be secret
-CONTENT = "content"  # the field that `Plan.asks_for` adds to the confirmation
+CONTENT, FILE = "content", "file"  # the fields that `Plan.asks_for` adds: a typed text, and a file's bytes in hex
 HOST = "host"  # the request's header of that name, which a confirmed form gets as a field
 
 
@@ -52,7 +52,7 @@ class Plan:
     risks: Sequence[str] = ()  # shown like the warnings
     gist: Sequence[str] = ()  # what the outlook and the risks mean for each object, without figures
     is_final: bool = False  # nothing can undo it
-    asks_for: str = ""  # the label of a text that must never be in an address or on a page
+    asks_for: str = ""  # the label of content that must never be in an address or on a page
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.client import files
 from orchestrator.client.objects import change_object, get_object, list_services
-from orchestrator.console.changes.plan import CONTENT, ConsoleChange, Form, Plan, Report, Subject
+from orchestrator.console.changes.plan import CONTENT, FILE, ConsoleChange, Form, Plan, Report, Subject
 from orchestrator.wording import words
 
 if TYPE_CHECKING:
@@ -35,15 +35,24 @@ def _rotate(session: Session, secret: types.Secret, form: Form) -> Plan:
         )
 
     def rotate() -> Report:
-        content = form.get(CONTENT, "").replace("\r\n", "\n").encode()  # browsers send each line break as CR LF
-        rotated = _store(managers, secret, content)
+        rotated = _store(managers, secret, _content(form))
         return Report(f"Secret {name} is at version {rotated.number}", list(_roll(managers, rotated)), "secrets")
 
     warnings = list(files.update_warnings(managers, services, secret))
     return Plan(f"Rotate the secret {name}?", lines, rotate, warnings=warnings, asks_for="New content")
 
 
+def _content(form: Form) -> bytes:
+    """The bytes of the chosen file, or else the typed text. Browsers send each line break of a text as CR LF."""
+    try:
+        return bytes.fromhex(form.get(FILE, "")) or form.get(CONTENT, "").replace("\r\n", "\n").encode()
+    except ValueError:
+        raise InvalidArgument("the file arrived damaged; go back and choose it again") from None
+
+
 def _consequence(service: types.Service, secret: types.Secret) -> str:
+    if service.stopped:
+        return f"Leaves {service.spec.name} stopped. It gets the new content when it is started"
     if files.replaces_tasks(service, secret):
         return f"Replaces the tasks of {service.spec.name}, as its update settings say"
     return f"Gives {service.spec.name} the new content, and leaves its tasks as they are"
@@ -70,8 +79,16 @@ def _roll(managers: Caller[ControlStub], secret: types.Secret) -> Iterator[str]:
             again = f"`swarmctl secret update {secret.spec.name}` tries again"
             yield f"{service.spec.name} keeps the old content: {error}. {again}."
         else:
-            yield f"{service.spec.name} is being updated."
+            yield _outcome(service, secret)
             yield from warnings
+
+
+def _outcome(service: types.Service, secret: types.Secret) -> str:
+    if service.stopped:
+        return f"{service.spec.name} is stopped, and gets the new content when it is started."
+    if files.replaces_tasks(service, secret):
+        return f"{service.spec.name} is being updated."
+    return f"{service.spec.name} has the new content, and its tasks stay as they are."
 
 
 CHANGES: Mapping[str, ConsoleChange[types.Secret]] = {"rotate": ConsoleChange(_read, _rotate)}

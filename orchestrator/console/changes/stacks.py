@@ -8,7 +8,7 @@ from swarm.basics.errors import FailedPrecondition, NotFound
 from swarm.basics.names import some_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1.sources_pb2 import Source, SourceSpec
-from swarm.v1.stacks_pb2 import Release, StackRequest
+from swarm.v1.stacks_pb2 import StackRequest
 from swarm.v1.types_pb2 import Service
 
 from orchestrator.client.objects import RESOLVE_TIMEOUT, change_object, get_object
@@ -20,7 +20,7 @@ from orchestrator.console.paths import number_in, stack_path
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import Remove, removals
 from orchestrator.wording import words
-from orchestrator.wording.releases import images_of
+from orchestrator.wording.releases import images_of, planned_steps
 
 if TYPE_CHECKING:
     from orchestrator.client.session import Session
@@ -72,19 +72,19 @@ def _roll_back(session: Session, stack: Stored, form: Form) -> Plan:
     if target is None:
         raise NotFound(f'stack "{name}" has no release {number}; choose one on the page of the stack')
 
-    def roll_back(*, dry_run: bool = False) -> Release:
+    def roll_back(*, dry_run: bool = False) -> control.ReleaseProgress:
         # Before the real rollback, the user has confirmed the dry run's warning about a one-way release.
         request = control.RollBackStackRequest(name=name, number=number, dry_run=dry_run, crosses_one_way=True)
-        return session.control().call(lambda stub: stub.RollBackStack, request, timeout=RESOLVE_TIMEOUT).release
+        return session.control().call(lambda stub: stub.RollBackStack, request, timeout=RESOLVE_TIMEOUT)
 
-    since = {change for release in history.releases if release.number > number for change in release.changes}
+    tried = roll_back(dry_run=True)
+    steps = planned_steps(tried.release) if tried.is_new else []
     lines = [
         f"Images: {images_of(target) or 'none'}",
-        f"Changed since then: {', '.join(sorted({*since, *history.drift})) or 'nothing'}",
-        "Services, configs and secrets return to that release, and later ones are removed",
+        *(steps or ["Its services, configs and secrets stay as they are"]),
         "No job runs again and no volume changes, so migrations stay applied",
     ]
-    return Plan(f"Roll back {name} to release {number}?", lines, roll_back, warnings=roll_back(dry_run=True).warnings)
+    return Plan(f"Roll back {name} to release {number}?", lines, roll_back, warnings=tried.release.warnings)
 
 
 def _approve(session: Session, stack: Stored, form: Form) -> Plan:

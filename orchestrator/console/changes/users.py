@@ -24,7 +24,7 @@ from orchestrator.console.changes.plan import HOST, ConsoleChange, Form, Plan, R
 from orchestrator.console.paths import user_path
 from orchestrator.validation.users import check_rights, check_user_name
 from orchestrator.wording import words
-from orchestrator.wording.users import change_teams, rights_of, type_word, when
+from orchestrator.wording.users import change_teams, existing_user_warning, rights_of, type_word, when
 
 if TYPE_CHECKING:
     from orchestrator.client.session import Session
@@ -106,7 +106,8 @@ def _invite(session: Session, user: users.User, form: Form) -> Plan:
         shown = [*ways, f"It expires {when(issued.expires_at)}. No other page shows it."]
         return Report(f"{'Token' if is_token else 'Invitation'} for {name}", shown, user_path(name))
 
-    return Plan(f"Create a CI token for {name}?" if is_token else f"Invite {name}?", lines, invite)
+    question = f"Create a CI token for {name}?" if is_token else f"Invite {name}?"
+    return Plan(question, lines, invite, warnings=[existing_user_warning(name)] if user.id and right else [])
 
 
 def _with_port(domain: str, host: str) -> str:

@@ -1,23 +1,26 @@
 """The confirmation before a change, the report after it, and the error page. Pure."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
 
 from orchestrator.console.changes.confirmation import Question, Stale
-from orchestrator.console.changes.plan import CONTENT, Report
+from orchestrator.console.changes.plan import CONTENT, FILE, Report
 from orchestrator.console.markup import Markup, Page, prose, tag
 from orchestrator.console.pages.parts import link_button
+from orchestrator.validation.files import MAX_SECRET_BYTES
 from orchestrator.wording.words import with_short_digests
 
+FILES = ("upload.js",)
 _STALE = "This confirmation is out of date. Either you have sent it already, or something has changed meanwhile."
 
 
 def question_page(asked: Question) -> Page:
     plan, form, back = asked
-    text = tag("textarea", name=CONTENT, rows=4, required=True, autocomplete="off", spellcheck="false")
+    known = {name: value for name, value in form.items() if name not in (CONTENT, FILE)}
     answer = tag(
         "form",
-        (tag("input", type="hidden", name=name, value=value) for name, value in form.items() if name != CONTENT),
-        tag("label", plan.asks_for, text, class_="asked") if plan.asks_for else None,
+        (tag("input", type="hidden", name=name, value=value) for name, value in known.items()),
+        _content_fields(plan.asks_for) if plan.asks_for else None,
         tag("button", "Confirm", class_="primary final" if plan.is_final else "primary"),
         link_button("Cancel", back),
         method="post",
@@ -28,7 +31,17 @@ def question_page(asked: Question) -> Page:
         tag("p", "Warning: ", prose(with_short_digests(each)), class_="warning")
         for each in (*plan.risks, *plan.warnings)
     )
-    return _dialog(with_short_digests(plan.question), _list([*plan.lines, *plan.outlook]), *warnings, answer)
+    page = _dialog(with_short_digests(plan.question), _list([*plan.lines, *plan.outlook]), *warnings, answer)
+    return replace(page, files=FILES) if plan.asks_for else page
+
+
+def _content_fields(label: str) -> Iterator[Markup]:
+    """Browsers change the line breaks of a text, so only a file gives exact bytes. upload.js shows its field."""
+    text = tag("textarea", name=CONTENT, rows=4, required=True, autocomplete="off", spellcheck="false")
+    yield tag("label", f"{label}, as UTF-8 text whose line breaks become LF", text, class_="asked")
+    chooser = tag("input", type="file", id="chooser", autocomplete="off", data_limit=MAX_SECRET_BYTES)
+    yield tag("label", "Or a file, whose bytes stay as they are", chooser, class_="asked", hidden=True)
+    yield tag("input", type="hidden", name=FILE)
 
 
 def stale_page(stale: Stale) -> Page:

@@ -28,7 +28,7 @@ from tests.integration.orchestrator.users.conftest import Swarm as RealSwarm
 from tests.integration.orchestrator.users.conftest import two_managers
 from tests.support.chromium import CHROMIUM
 from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SECOND, Swarm, swarm
-from tests.unit.orchestrator.console.test_confirmations import STALE, image, prepare, sites
+from tests.unit.orchestrator.console.test_confirmations import STALE, content_of_key, image, prepare, sites
 from tests.unit.orchestrator.core.identity.certificates import TestAuthority
 
 __all__ = ["sites", "swarm"]
@@ -127,6 +127,27 @@ def test_a_confirmation_does_what_it_showed_once(swarm: Swarm, sites: tuple[User
         page.reload()
         expect(page.locator("main")).to_contain_text("nothing was done again")
         assert [each.removing for each in swarm.api.snapshot.services] == [False] * 3
+        page.close()
+
+
+def test_a_secret_gets_the_bytes_of_a_file_once(swarm: Swarm, sites: tuple[UserSite, UserSite], page: Page) -> None:
+    guard, content = Guard(secrets.token_urlsafe), b"a\r\nb" + bytes(range(256)) * 1990
+
+    def choose(data: bytes) -> None:
+        page.get_by_label("Or a file").set_input_files({"name": "key", "mimeType": "text/plain", "buffer": data})
+
+    with serving(swarm, partial(guard.handle, sites[0])) as (port, posted):
+        page.goto(guard.link(port))
+        page.goto(f"{page.url}secrets")
+        press(page, "Rotate…")
+        choose(content * 2)
+        press(page, "Confirm")
+        assert "larger than 500 KiB" in page.get_by_label("Or a file").evaluate("it => it.validationMessage")
+        choose(content)
+        expect(page.locator("#chooser:valid")).to_be_visible()
+        press(page, "Confirm")
+        expect(page.get_by_role("heading")).to_have_text("Secret key is at version 2")
+        assert (content_of_key(swarm), len(posted)) == (content, 1)
         page.close()
 
 

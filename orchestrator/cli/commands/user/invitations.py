@@ -27,7 +27,7 @@ from orchestrator.client.login.addresses import LoginAddress
 from orchestrator.client.session import Session
 from orchestrator.client.users import find_user, login_address
 from orchestrator.wording import words
-from orchestrator.wording.users import type_word, when
+from orchestrator.wording.users import existing_user_warning, type_word, when
 
 UserName = Annotated[str, typer.Argument(metavar="USER", help="Name", autocompletion=completion.names_of("user"))]
 Addresses = Annotated[
@@ -103,6 +103,8 @@ def _ensure_user(context: typer.Context, client: Session, name: str, options: In
         raise AlreadyExists(
             f'user "{name}" exists with other settings; give only the name, or run `swarmctl user update`'
         )
+    elif has_rights:
+        output.alert("Warning", existing_user_warning(name))
 
 
 @takes(output.ListOptions)

@@ -11,6 +11,7 @@ from urllib.parse import urlencode
 import pytest
 from swarm.http.messages import Request, sent
 from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import Effect, Forecast, ForecastResponse
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 from swarm.v1.sources_pb2 import Source, SourceSpec
 from swarm.v1.stacks_pb2 import RELEASE_STATE_WAITING
@@ -18,18 +19,19 @@ from swarm.v1.stacks_pb2 import RELEASE_STATE_WAITING
 from orchestrator import console
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
-from orchestrator.console.changes import services
+from orchestrator.console.changes import nodes, services
 from orchestrator.console.changes.confirmation import CHANGES, SHOWN
 from orchestrator.console.pages.overview import cells
 from orchestrator.console.reading import CurveReader, Managers, read_cluster, read_node
 from orchestrator.console.site import UserSite
 from orchestrator.console.usage import Usage
-from orchestrator.core.store import Create, Update, copy_of
+from orchestrator.core.store import Create, Update, copy_of, kinds
 from orchestrator.stacks.states import is_finished
 from tests.support.confirmations import answer, ask, confirm, fields_of, get, text
 from tests.support.waiting import eventually
 from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SECOND, Swarm, swarm
 from tests.unit.orchestrator.console.test_pages import words_in
+from tests.unit.volumes.test_departures import holder, service, task
 
 __all__ = ["swarm"]
 pytestmark = pytest.mark.slow
@@ -225,10 +227,142 @@ async def test_a_drain_has_the_warnings_of_its_dry_run(swarm: Swarm, sites: tupl
     run(swarm, WEB)
     warning = "service web keeps serving"
     assert warning in swarm.run("node drain --dry-run host1") and warning in await ask(site, "drain", "host1")
-    assert f"It would now say: {warning}" in text(await answer(site, earlier))
+    assert "It would now say: service web is affected" in text(await answer(site, earlier))
     assert "Drain" not in swarm.run("node ls")
     await confirm(site, "drain", "host1")
     assert "Drain" in swarm.run("node ls")
+
+
+@pytest.mark.parametrize(
+    ("later", "is_stale"),
+    [
+        ({"seconds": 40, "data_since": {"seconds": 9000}, "reason": "it keeps 2 of 5 tasks"}, False),
+        ({"outcome": "needs-person"}, True),
+        ({"name": "blog"}, True),
+    ],
+)
+@pytest.mark.parametrize("outcome", ["returns", "loses-data"])
+async def test_a_drain_is_bound_to_its_outcomes_and_not_to_their_figures(
+    sites: tuple[UserSite, UserSite], monkeypatch: pytest.MonkeyPatch, outcome: str, later: dict, is_stale: bool
+) -> None:
+    effect = {"type": "service", "name": "web", "outcome": outcome, "reason": "it keeps 1 of 5 tasks", "seconds": 30}
+
+    def forecast(*_):
+        blog = [] if effect["name"] == "blog" else [Effect(type="service", name="blog", outcome="unaffected")]
+        return ForecastResponse(forecasts=[Forecast(keeps_quorum=True, effects=[effect, *blog])])
+
+    monkeypatch.setattr(nodes, "get_forecast", forecast)
+    question = await ask(sites[0], "drain", "host1")
+    assert "Unaffected: blog" in question
+    effect.update(later)
+    assert (STALE in text(await answer(sites[0], question))) == is_stale
+
+
+async def test_a_drain_moves_no_volume_that_it_did_not_show(swarm: Swarm, sites: tuple[UserSite, UserSite]) -> None:
+    site, _ = sites
+    swarm.served.commit([Create(holder("ann"))])
+    question = await ask(site, "drain", "w1")
+    assert "Would move from w1: ann" in question and "interrupts" not in question
+    node = copy_of(swarm.api.snapshot.nodes["n1"])
+    node.description.CopyFrom(holder("ann", "data").description)
+    revision = types.ServiceRevision(id="db-1", service_id="db", number=1, spec=service().spec)
+    swarm.served.commit([Update(node), Create(service()), Create(revision), Create(task(1, "n1"))])
+    assert "It would now say: volume data moves from w1" in text(await answer(site, question))
+    assert "Drain" not in swarm.run("node ls")
+    for said in (await ask(site, "drain", "w1"), swarm.run("node drain --dry-run w1")):
+        assert "Moving a volume interrupts its service" in said and "This affects db" in said
+        assert "service db is back by itself" in said
+
+
+async def test_a_rollback_of_a_stack_names_its_steps(swarm: Swarm, sites: tuple[UserSite, UserSite]) -> None:
+    run(
+        swarm,
+        COMPOSE,
+        SECOND.replace("services:", "services:\n  extra: {image: x, deploy: {update_config: {monitor: 1ms}}}"),
+    )
+    question = await ask(sites[0], "release", "s", number="1")
+    assert all(
+        f"<li>{each}</li>" in question for each in ("Removes s_extra", "Updates s_worker", "Updates config s_site")
+    )
+    assert "s_web" not in words_in(question)
+
+
+@pytest.mark.parametrize(("change", "is_same_address"), [("scale", True), ("scale", False), ("renew", True)])
+async def test_a_second_tab_learns_that_it_did_nothing(
+    swarm: Swarm, sites: tuple[UserSite, UserSite], change: str, is_same_address: bool
+) -> None:
+    (site, _), (of, _, form) = sites, prepare(swarm, change)
+    first = await ask(site, change, of, **form or {})
+    if is_same_address:
+        second = text(await get(site, f"change?{urlencode(fields_of(first))}"))
+    else:
+        second = await ask(site, change, of, **form or {})
+    assert (await answer(site, first)).status == "303 See Other"
+    assert STALE in text(await answer(site, second))
+
+
+async def test_an_invitation_warns_if_the_name_exists(swarm: Swarm, sites: tuple[UserSite, UserSite]) -> None:
+    warning = "exists already, so this gives access to that account"
+    assert warning not in await ask(sites[0], "invite", "ann", right="@admin") + swarm.run(ANN)
+    assert warning in await ask(sites[0], "invite", "ann", right="@admin") and warning in swarm.run(ANN)
+    assert warning not in await ask(sites[0], "invite", "ann") + swarm.run(ANN.replace(" --admin", ""))
+
+
+def content_of_key(swarm: Swarm) -> bytes:
+    return swarm.api.snapshot.table(kinds.SECRET).by_name("key").spec.data
+
+
+async def test_a_file_gives_a_secret_its_exact_bytes(swarm: Swarm, sites: tuple[UserSite, UserSite]) -> None:
+    site, content = sites[0], b"a\r\nb\0\xff\r"
+    question = await ask(site, "rotate", "key", file="c0ffee")
+    assert "c0ffee" not in question
+    assert "arrived damaged" in text(await answer(site, question, file="xy"))
+    await answer(site, question, file=content.hex())
+    assert content_of_key(swarm) == content
+
+
+@pytest.mark.parametrize("content", [b"x" * 200_000, b"\0", b"\xff"], ids=["long", "nul", "binary"])
+async def test_a_variable_gets_no_secret_that_a_process_cannot_receive(
+    swarm: Swarm, sites: tuple[UserSite, UserSite], content: bytes
+) -> None:
+    refusal = "cannot be the variable KEY"
+    run(swarm, WEB.replace("--secret key", "--env KEY=secret://key"))
+    assert refusal in text(await answer(sites[0], await ask(sites[0], "rotate", "key"), file=content.hex()))
+    (file := swarm.file.with_name("content")).write_bytes(content)
+    assert refusal in swarm.run(f"secret rotate key {file}", 2)
+    assert content_of_key(swarm) == b"old"
+
+    swarm.run(f"secret create other {file}")
+    assert refusal in swarm.run("service update -q --env-add KEY=secret://other web", 2)
+    assert refusal in swarm.run("service create -q --env KEY=secret://other v1", 2)
+    swarm.run("service update -q --secret-add other web")
+
+    stack = "services: {app: {image: x, %s, deploy: {update_config: {monitor: 1ms}}}}\nsecrets: {pw: {%s}}\n"
+    variable = "environment: [KEY=secret://pw]"
+    code = 10 if len(content) > 1 else 2  # the check before a deployment knows only the size
+    assert refusal in swarm.deploy(stack % (variable, "file: content"), code=code)
+    swarm.deploy(stack % (variable, "content: good"))
+    assert refusal in swarm.deploy(stack % (variable, "file: content"), code=2)
+    swarm.deploy(stack % ("secrets: [pw]", "file: content"))
+
+
+async def test_a_rotation_says_that_a_stopped_service_stays_so(swarm: Swarm, sites: tuple[UserSite, UserSite]) -> None:
+    run(swarm, WEB, "service stop -q web")
+    assert "Leaves web stopped" in await ask(sites[0], "rotate", "key")
+    assert "web is stopped, and gets the new content" in await confirm(sites[0], "rotate", "key", "new")
+    assert "would replace no task" in swarm.run("secret rotate --dry-run key")
+    assert "stopped" in swarm.run(f"secret rotate key {swarm.file}")
+
+
+@pytest.mark.parametrize("use", ["--secret key", "--env KEY=secret://key"])
+async def test_a_rollback_names_the_old_secret(swarm: Swarm, sites: tuple[UserSite, UserSite], use: str) -> None:
+    run(swarm, WEB.replace("--secret key", use))
+    swarm.file.write_text("new")
+    swarm.run(f"secret rotate -q key {swarm.file}")
+    ids = [each.id[:12] for each in swarm.api.snapshot.table(kinds.SECRET)]
+    for said in (words_in(await ask(sites[0], "rollback", "web")), swarm.run("service rollback --dry-run web")):
+        assert "gives web the old content of secret key (version 1)" in said
+        assert "--env" in use or ("key (other content)" in said and not any(f"({each})" in said for each in ids))
 
 
 def test_a_drained_node_shows_the_tasks_that_are_still_stopping(swarm: Swarm) -> None:
