@@ -7,7 +7,7 @@ from swarm.basics.names import capability_name, is_capability, is_container_sysc
 from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.scheduling.modes import mode_name, most_replicas
 from swarm.specs.storage.volumes import is_directory, is_single_writer, volume_mounts
-from swarm.specs.templates import is_for_slot, is_mount_template, is_own_label, mount_texts
+from swarm.specs.templates import is_for_slot, is_for_task, is_mount_template, is_own_label, mount_texts
 from swarm.v1 import types_pb2 as types
 
 
@@ -50,18 +50,14 @@ def _mount_problems(spec: types.ServiceSpec, mount: types.Mount) -> Iterator[str
     for key, text in mount.volume.spec.labels.items():
         if is_own_label(key) and is_mount_template(text):
             yield f"the label {key} cannot have placeholders, because the managers act on it; write its value"
-    if not mount.source or _is_for_task(mount.source):
+    if not mount.source or is_for_task(mount.source):
         return
     # A node has one volume of each name, with the options of the task that came first.
     shares_name = not (is_for_slot(mount.source) or mode_name(spec).startswith("global"))
     for key, text in mount.volume.spec.options.items():
-        if is_mount_template(text) and (_is_for_task(text) or (shares_name and is_for_slot(text))):
-            placeholder = "{{.Task.ID}}" if _is_for_task(text) else "{{.Task.Slot}}"
+        if is_mount_template(text) and (is_for_task(text) or (shares_name and is_for_slot(text))):
+            placeholder = "{{.Task.ID}}" if is_for_task(text) else "{{.Task.Slot}}"
             yield f"the option {key} differs between tasks, so the volume's name must differ too; add {placeholder} to it"
-
-
-def _is_for_task(text: str) -> bool:
-    return ".Task.ID" in text or ".Task.Name" in text
 
 
 def check_fixed_address(spec: types.ServiceSpec, address: str, network: types.NetworkSpec) -> None:
@@ -101,7 +97,7 @@ def check_sole_writer(
 
 def why_two_writers(spec: types.ServiceSpec, mount: types.Mount, declared: types.VolumeSpec) -> str:
     """Why two tasks of the service may use the volume at once. Empty if they cannot."""
-    if _is_for_task(mount.source):
+    if is_for_task(mount.source):
         return ""
     if starts_first(spec):
         return "the order of updates or rollbacks is start-first"

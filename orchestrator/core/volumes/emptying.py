@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from swarm.basics.names import STACK_LABEL
 from swarm.specs.storage.replacements import LeftMount, left_mounts, place_of, volume_of
 from swarm.specs.storage.volumes import is_cache, is_directory, plugin_of
-from swarm.specs.templates import expanded, values_of
+from swarm.specs.templates import expanded, is_for_task, values_of
 from swarm.v1.types_pb2 import (
     MOUNT_TYPE_VOLUME,
     TASK_STATE_RUNNING,
@@ -84,7 +84,7 @@ def replacements(snapshot: Snapshot, found: Iterable[LeftMount]) -> list[Replace
 
 def _by_name(snapshot: Snapshot, mounts: LeftMount, after: ServiceSpec, mount: Mount) -> Iterator[Replacement]:
     old, new = place_of(mounts.before, mounts.old), place_of(after, mount)
-    if ".Task.ID" in old or ".Task.Name" in old:
+    if is_for_task(old):
         return  # each task starts empty anyway
     is_used = {} if "{{" in old + new else {(old, new): False}
     services = snapshot.services.named(mounts.before.name)

@@ -10,7 +10,7 @@ from itertools import islice
 from swarm.rules.task_causes import is_silent
 from swarm.specs.storage.volumes import is_directory, volume_mounts
 from swarm.specs.storage.writers import has_storage_of_slot, holds_data
-from swarm.specs.templates import in_slot
+from swarm.specs.templates import in_slot, is_for_task
 from swarm.v1.types_pb2 import (
     TASK_STATE_ASSIGNED,
     Mount,
@@ -48,7 +48,7 @@ def _is_private(mount: Mount) -> bool:
     """Whether each node or task gets storage of its own. Options that name the slot count more than the volume's name."""
 
     def differs(text: str) -> bool:
-        return "{{" in text and any(each in text for each in (".Node.", ".Task.ID", ".Task.Name"))
+        return "{{" in text and (".Node." in text or is_for_task(text))
 
     if not mount.declared.id and differs(mount.volume.spec.options.get("device", "")):
         return True

@@ -193,6 +193,11 @@ def is_for_slot(volume: str) -> bool:
     return ".Task.Slot" in volume
 
 
+def is_for_task(volume: str) -> bool:
+    """Whether a volume's name in a spec gives each task a volume of its own."""
+    return ".Task.ID" in volume or ".Task.Name" in volume
+
+
 def in_slot(text: str, service: str, slot: int) -> str:
     """Fills in what all tasks of a numbered slot have in common, on any node. Other placeholders stay."""
     known = {".Task.Slot": str(slot), ".Service.Name": service}

@@ -7,7 +7,7 @@ from posixpath import basename, normpath
 from swarm.basics.names import DATABASE_LABEL, PROJECT_PATHS_LABEL
 from swarm.specs.scheduling.declarations import label_of
 from swarm.specs.storage.volumes import is_cache, volume_mounts
-from swarm.specs.templates import in_service, is_for_slot
+from swarm.specs.templates import in_service, is_for_slot, is_for_task
 from swarm.v1.types_pb2 import (
     MOUNT_TYPE_BIND,
     MOUNT_TYPE_TMPFS,
@@ -20,7 +20,6 @@ from swarm.v1.types_pb2 import (
     VolumeSpec,
 )
 
-_PER_TASK = (".Task.ID", ".Task.Name", ".Service.ID")  # no other service gets a volume with these in its name
 _SYSTEM_OF_HOST = re.compile(r"/|/(dev|etc(?!/letsencrypt(/|$))|proc|run|sys|var/log|var/run)(/.*)?|.*\.sock")
 _SYSTEM_OF_CONTAINER = re.compile(r"/(dev|proc|run|sys|var/(lock|log|run))(/.*)?|.*\.sock")
 _DISPOSABLE_DIRECTORIES = frozenset(
@@ -88,7 +87,7 @@ def written_volumes(spec: ServiceSpec) -> set[str]:
 def written_paths(spec: ServiceSpec, *, is_database: bool = False) -> set[str]:
     """The paths on the host that hold data."""
     mounts = data_directories(spec.task.container, is_database=is_database)
-    return {each.source for each in mounts if not _is_for_one_task(each)}
+    return {each.source for each in mounts if not is_for_task(each.source)}
 
 
 def writable_paths(spec: ServiceSpec) -> set[str]:
@@ -153,17 +152,13 @@ def source_of(spec: ServiceSpec, mount: Mount) -> str:
 
 
 def _is_written(mount: Mount) -> bool:
-    is_for_task = any(placeholder in mount.source for placeholder in _PER_TASK) and not has_storage_of_slot(mount)
-    return not mount.read_only and not is_for_task
+    has_own_name = is_for_task(mount.source) or ".Service.ID" in mount.source  # no other service gets such a volume
+    return not mount.read_only and (has_storage_of_slot(mount) or not has_own_name)
 
 
 def has_storage_of_slot(mount: Mount) -> bool:
     """Whether the volume's options lead each task of a slot to the same storage, whatever the volume's name."""
     return any(map(is_for_slot, mount.volume.spec.options.values()))
-
-
-def _is_for_one_task(mount: Mount) -> bool:
-    return ".Task.ID" in mount.source or ".Task.Name" in mount.source
 
 
 def repository_of(spec: ServiceSpec) -> str:
