@@ -5,10 +5,10 @@ The lines are SVG that stretches to any width. The labels are HTML beside it, so
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import groupby
+from itertools import chain, groupby, zip_longest
 from typing import NamedTuple
 
-from swarm.rules.traffic import roughly
+from swarm.rules.quantiles import roughly
 from swarm.v1.dashboards_pb2 import Dashboard
 
 from orchestrator.console.markup import Content, Markup, breakable, moment, tag
@@ -44,11 +44,21 @@ class Unit(NamedTuple):
         scaled = value / size
         return (f"{scaled:,.0f}" if 100 <= abs(scaled) < 1e6 else f"{scaled:.3g}") + self.names[size]
 
-    def reading(self, value: float, is_estimate: bool) -> str:
-        if not is_estimate or math.isnan(value):
-            return self.text(value)
-        size = self.size_for(value)
-        return f"~{self.text(size * roughly(value / size))}"
+    def estimate(self, quantile: float, bucket_width: float) -> str:
+        """A quantile with the digits that its bucket supports."""
+        if math.isnan(quantile):
+            return self.text(quantile)
+        if math.isinf(bucket_width):
+            return f"> {self.text(quantile)}"
+        size = self.size_for(quantile)
+        return f"~{self.text(size * roughly(quantile / size, bucket_width / size))}"
+
+    def age(self, seconds: float, like: float = 0.0) -> str:
+        """The time that lies this many seconds back."""
+        if math.isnan(seconds):
+            return self.text(seconds)
+        span = self.text(abs(seconds), like)
+        return f"{span} ago" if seconds > 0 else f"in {span}" if seconds else "now"
 
 
 def _prefixed(least: float, symbol: str) -> Unit:
@@ -93,8 +103,12 @@ def ticks(highest: float, lowest: float = 0.0) -> list[float]:
 def chart(id_: str, found: Dashboard.Chart, timeline: Timeline, about: Content = None, below: Content = None) -> Markup:
     """Draws a chart. `about` follows the title, and `below` the names of the lines."""
     unit, times = unit_of(found.unit), timeline.times
-    title = f"{found.title}, the highest {len(found.lines)}" if found.has_more else found.title
-    known = [value for line in found.lines for value in line.values if not math.isnan(value)]
+    title = _title(found)
+    drawn = [_drawn(found, line, times) for line in found.lines]
+    readings = [_readings(found, line, times) for line in found.lines]
+    points = zip(chain(*drawn), chain(*readings), strict=True)
+    known = {value: reading for value, reading in points if not math.isnan(value)}
+    level_text = unit.age if found.has_ages else unit.text
     highest, lowest = max([0.0, *known]), min([0.0, *known])
     least = 0.0 if found.fits_values and highest - lowest > TINY else max(unit.least, found.reaches)
     size = unit.size_for(max(highest, least, -lowest))  # round hours are no round seconds
@@ -105,13 +119,13 @@ def chart(id_: str, found: Dashboard.Chart, timeline: Timeline, about: Content =
     plot = tag(
         "svg",
         tag("path", d="".join(f"M0 {_y(level, levels)}H{width}" for level in levels), class_="grid"),
-        (tag("g", _paths(line.values, levels), class_=f"series-{number}") for number, line in enumerate(found.lines)),
+        (tag("g", _paths(values, levels), class_=f"series-{number}") for number, values in enumerate(drawn)),
         tag("path", d="".join(f"M{x:.1f} 0V{HEIGHT}" for x in marked), class_="mark"),
         tag("path", class_="cursor"),
         viewBox=f"0 0 {width} {HEIGHT}",
         preserveAspectRatio="none",
         role="img",
-        aria_label=f"{title}: {f'at most {unit.reading(max(known), found.has_estimates)}' if known else 'no data'}",
+        aria_label=f"{title}: {f'its peak is {known[max(known)]}' if known else 'no data'}",
         data_style="day" if seconds >= DAY else "minute",
         data_start=times.start,
         data_step=times.step,
@@ -122,23 +136,44 @@ def chart(id_: str, found: Dashboard.Chart, timeline: Timeline, about: Content =
         tag("figcaption", tag("strong", breakable(title)), tag("span", class_="pointed"), about),
         tag(
             "div",
-            (tag("span", unit.text(level, max(levels, key=abs))) for level in reversed(levels)),
+            (tag("span", level_text(level, max(levels, key=abs))) for level in reversed(levels)),
             class_="levels",
             aria_hidden="true",
         ),
         plot,
         tag("div", axis, class_="axis", aria_hidden="true"),
-        tag("ul", _keys(found, unit), class_="keys"),
+        tag("ul", _keys(found.lines, readings), class_="keys"),
         below,
         id=id_,
         class_="chart",
     )
 
 
-def _keys(found: Dashboard.Chart, unit: Unit) -> Iterator[Markup]:
+def _title(found: Dashboard.Chart) -> str:
+    if not found.has_more:
+        return found.title
+    highest = f"{found.title}, the highest {len(found.lines) - found.lowest}"
+    return f"{highest} and the lowest {found.lowest}" if found.lowest else highest
+
+
+def _drawn(found: Dashboard.Chart, line: Dashboard.Line, times: range) -> Values:
+    """The values of a line that have a place on the axis. Exporters write the time 0 for "never"."""
+    return [math.nan if found.has_ages and value >= at else value for at, value in zip(times, line.values, strict=True)]
+
+
+def _readings(found: Dashboard.Chart, line: Dashboard.Line, times: range) -> list[str]:
+    """Each value of a line in words."""
+    unit = unit_of(found.unit)
+    if found.has_ages:
+        return ["never" if age >= at else unit.age(age) for at, age in zip(times, line.values, strict=True)]
+    if found.has_estimates:
+        return [unit.estimate(*each) for each in zip_longest(line.values, line.bucket_widths, fillvalue=0.0)]
+    return [unit.text(value) for value in line.values]
+
+
+def _keys(lines: Sequence[Dashboard.Line], all_readings: Sequence[Sequence[str]]) -> Iterator[Markup]:
     """The name of each line with its latest value. `page.js` shows the value at the pointer instead."""
-    for number, line in enumerate(found.lines):
-        readings = [unit.reading(value, found.has_estimates) for value in line.values]
+    for number, (line, readings) in enumerate(zip(lines, all_readings, strict=True)):
         latest = readings[-2 if math.isnan(line.values[-1]) else -1]  # the last one may not have arrived yet
         pointed = tag("b", class_="pointed", data_readings="|".join(readings))
         yield tag("li", line.name, tag("b", latest), pointed, class_=f"key series-{number}")

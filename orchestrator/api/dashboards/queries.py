@@ -34,7 +34,14 @@ class Queries:
         return await self._query("query_range", queries, start=end - self.seconds, end=end, step=self.times.step)
 
     async def lines(self, charts: Iterable[model.Chart]) -> gaps.Results:
-        queries = (query for chart in charts for query in (*chart.lines.values(), *gaps.queries(chart)))
+        """Reads all that `results.chart` needs.
+
+        In the shortest window, a new series counts over the whole minute, as it does in the figures."""
+        queries: list[str] = []
+        for chart in charts:
+            queries += (*chart.lines.values(), *gaps.queries(chart), chart.buckets)
+            if model.window_of(self.times.step) > model.LEAST_WINDOW:
+                queries.append(chart.lifetime)
         return await self.history(queries, self.times[-1])
 
     async def data(self, path: str, **parameters: str | int) -> Any:
@@ -50,7 +57,7 @@ class Queries:
         return None
 
     async def _query(self, path: str, queries: Iterable[str], **parameters: int) -> gaps.Results:
-        scope, distinct = self._scope, list(dict.fromkeys(queries))
+        scope, distinct = self._scope, list(dict.fromkeys(filter(None, queries)))
         fill = partial(
             model.filled,
             service=scope.service_pattern,

@@ -65,7 +65,7 @@ async def _add_panels(response: Dashboard, queries: Queries, scope: Scope) -> No
     figures = (*panels.figures, *(column for table in panels.tables for column in table.columns))
     alerts, current, history, updates = await asyncio.gather(
         queries.data("alerts"),
-        queries.current(each.query for each in figures),
+        queries.current(query for each in figures for query in (each.query, each.buckets)),
         queries.lines(chart for charts in panels.sections.values() for chart in charts),
         queries.history([] if scope.type == "node" else [definitions.UPDATES], queries.now),
     )

@@ -2,17 +2,20 @@
 
 import math
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
 from swarm.basics.clock import timestamp
+from swarm.rules.quantiles import bucket_width
 from swarm.v1.dashboards_pb2 import Dashboard
 
 from orchestrator.api.dashboards.gaps import Results, Series, partial_times
+from orchestrator.api.dashboards.lines import MAX_LINES, extremes, with_zeros_joined
 from orchestrator.monitoring.panels import model
 
-MAX_LINES = 6  # of a chart
 MAX_ROWS = 100  # of a table
 MAX_UPDATES = 100
 MAX_NAME = 100  # characters of a line's name
@@ -24,7 +27,7 @@ def figures(panels: Sequence[model.Figure], results: Results) -> Iterator[Dashbo
     for panel in panels:
         series = results.get(panel.query)
         if series and not math.isnan(value := _number(series[0]["value"][1])):
-            yield _figure(panel, value)
+            yield _figure(panel, value, results.get(panel.buckets, ()))
 
 
 def charts(sections: Mapping[str, Sequence[model.Chart]], results: Results, times: range) -> Iterator[Dashboard.Chart]:
@@ -36,15 +39,18 @@ def charts(sections: Mapping[str, Sequence[model.Chart]], results: Results, time
 
 
 def chart(panel: model.Chart, results: Results, times: range) -> Dashboard.Chart:
-    lines = list(_lines(panel, results, times))
+    lines: Sequence[Dashboard.Line] = list(_lines(panel, results, times))
     is_by_label = any(map(model.label_of, panel.lines))
-    if is_by_label and len(lines) > 1:
-        lines = [line for line in lines if _peak(line)] or [_all_zero(lines)]
+    lowest = MAX_LINES // 2 if panel.shows_lowest else 0
+    if not lowest:
+        lines = with_zeros_joined(lines)
     return Dashboard.Chart(
         title=panel.title,
         unit=panel.unit,
-        lines=_largest(lines) if is_by_label else lines,
+        lines=extremes(lines, lowest) if is_by_label else lines,
         has_more=len(lines) > MAX_LINES,
+        lowest=lowest,
+        has_ages=panel.has_ages,
         reaches=panel.reaches,
         has_estimates=model.are_estimates(*panel.lines.values()),
     )
@@ -65,7 +71,9 @@ def tables(
             Dashboard.Row(
                 name=name,
                 cells=[
-                    _figure(column, values.get(name, math.nan))
+                    _figure(
+                        column, values.get(name, math.nan), _about(results.get(column.buckets, ()), panel.label, name)
+                    )
                     for column, values in zip(panel.columns, columns, strict=True)
                 ],
             )
@@ -118,10 +126,14 @@ def _subject(labels: Mapping[str, str]) -> tuple[str, str]:
     return ("node", labels["instance"]) if "instance" in labels else ("", "")
 
 
-def _figure(panel: model.Figure, value: float) -> Dashboard.Figure:
-    severity = "" if math.isnan(value) else panel.limits.severity(value)
+def _figure(panel: model.Figure, value: float, buckets: Iterable[Series]) -> Dashboard.Figure:
     return Dashboard.Figure(
-        title=panel.title, unit=panel.unit, value=value, severity=severity, is_estimate=model.are_estimates(panel.query)
+        title=panel.title,
+        unit=panel.unit,
+        value=value,
+        severity="" if math.isnan(value) else panel.limits.severity(value),
+        is_estimate=model.are_estimates(panel.query),
+        bucket_width=bucket_width(value, _bounds((each, each["value"][1]) for each in buckets)),
     )
 
 
@@ -132,24 +144,49 @@ def _lines(panel: model.Chart, results: Results, times: range) -> Iterator[Dashb
             value = series["metric"].get(label, "(none)") if label else name
             partial = partial_times(panel, label, value, results)
             known = {int(at): _number(text) for at, text in series["values"] if int(at) not in partial}
-            if not all(map(math.isnan, known.values())):
-                yield Dashboard.Line(name=value[:MAX_NAME], values=[known.get(at, math.nan) for at in times])
+            factors = _factors_while_new(_about(results.get(panel.lifetime, ()), label, value), times.step)
+            values = [known.get(at, math.nan) * factors.get(at, 1) for at in times]
+            if not all(map(math.isnan, values)):
+                buckets = _about(results.get(panel.buckets, ()), label, value)
+                widths = _bucket_widths(values, buckets, times) if buckets else ()
+                yield Dashboard.Line(name=value[:MAX_NAME], values=values, bucket_widths=widths)
 
 
-def _largest(lines: Sequence[Dashboard.Line]) -> list[Dashboard.Line]:
-    """The lines with the highest peaks, in the order of their names, so that colours stay the same."""
-    by_peak = sorted(lines, key=lambda line: (-_peak(line), line.name))
-    return sorted(by_peak[:MAX_LINES], key=lambda line: line.name)
+def _about(result: Sequence[Series], label: str, value: str) -> list[Series]:
+    """The series that apply to one line or row. A series without the label applies to all."""
+    return [each for each in result if each["metric"].get(label, value) == value]
 
 
-def _peak(line: Dashboard.Line) -> float:
-    return max((abs(each) for each in line.values if not math.isnan(each)), default=0)
+def _factors_while_new(lifetimes: Iterable[Series], step: int) -> dict[int, float]:
+    """By time, the factor that turns a rate over the whole window into the rate since its subject began.
+
+    A few scrapes say too little, so they leave a gap."""
+    window = model.window_of(step)
+    lived = {int(at): float(seconds) for each in lifetimes for at, seconds in each["values"]}
+    return {
+        at: max(1, window / seconds) if seconds >= model.LEAST_WINDOW else math.nan for at, seconds in lived.items()
+    }
 
 
-def _all_zero(lines: Sequence[Dashboard.Line]) -> Dashboard.Line:
-    """One line in place of many that never leave 0."""
-    points = zip(*(line.values for line in lines), strict=True)
-    return Dashboard.Line(name="all", values=[0 if 0 in values else math.nan for values in points])
+def _bucket_widths(quantiles: Sequence[float], buckets: Sequence[Series], times: range) -> Iterator[float]:
+    """A release may change the buckets, so each time has its own. They last while the rates of stopped tasks do."""
+    by_time = defaultdict(list)
+    for each in buckets:
+        for at, factor in each["values"]:
+            by_time[int(at)].append((each, factor))
+    bounds: list[float] = []
+    for at, quantile in zip(times, quantiles, strict=True):
+        bounds = _bounds(by_time[at]) or bounds
+        yield bucket_width(quantile, bounds)
+
+
+def _bounds(buckets: Iterable[tuple[Series, str]]) -> list[float]:
+    """The finite bounds of these buckets, each of which comes with the factor for its unit."""
+    bounds = set()
+    for series, factor in buckets:
+        with suppress(ValueError):  # Prometheus also ignores a bucket whose bound is no number
+            bounds.add(float(series["metric"].get("le", "")) * float(factor))
+    return sorted(filter(math.isfinite, bounds))
 
 
 def _number(text: str) -> float:

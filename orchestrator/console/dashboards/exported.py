@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from swarm.v1.dashboards_pb2 import Dashboard
+from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.console.chart import Timeline, chart
 from orchestrator.console.dashboards.reading import NO_SPLIT, DashboardChoice
@@ -13,14 +14,15 @@ TITLE, ID = "Own metrics", "exported"
 
 
 def exported_parts(
-    choice: DashboardChoice, found: Dashboard.Exported, timeline: Timeline
+    choice: DashboardChoice, found: Dashboard.Exported, timeline: Timeline, unscraped: Finding | None
 ) -> Iterator[tuple[str, Markup]]:
     """The parts of the page with a service's own metrics, by the ids of their elements.
 
+    `unscraped` says why Prometheus cannot read the service.
     The form is a part of its own, so that no update discards what the user is typing."""
     if found.total:
         yield "metric-search", _search(choice)
-    yield "metric-list", tag("div", _summary(choice, found), _prefixes(choice, found), id="metric-list")
+    yield "metric-list", tag("div", _summary(choice, found, unscraped), _prefixes(choice, found), id="metric-list")
     for place, metric in enumerate(found.metrics):
         yield f"metric-{place}", _metric(f"metric-{place}", metric, choice, timeline)
     if found.matching > len(found.metrics):
@@ -52,7 +54,9 @@ def _listed(choice: DashboardChoice, search: str, skip: int = 0) -> str:
     return f"{choice._replace(search=search, skip=skip, splits=()).path()}#{ID}"
 
 
-def _summary(choice: DashboardChoice, found: Dashboard.Exported) -> Markup | None:
+def _summary(choice: DashboardChoice, found: Dashboard.Exported, unscraped: Finding | None) -> Markup | None:
+    if unscraped and not found.total:
+        return tag("span", f"No metrics. The service {unscraped.problem}", class_="note")
     if not found.total:
         text = "No metrics yet. Prometheus finds a new task within a minute."
         return tag("span", text, class_="note") if found.page_size else None  # otherwise a notice says what failed

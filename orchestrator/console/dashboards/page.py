@@ -38,7 +38,7 @@ def dashboard_page(
         block("notices", (tag("p", prose(text), class_="warning") for text in found.notices)),
         block("figures", tag("ul", map(_tile, found.figures), class_="tiles") if found.figures else None),
         block("troubles", _alerts(choice, found, rights), _failures(found)),
-        Region("charts", dict(_charts(choice, found))),
+        Region("charts", dict(_charts(choice, found, findings or ()))),
         block("tables", (_table(each, choice) for each in found.tables)),
     )
     return Page(f"Dashboards – {title}", parts, FILES)
@@ -85,7 +85,8 @@ def _problems(choice: DashboardChoice, found: Dashboard, findings: Sequence[Find
 
 
 def _text(figure: Dashboard.Figure) -> str:
-    return unit_of(figure.unit).reading(figure.value, figure.is_estimate)
+    unit = unit_of(figure.unit)
+    return unit.estimate(figure.value, figure.bucket_width) if figure.is_estimate else unit.text(figure.value)
 
 
 def _tile(figure: Dashboard.Figure) -> Markup:
@@ -128,7 +129,7 @@ def _failures(found: Dashboard) -> Markup | None:
     )
 
 
-def _charts(choice: DashboardChoice, found: Dashboard) -> Iterator[tuple[str, Markup]]:
+def _charts(choice: DashboardChoice, found: Dashboard, findings: Sequence[Finding]) -> Iterator[tuple[str, Markup]]:
     """The sections and charts of a dashboard, by the ids of their elements."""
     has_own = found.HasField("exported")
     if not found.charts and not has_own:
@@ -141,7 +142,8 @@ def _charts(choice: DashboardChoice, found: Dashboard) -> Iterator[tuple[str, Ma
     timeline = Timeline(range(found.start, found.end + 1, found.step), [each.at for each in found.updates])
     if has_own:
         yield exported.ID, _section(exported.ID, exported.TITLE, _updates(found))
-        yield from exported.exported_parts(choice, found.exported, timeline)
+        unscraped = next((each for each in findings if (each.kind, each.name) == ("not-scraped", found.name)), None)
+        yield from exported.exported_parts(choice, found.exported, timeline, unscraped)
     for number, (section, charts) in enumerate(groupby(found.charts, key=lambda each: each.section)):
         id_ = f"section-{number}"
         yield id_, _section(id_, section, None if number or has_own else _updates(found))

@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection, Sequence
 
 from swarm.basics.clock import seconds_of
 from swarm.monitoring.usage import PERIOD
-from swarm.rules.traffic import client_errors, count, errors, percentile
+from swarm.rules.traffic import client_errors, count, errors, latency_width, percentile
 from swarm.v1.dashboards_pb2 import Dashboard
 from swarm.v1.monitoring_pb2 import UsageHistory, UsagePoint
 from swarm.v1.traffic_pb2 import Responses
@@ -91,6 +91,8 @@ def _charts(history: UsageHistory, times: range, has_routes: bool) -> dict[str, 
         ),
     }
     of_routes["latency"].has_estimates = True
+    for line in of_routes["latency"].lines:
+        line.bucket_widths.extend(map(latency_width, line.values))
     of_tasks = {
         "cpu": made("CPU (100 % is one core)", "cores", usage, all=lambda point: point.cpu_seconds / PERIOD),
         "memory": made("Memory", "bytes", usage, all=lambda point: point.memory_bytes),

@@ -5,7 +5,7 @@ No panel calls a service healthy: that is for the findings, because a crash loop
 """
 
 from orchestrator.monitoring.panels import libraries
-from orchestrator.monitoring.panels.counting import MINUTE, STEP, Counter
+from orchestrator.monitoring.panels.counting import MINUTE, STEP, Counter, container_rate, lifetime
 from orchestrator.monitoring.panels.model import (
     CRITICAL,
     NO_LIMITS,
@@ -30,10 +30,9 @@ _LATENCIES = Counter("swarm_route_latency_seconds_bucket", _SERVICE)
 _FAILED_PROBES = Counter("swarm_service_failed_probes_total", _SERVICE)
 # In the stored history, a series without a term begins with what an earlier leader had already reported.
 _FAILED = Counter("swarm_service_tasks_ended_total", f'{_SERVICE}, state!="complete"', from_zero='term!=""')
+_DESIRED = f"swarm_service_tasks_desired{{{_SERVICE}}}"
 # The history that Prometheus has stored may have only the desired number.
-_EXPECTED = (
-    f"max by (service) (swarm_service_tasks_expected{{{_SERVICE}}} or swarm_service_tasks_desired{{{_SERVICE}}})"
-)
+_EXPECTED = f"max by (service) (swarm_service_tasks_expected{{{_SERVICE}}} or {_DESIRED})"
 _HEALTHY = f"max by (service) (swarm_service_tasks_healthy{{{_SERVICE}}})"
 _MISSING = f"clamp_min({_EXPECTED} - {_HEALTHY}, 0)"
 
@@ -82,12 +81,21 @@ def _latency(share: float, by: str = "le", window: str = STEP) -> str:
     return _quantile(share, _LATENCIES.rate(by, window))
 
 
+_LATENCY_BUCKETS = f"group by (service, le) ({_LATENCIES.series()})"
+
+
 def _request_figures(by: str = "") -> tuple[Figure, ...]:
     return (
         Figure("Requests", Unit.PER_SECOND, _RESPONSES.rate(by, MINUTE)),
         Figure("Errors (5xx)", Unit.SHARE, _share("5xx", by, MINUTE), _ERROR_LIMITS),
         Figure("Errors (4xx)", Unit.SHARE, _share("4xx", by, MINUTE)),
-        Figure("Latency (p95)", Unit.SECONDS, _latency(0.95, f"{by}, le" if by else "le", MINUTE), _LATENCY_LIMITS),
+        Figure(
+            "Latency (p95)",
+            Unit.SECONDS,
+            _latency(0.95, f"{by}, le" if by else "le", MINUTE),
+            _LATENCY_LIMITS,
+            _LATENCY_BUCKETS,
+        ),
     )
 
 
@@ -111,10 +119,16 @@ def _request_charts(by: str) -> tuple[Chart, ...]:
     line = f"{{{{{by}}}}}"
     return _from(
         _RESPONSES.series(),
-        Chart("Requests", Unit.PER_SECOND, {line: _top(_RESPONSES.rate(by))}),
+        Chart("Requests", Unit.PER_SECOND, {line: _top(_RESPONSES.rate(by))}, lifetime=lifetime(_DESIRED, by)),
         Chart("Errors (5xx)", Unit.SHARE, {line: _top(_share("5xx", by))}, _ERROR_LIMITS),
         Chart("Errors (4xx)", Unit.SHARE, {line: _top(_share("4xx", by))}),
-        Chart("Latency", Unit.SECONDS, {"p95": _latency(0.95), "p50": _latency(0.5)}, _LATENCY_LIMITS),
+        Chart(
+            "Latency",
+            Unit.SECONDS,
+            {"p95": _latency(0.95), "p50": _latency(0.5)},
+            _LATENCY_LIMITS,
+            buckets=_LATENCY_BUCKETS,
+        ),
     )
 
 
@@ -143,18 +157,24 @@ _OUT_OF_MEMORY = Figure(
 )
 _TASK_CHARTS = (
     Chart("Tasks", Unit.COUNT, {"expected": f"sum({_EXPECTED})", "up": f"sum({_HEALTHY})"}),
-    Chart("Failed tasks", Unit.PER_MINUTE, {"{{service}}": _top(f"60 * {_FAILED.rate('service')}")}),
+    Chart(
+        "Failed tasks",
+        Unit.PER_MINUTE,
+        {"{{service}}": _top(f"60 * {_FAILED.rate('service')}")},
+        lifetime=lifetime(_DESIRED, "service"),
+    ),
     Chart(
         "Failed health checks",
         Unit.PER_MINUTE,
         {"{{service}}": _top(f"60 * {_FAILED_PROBES.rate('service')}")},
         source=_FAILED_PROBES.series(),
+        lifetime=lifetime(_DESIRED, "service"),
     ),
 )
 
 
 def _cpu(labels: str, by: str, window: str = STEP) -> str:
-    return _rate(f"swarm_container_cpu_seconds_total{{{labels}}}", by, window)
+    return container_rate(f"swarm_container_cpu_seconds_total{{{labels}}}", by, window)
 
 
 def _throttled(labels: str, by: str, window: str = STEP) -> str:
@@ -170,16 +190,27 @@ def _memory(labels: str, by: str) -> str:
     return f"{joined} by ({by}) (swarm_container_memory_bytes{{{labels}}})"
 
 
+def _container_lifetime(labels: str, by: str = "") -> str:
+    return lifetime(f"swarm_container_memory_bytes{{{labels}}}", by)
+
+
 def _transfers(title: str, labels: str, **metrics: str) -> Chart:
-    lines = {name: _rate(f"swarm_container_{metric}_bytes_total{{{labels}}}") for name, metric in metrics.items()}
-    return Chart(title, Unit.BYTES_PER_SECOND, lines)
+    lines = {
+        name: container_rate(f"swarm_container_{metric}_bytes_total{{{labels}}}") for name, metric in metrics.items()
+    }
+    return Chart(title, Unit.BYTES_PER_SECOND, lines, lifetime=_container_lifetime(labels))
 
 
 def _usage_charts(labels: str, by: str) -> tuple[Chart, ...]:
     line = f"{{{{{by}}}}}"
     return _from(
         f"swarm_container_memory_bytes{{{labels}}}",
-        Chart("CPU (100 % is one core)", Unit.CORES, {line: _top(_cpu(labels, by))}),
+        Chart(
+            "CPU (100 % is one core)",
+            Unit.CORES,
+            {line: _top(_cpu(labels, by))},
+            lifetime=_container_lifetime(labels, by),
+        ),
         Chart("CPU throttling", Unit.SHARE, {line: _top(_throttled(labels, by))}, _THROTTLING_LIMITS, reaches=1),
         Chart("Memory", Unit.BYTES, {line: _top(_memory(labels, by))}),
         _transfers("Network", labels, received="network_receive", sent="network_transmit"),
@@ -229,9 +260,16 @@ def _host_shares(window: str) -> dict[str, str]:
     return {title: f"max by (instance) ({query})" for title, query in shares.items()}
 
 
+_HOST_LIFETIME = lifetime(f"swarm_host_cpus{{{_NODE}}}", "instance")
 _HOST_CHARTS = tuple(
     Chart(
-        title, Unit.SHARE, {"{{instance}}": _top(query)}, _HOST_LIMITS, reaches=1, source=f"swarm_host_cpus{{{_NODE}}}"
+        title,
+        Unit.SHARE,
+        {"{{instance}}": _top(query)},
+        _HOST_LIMITS,
+        reaches=1,
+        source=f"swarm_host_cpus{{{_NODE}}}",
+        lifetime=_HOST_LIFETIME if title == "CPU" else "",
     )
     for title, query in _host_shares(STEP).items()
 )
@@ -266,7 +304,7 @@ SWARM = Dashboard(
         "Tasks": _TASK_CHARTS,
         "Usage of services": _usage_charts(_SERVICE, "service"),
         "Managers": (
-            Chart("Tasks by state", Unit.COUNT, {"{{state}}": "sum by (state) (swarm_tasks) > 0"}),
+            Chart("Tasks by state", Unit.COUNT, {"{{state}}": "sum by (state) (swarm_tasks)"}),
             Chart(
                 "Time until a task runs",
                 Unit.SECONDS,
@@ -274,6 +312,7 @@ SWARM = Dashboard(
                     f"p{n}": _quantile(n / 100, _rate('swarm_task_scheduling_seconds_bucket{step="running"}', "le"))
                     for n in (95, 50)
                 },
+                buckets="group by (le) (swarm_task_scheduling_seconds_bucket)",
             ),
             Chart("Elections", Unit.COUNT, {"elections": "max(changes(swarm_raft_term[$__rate_interval]))"}),
         ),
@@ -300,12 +339,14 @@ NODE = Dashboard(
                 "CPU (100 % is one core)",
                 Unit.CORES,
                 {"{{job}}": _rate(f"process_cpu_seconds_total{{{_DAEMONS}}}", "job")},
+                lifetime=lifetime(f"process_cpu_seconds_total{{{_DAEMONS}}}", "job"),
             ),
             Chart("Memory", Unit.BYTES, {"{{job}}": f"sum by (job) (process_resident_memory_bytes{{{_DAEMONS}}})"}),
             Chart(
                 "Time until a task runs",
                 Unit.SECONDS,
                 {"p95": _quantile(0.95, _rate(f"swarm_agent_task_start_seconds_bucket{{{_NODE}}}", "le"))},
+                buckets=f"group by (le) (swarm_agent_task_start_seconds_bucket{{{_NODE}}})",
             ),
         ),
     },

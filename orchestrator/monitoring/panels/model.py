@@ -54,12 +54,15 @@ NO_LIMITS = Thresholds()
 
 
 class Figure(NamedTuple):
-    """One current value. As the column of a table, one for each row."""
+    """One current value. As the column of a table, one for each row.
+
+    A quantile has `buckets`: a query with a series for each `le`, whose value converts that bound to `unit`."""
 
     title: str
     unit: Unit
     query: str
     limits: Thresholds = NO_LIMITS
+    buckets: str = ""
 
 
 class Exporters(NamedTuple):
@@ -83,6 +86,10 @@ class Chart(NamedTuple):
     source: str = ""  # selects series of the agents that it adds up; the chart has a gap while one of those is lost
     host_label: str = "instance"  # names the host in those series
     tasks: Exporters | None = None
+    buckets: str = ""  # of quantiles, as in a figure
+    lifetime: str = ""  # of rates: a query from `counting.lifetime`
+    shows_lowest: bool = False  # among too many lines, a low one matters as much as a high one
+    has_ages: bool = False  # its values are the seconds since a time
 
 
 class TablePanel(NamedTuple):

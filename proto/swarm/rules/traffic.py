@@ -1,7 +1,9 @@
 """Arithmetic on the responses that proxies count (`v1/traffic.proto`). Pure."""
 
+import math
 from collections.abc import Iterable
 
+from swarm.rules.quantiles import bucket_width, roughly
 from swarm.v1.traffic_pb2 import Responses, ServiceTraffic
 
 WINDOW = 60.0  # seconds that rates, shares and percentiles usually cover
@@ -66,15 +68,15 @@ def percentile(responses: Responses, share: float) -> float | None:
     return None
 
 
-def roughly(quantile: float) -> float:
-    """Rounds a quantile to one significant digit.
-
-    A bucket may end at more than twice its start, and nothing says where in it the values lie."""
-    return float(f"{quantile:.1g}")
+def latency_width(percentile: float) -> float:
+    """The width of the percentile's bucket in seconds. It is infinite beyond the last bound."""
+    return bucket_width(percentile, [bound / 1000 for bound in BOUNDS])
 
 
 def latency_text(percentile: float) -> str:
-    seconds = roughly(percentile)
+    if math.isinf(width := latency_width(percentile)):
+        return f"> {percentile:g} s"
+    seconds = roughly(percentile, width)
     return f"~{seconds:g} s" if seconds >= 1 else f"~{seconds * 1000:g} ms"
 
 

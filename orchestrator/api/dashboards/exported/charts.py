@@ -9,13 +9,14 @@ from orchestrator.api.dashboards.exported.catalogue import MAX_NAME, Metric, Typ
 from orchestrator.api.dashboards.gaps import Series
 from orchestrator.core.queries.scraping import TARGET_LABELS
 from orchestrator.monitoring.panels import model
-from orchestrator.monitoring.panels.counting import exported_rate
+from orchestrator.monitoring.panels.counting import exported_rate, lifetime
 from orchestrator.monitoring.panels.definitions import MOST_SERIES
 from orchestrator.monitoring.panels.model import Unit
 
 MAX_LABELS = 12  # that a chart offers
 QUANTILES = (99, 95, 50)  # percent
 TIMESTAMPS = (1e9, 1e10)  # seconds between these are dates from 2001 on
+MAX_SKEW = 300  # seconds by which the time of a past event may seem to lie ahead
 
 
 class Measure(NamedTuple):
@@ -88,8 +89,7 @@ def plan(service: str, metric: Metric, sample: Sequence[Series], wanted: str | N
     if wanted is None:
         wanted = _usual_split(metric, {label: values[label] for label in own}, values["task"])
     split = wanted if wanted in labels else ""
-    unit, lines, meaning = _Lines(service, metric, split).of_type(sample)
-    chart = model.Chart(metric.name, unit, lines, source=selector(service, "up"), host_label="node")
+    chart, meaning = _Charts(service, metric, split).of_type(sample)
     is_sum = metric.type in (Type.GAUGE, Type.UNTYPED) and _is_amount(metric) and split != "task"
     if is_sum or metric.type is Type.COUNTER:
         containers = f"swarm_container_memory_bytes{{service={model.quoted(service)}}}"
@@ -112,42 +112,55 @@ def _usual_split(metric: Metric, values: dict[str, set[str]], tasks: set[str]) -
     return "task" if all(task.rpartition(".")[2].isdigit() for task in tasks) else "node"
 
 
-class _Lines:
-    """Chooses the queries for the chart of a metric.
-
-    Each kind of chart returns its unit, its queries by the names of their lines, and what they show."""
+class _Charts:
+    """Chooses the queries for the chart of a metric. Each kind of chart comes with words for what it shows."""
 
     def __init__(self, service: str, metric: Metric, split: str) -> None:
         self._service, self._metric, self._split = service, metric, split
-        self._measure = measure_of(metric.name)
+        self._measure, self._by = measure_of(metric.name), f"by ({model.grouping(split)})"
+        self._is_gauge = metric.type in (Type.GAUGE, Type.UNTYPED)
 
-    def of_type(self, sample: Sequence[Series]) -> tuple[Unit, dict[str, str], str]:
-        metric, unit = self._metric, self._measure.unit
+    def of_type(self, sample: Sequence[Series]) -> tuple[model.Chart, str]:
+        metric = self._metric
         if metric.type is Type.COUNTER:
-            return self._measure.rate, self._line("all", self._rate()), "the rate, summed"
+            chart = self._chart(self._line("all", self._rate()))
+            lived = lifetime(chart.source, model.grouping(self._split), is_up=True)
+            return chart._replace(unit=self._measure.rate, lifetime=lived), "the rate, summed"
         if metric.type is Type.HISTOGRAM:
-            return unit, self._quantiles(), "the 95th percentile" if self._split else "percentiles"
+            buckets = self._scaled(f"group by (le) ({self._series('_bucket')})")
+            chart = self._chart(self._quantiles())._replace(buckets=buckets)
+            return chart, "the 95th percentile" if self._split else "percentiles"
         if metric.has_quantiles and not self._split:  # quantiles of several series cannot be joined
-            return (
-                unit,
-                {"{{quantile}}": self._scaled(f"max by (quantile) ({self._series()})")},
-                "the highest quantiles",
-            )
+            highest = self._scaled(f"max by (quantile) ({self._series()})")
+            return self._chart({"{{quantile}}": highest}), "the highest quantiles"
         if metric.type is Type.SUMMARY:
-            return unit, self._line("mean", f"{self._rate('_sum')} / {self._rate('_count')}"), "the mean"
-        return self._values(sample)
+            return self._chart(self._line("mean", f"{self._rate('_sum')} / {self._rate('_count')}")), "the mean"
+        return self._times(sample) if self._is_date(sample) else self._values()
 
-    def _values(self, sample: Sequence[Series]) -> tuple[Unit, dict[str, str], str]:
-        unit, by = self._measure.unit, f"by ({model.grouping(self._split)})"
-        if self._is_date(sample):
-            age = f"time() - {self._scaled(f'max {by} ({self._series()} > 0)')}"
-            return unit, self._named("age", age), "how long ago the latest time was"
+    def _values(self) -> tuple[model.Chart, str]:
         if not _is_amount(self._metric):
-            return unit, self._line("all", f"max {by} ({self._series()})"), "the highest value"
-        summed = f"sum {by} ({self._series()})"
+            return self._chart(self._line("all", f"max {self._by} ({self._series()})")), "the highest value"
+        summed = f"sum {self._by} ({self._series()})"
         if self._split == "task":  # during an update, a task and its successor have the same name
-            summed = f"max {by} (sum by (task, task_id) ({self._series()}))"
-        return unit, self._line("all", summed), "the value, summed"
+            summed = f"max {self._by} (sum by (task, task_id) ({self._series()}))"
+        return self._chart(self._line("all", summed)), "the value, summed"
+
+    def _times(self, sample: Sequence[Series]) -> tuple[model.Chart, str]:
+        """Of deadlines, such as expiries, the earliest matters. Of past events, the latest does."""
+        chosen, meaning = f"max {self._by} ({self._series()})", "the latest time"
+        if any(float(value) * self._measure.factor > at + MAX_SKEW for at, value in (each["value"] for each in sample)):
+            chosen, meaning = f"(min {self._by} ({self._series()} > 0) or {chosen})", "the earliest time"
+        return self._chart(self._named("all", f"time() - {self._scaled(chosen)}"))._replace(has_ages=True), meaning
+
+    def _chart(self, lines: dict[str, str]) -> model.Chart:
+        return model.Chart(
+            self._metric.name,
+            self._measure.unit,
+            lines,
+            source=selector(self._service, "up"),
+            host_label="node",
+            shows_lowest=self._is_gauge,
+        )
 
     def _is_date(self, sample: Sequence[Series]) -> bool:
         values = [float(each["value"][1]) * self._measure.factor for each in sample]
@@ -173,4 +186,7 @@ class _Lines:
         return self._named(name, self._scaled(query))
 
     def _named(self, name: str, query: str) -> dict[str, str]:
-        return {f"{{{{{self._split}}}}}": f"topk({MOST_SERIES}, {query})"} if self._split else {name: query}
+        if not self._split:
+            return {name: query}
+        ends = ("topk", "bottomk") if self._is_gauge else ("topk",)
+        return {f"{{{{{self._split}}}}}": " or ".join(f"{end}({MOST_SERIES}, {query})" for end in ends)}

@@ -153,5 +153,5 @@ async def test_a_new_series_of_a_task_counts_from_zero_and_an_old_one_makes_no_s
         line.name: round(sum(value for value in line.values if value > 0) * found.step)
         for line in charts["requests_total"].lines
     }
-    assert counted == {"500": 20}  # the other lines are 0 throughout
+    assert counted == {"200": 0, "404": 0, "500": 20}
     assert set(known(charts["wait_seconds"])) == {1.99}

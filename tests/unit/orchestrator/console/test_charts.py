@@ -6,6 +6,8 @@ import re
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from swarm.rules.quantiles import bucket_width
+from swarm.rules.traffic import UNBOUNDED
 from swarm.v1.dashboards_pb2 import Dashboard
 from swarm.v1.monitoring_pb2 import UsageHistory
 from swarm.v1.traffic_pb2 import Responses
@@ -61,6 +63,33 @@ def test_charts_have_axes_units_and_gaps() -> None:
     after = page.regions()["charts"].children
     assert re.findall(r'd="([^"]*)" class="line"', after["requests"]) == ["M14 0.0L15 0.0"]
     assert after["memory"] == charts["memory"] and "has a gap" in page.html()
+
+
+def test_a_latency_beyond_the_last_bucket_says_so_without_prometheus() -> None:
+    shop, history = summary("shop", 1, 1), UsageHistory()
+    shop.service.spec.routes.add(domain="shop.test")
+    history.points.add(at=60 * (int(NOW) // 60 - 1), responses=Responses(latency={25: 9, UNBOUNDED: 1}))
+    charts = service_page(ServiceDetails(NOW, shop), None, history, "15m").regions()["charts"].children
+    assert words_in(charts["latency"]).endswith("p95 &gt; 30 s p50 ~20 ms")
+
+
+@pytest.mark.parametrize(
+    ("quantile", "bounds", "text"),
+    [
+        (1.33, (1.2, 1.4), "~1.3 s"),
+        (0.277, (0.2, 0.3), "~300 ms"),
+        (1.234, (1.23, 1.24), "~1.23 s"),
+        (0.3, (1, 10), "~300 ms"),
+        (0, (0, 1), "~0 ms"),
+        (-4.4, (-5, -4, 1), "~-4 s"),
+        (9.9, (1, 10), "~10 s"),
+        (2.5, (1, 2.5), "> 2.5 s"),
+        (1.33, (), "~1 s"),
+        (math.nan, (1, 10), "–"),
+    ],
+)
+def test_a_quantile_has_the_digits_of_its_bucket(quantile: float, bounds: tuple[float, ...], text: str) -> None:
+    assert UNITS["seconds"].estimate(quantile, bucket_width(quantile, bounds)) == text
 
 
 def test_empty_charts_say_why() -> None:

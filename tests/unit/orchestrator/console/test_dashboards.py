@@ -68,6 +68,19 @@ def test_a_services_own_metrics_stay_text_and_their_links_keep_the_choice() -> N
     assert chosen("Next") == choice._replace(skip=14, splits=())
 
 
+def test_a_service_without_metrics_has_the_reason_of_its_own_finding() -> None:
+    found = week()
+    found.exported.page_size = 12
+
+    def note(name: str) -> str:
+        finding = Finding(type="service", name=name, kind="not-scraped", problem="cannot be scraped: port 9 is closed")
+        page = dashboard_page(DashboardChoice("service", "web", "7d"), found, [finding], ADMIN)
+        return words_in(page.regions()["charts"].children["metric-list"])
+
+    assert note("web") == "No metrics. The service cannot be scraped: port 9 is closed"
+    assert "within a minute" in note("db")
+
+
 async def test_without_prometheus_the_page_says_how_to_get_it(browser: Browser, guard: Guard) -> None:
     await browser.open(guard.link(8080))
     page = await browser.get("dashboards", type="service", name="web")

@@ -18,6 +18,8 @@ def test_percentiles_are_interpolated_within_their_buckets() -> None:
         (Responses(classes={2: 699, 4: 18, 5: 3}, latency={25: 720}), "12/s, 2.5 % 4xx, 0.4 % 5xx, p95 ~20 ms"),
         (Responses(classes={2: 1}, latency={2500: 1}), "0.017/s, 0 % 4xx, 0 % 5xx, p95 ~2 s"),
         (Responses(classes={2: 60}, latency={1000: 60}), "1/s, 0 % 4xx, 0 % 5xx, p95 ~1 s"),
+        (Responses(classes={2: 60}, latency={30000: 60}), "1/s, 0 % 4xx, 0 % 5xx, p95 ~30 s"),
+        (Responses(classes={2: 60}, latency={UNBOUNDED: 60}), "1/s, 0 % 4xx, 0 % 5xx, p95 > 30 s"),
         (Responses(classes={4: 1, 5: 599_999}), "10000/s, <0.1 % 4xx, 100 % 5xx"),
     ],
 )
