@@ -42,7 +42,8 @@ class Unit(NamedTuple):
             return "–"
         size = self.size_for(like or value)
         scaled = value / size
-        return (f"{scaled:,.0f}" if 100 <= abs(scaled) < 1e6 else f"{scaled:.3g}") + self.names[size]
+        text = (f"{scaled:,.0f}" if 100 <= abs(scaled) < 1e6 else f"{scaled:.3g}") + self.names[size]
+        return "1 day" if text == "1 days" else text
 
     def estimate(self, quantile: float, bucket_width: float) -> str:
         """A quantile with the digits that its bucket supports."""

@@ -37,11 +37,11 @@ def exported(at: int, now: int) -> Iterator[tuple[str, str, float]]:
     yield "db_up", 'db="payments",', 0
     yield from (("shard_up", f'shard="s{number}",', int(number != 37)) for number in range(60))
     yield "cert_expiry_timestamp_seconds", "", now + 3 * DAY
-    yield "backup_timestamp_seconds", 'db="orders",', now - 2 * DAY
+    yield "backup_timestamp_seconds", 'db="orders",', now - DAY
     yield "backup_timestamp_seconds", 'db="payments",', 0
     yield "jobs_total", "", 6 * (at + 20)
     yield "mails_total", "", 500 + 120 * (at > BURST)
-    yield "wraps_total", "", 2 * (at % 300)
+    yield "laps_total", "", 2 * (at % 300)
     for name, observed, bounds in (
         ("narrow_seconds", 1.3, ("1.0", "1.2", "1.4", "1.6")),
         ("size_bytes", 145, ("130", "140", "150", "160")),
@@ -118,7 +118,7 @@ async def test_the_charts_agree_with_the_exporter_in_each_range(tab: Page, agent
         assert charts["size_bytes"] == {"p50": "~140 B", "p95": "~150 B", "p99": "~150 B"}
         assert charts["jobs_total"] == {"all": "6/s"}
         assert charts["cert_expiry_timestamp_seconds"] == {"all": "in 3 days"}
-        assert charts["backup_timestamp_seconds"] == {"orders": "2 days ago", "payments": "never"}
+        assert charts["backup_timestamp_seconds"] == {"orders": "1 day ago", "payments": "never"}
         assert set(charts["slow_milliseconds"].values()) == {"> 10 s"}
         assert set(charts["Latency"].values()) == {"> 30 s"}
     await show(tab, agent, "stack", "shop", "15m")
@@ -138,4 +138,4 @@ async def test_a_burst_reads_as_high_as_it_was_and_a_reset_makes_no_dip(agent: A
     found = await agent.read("service", "shop_web", 300)
     values = {each.title: each.lines[0].values for each in (*found.charts, *(m.chart for m in found.exported.metrics))}
     assert (set(values["mails_total"]), set(values["Network"])) == ({0, 2}, {0, 100})
-    assert 1.5 < min(values["wraps_total"]) <= max(values["wraps_total"]) == pytest.approx(2)
+    assert 1.5 < min(values["laps_total"]) <= max(values["laps_total"]) == pytest.approx(2)

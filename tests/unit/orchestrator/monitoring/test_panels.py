@@ -17,18 +17,19 @@ FILTERED = (
     r'\w+\{service=~"\$service"[^}]*\}',
     r'"protocol", "grpc", "", ""',
     r'(up|process_start_time_seconds)\{service=""\}',  # these only choose among the service's series
-    r"(\w+ )?(by|on|group_left) \([^)]*\)|\[\S+?\]|\w+\(|\b(and|or|unless)\b|offset \S+",
+    r"(\w+ )?(by|without|on|group_left) \([^)]*\)|\[\S+?\]|\w+\(|\b(and|or|unless)\b|offset \S+",
 )
 
 
 @pytest.mark.parametrize("type_", definitions.BY_TYPE)
 def test_each_metric_in_the_panels_of_members_is_filtered_by_service(type_: str) -> None:
     panels = definitions.BY_TYPE[type_].for_members()
+    charts = [each for section in panels.sections.values() for each in section]
     queries = [
         definitions.UPDATES,
         *(each.query for each in panels.figures),
         *(each.query for table in panels.tables for each in table.columns),
-        *(query for charts in panels.sections.values() for each in charts for query in each.lines.values()),
+        *(query for each in charts for query in (*each.lines.values(), each.buckets, each.lifetime)),
     ]
     for query in queries:
         rest = re.sub("|".join(FILTERED), "", query)
