@@ -25,6 +25,7 @@ INTERNAL = "Internal requests"  # the section for services without a domain
 
 _SERVICE, _NODE = libraries.SERVICE, 'instance=~"$node"'
 _DAEMONS = f'{_NODE}, service=""'  # tasks export `process_*` too
+_TARGETS = f"up{{{_SERVICE}}}"
 _RESPONSES = Counter("swarm_route_responses_total", _SERVICE)
 _LATENCIES = Counter("swarm_route_latency_seconds_bucket", _SERVICE)
 _FAILED_PROBES = Counter("swarm_service_failed_probes_total", _SERVICE)
@@ -109,10 +110,11 @@ def _service_figures(by: str = "") -> tuple[Figure, ...]:
         libraries.share("4xx", MINUTE),
         libraries.latency(0.95, MINUTE),
     )
-    return tuple(
+    *counts, latency = (
         figure._replace(query=f"{figure.query} or on ({by}) {query}")
         for figure, query in zip(_request_figures(by), own, strict=True)
     )
+    return *counts, latency._replace(buckets=f"{latency.buckets} or on (service) {libraries.latency_buckets()}")
 
 
 def _request_charts(by: str) -> tuple[Chart, ...]:
@@ -133,17 +135,20 @@ def _request_charts(by: str) -> tuple[Chart, ...]:
 
 
 def _internal_chart(title: str, unit: Unit, query: str, limits: Thresholds = NO_LIMITS) -> Chart:
-    targets = f"up{{{_SERVICE}}}"
-    is_sum = unit is Unit.PER_SECOND  # a task that is not scraped yet does not distort a share or a percentile
-    tasks = Exporters(targets, f"swarm_container_memory_bytes{{{_SERVICE}}}", is_rate=True) if is_sum else None
-    return Chart(title, unit, {"{{service}}": _top(query)}, limits, source=targets, host_label="node", tasks=tasks)
+    return Chart(title, unit, {"{{service}}": _top(query)}, limits, source=_TARGETS, host_label="node")
 
 
 _INTERNAL_CHARTS = (
-    _internal_chart("Requests", Unit.PER_SECOND, libraries.requests(STEP)),
+    _internal_chart("Requests", Unit.PER_SECOND, libraries.requests(STEP))._replace(
+        # A task that is not scraped yet distorts a sum, but neither a share nor a percentile.
+        tasks=Exporters(_TARGETS, f"swarm_container_memory_bytes{{{_SERVICE}}}", is_rate=True),
+        lifetime=lifetime(_TARGETS, "service", is_up=True),
+    ),
     _internal_chart("Errors (5xx)", Unit.SHARE, libraries.share("5xx", STEP), _ERROR_LIMITS),
     _internal_chart("Errors (4xx)", Unit.SHARE, libraries.share("4xx", STEP)),
-    _internal_chart("Latency (p95)", Unit.SECONDS, libraries.latency(0.95, STEP), _LATENCY_LIMITS),
+    _internal_chart("Latency (p95)", Unit.SECONDS, libraries.latency(0.95, STEP), _LATENCY_LIMITS)._replace(
+        buckets=libraries.latency_buckets()
+    ),
 )
 
 # ---------------------------------------------------------------------------------------------------------------- tasks

@@ -84,13 +84,32 @@ def latency(quantile: float, window: str) -> str:
     """A quantile in seconds. Buckets of different libraries cannot be added up, so it is that of the slower protocol."""
 
     def of_library(protocol: Protocol, library: Library) -> str:
-        status = "" if library.counter else f', {library.status}!=""'
-        unary = ', grpc_type!~"(?i).*stream.*"' if protocol is GRPC else ""  # a stream may last for hours
-        buckets = f"{library.histogram}_bucket{{{_labels(protocol, library)}{status}{unary}}}"
-        seconds = "" if library.per_second == 1 else f" / {library.per_second}"
-        return f"histogram_quantile({quantile}, sum by (service, le) (rate({buckets}[{window}]))){seconds} >= 0"
+        rates = f"sum by (service, le) (rate({_buckets(protocol, library)}[{window}]))"
+        return f"histogram_quantile({quantile}, {rates}){_in_seconds(library)} >= 0"
 
     return _joined("max", of_library)
+
+
+def latency_buckets() -> str:
+    """The bounds of the buckets behind `latency`, as `Figure.buckets` needs them."""
+
+    def of_protocol(protocol: Protocol) -> str:
+        bounds = (
+            f"group by (service, le) ({_buckets(protocol, each)}){_in_seconds(each)}" for each in protocol.libraries
+        )
+        return " or on (service) ".join(bounds)
+
+    return f"(({of_protocol(HTTP)}) or ({of_protocol(GRPC)}))"
+
+
+def _buckets(protocol: Protocol, library: Library) -> str:
+    status = "" if library.counter else f', {library.status}!=""'
+    unary = ', grpc_type!~"(?i).*stream.*"' if protocol is GRPC else ""  # a stream may last for hours
+    return f"{library.histogram}_bucket{{{_labels(protocol, library)}{status}{unary}}}"
+
+
+def _in_seconds(library: Library) -> str:
+    return "" if library.per_second == 1 else f" / {library.per_second}"
 
 
 def _labels(protocol: Protocol, library: Library) -> str:

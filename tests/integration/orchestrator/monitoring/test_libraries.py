@@ -76,6 +76,10 @@ LIBRARIES = {
 }
 EXPORTED = {
     **{f"blog_{name}": rates for name, rates in LIBRARIES.items()},
+    "news_slow": counter("grpc_server_handled_total", "grpc_code", GO_NAMES)
+    | buckets("grpc_server_handling_seconds", rate=0)
+    | {'grpc_server_handling_seconds_bucket{method="a",le="+Inf"': 10},
+    "news_old": OLD_OTEL,
     "shop_web": OTEL,  # has a domain too
     "shop_pricing": GO,
     "shop_mixed": OTEL | histogram("grpc_server_call_duration_seconds", "grpc_status", NAMES, 2),
@@ -166,6 +170,15 @@ async def test_a_service_has_its_own_figures_only_without_a_domain(agent: Agent)
     pricing, web = await agent.read("service", "shop_pricing"), await agent.read("service", "shop_web")
     assert figures(pricing) == tuple(lines(pricing, INTERNAL, title)["shop_pricing"] for title in TITLES) == USUAL
     assert figures(web) == (3, 0, 0) and INTERNAL not in {each.section for each in web.charts}
+
+
+@pytest.mark.parametrize(("service", "width"), [("news_old", 1), ("news_slow", math.inf)])
+async def test_a_latency_has_the_bucket_of_its_library(agent: Agent, service: str, width: float) -> None:
+    own, stack = await agent.read("service", service), await agent.read("stack", "news")
+    (row,) = (each for each in stack.tables[0].rows if each.name == service)
+    assert [each.bucket_width for each in (*own.figures, *row.cells) if each.title == TITLES[-1]] == [width, width]
+    (chart,) = (each for each in stack.charts if (each.section, each.title) == (INTERNAL, TITLES[-1]))
+    assert [line.bucket_widths[-1] for line in chart.lines if line.name == service] == [width]
 
 
 async def test_a_member_sees_only_the_requests_of_the_own_services(agent: Agent) -> None:
