@@ -21,6 +21,7 @@ LOAD_FACTOR = 4  # waits this many times the duration of a read, which limits th
 REFRESH_INTERVAL = 15.0  # seconds after which a page is rendered again, to update the ages on it
 # Seconds until a browser that has left is noticed. A caller gives up the search for managers earlier.
 KEEPALIVE_INTERVAL = 15.0
+SLOW_AFTER = 3.0  # seconds of reading after which a page says that it is slow; less than any timeout of the browser
 BATCH_DELAY = 0.05  # seconds for which lines are collected into one event
 MAX_LINES = 500  # log lines in one event
 _KEEPALIVE = b": \n\n"
@@ -58,29 +59,44 @@ async def page_events(
     shown: Page | None = None,
     *,
     pause: float = POLL_INTERVAL,
+    slow_after: float = SLOW_AFTER,
 ) -> AsyncGenerator[bytes]:
     """Yields the events that keep a page in the browser up to date.
 
     `state` returns another value after each change of the swarm. `page` makes the page, and `shown` is what the browser has
-    already."""
+    already. While `page` takes long, and in the pause after that, the browser learns that the page is slow. It would take
+    silence for the loss of the managers."""
     seen: object = None
     shown_at = 0.0
     while True:
-        began = time.monotonic()
+        began, is_slow = time.monotonic(), False
         try:
             found = await state()
             if found == seen and began - shown_at < REFRESH_INTERVAL:
                 yield _KEEPALIVE
             else:
-                made = await page()
-                yield _event({"notice": "", "regions": changes(shown, made)})
+                reading = asyncio.ensure_future(page())
+                try:
+                    while not (await asyncio.wait([reading], timeout=slow_after))[0]:
+                        is_slow = True
+                        yield _event({"slow": True})
+                finally:
+                    reading.cancel()
+                made = reading.result()
+                yield _event({"notice": "", "regions": changes(shown, made), **({"slow": True} if is_slow else {})})
                 shown, seen, shown_at = made, found, began
         except NotFound, PermissionDenied:
             raise  # the user may have lost a right, which the next connection finds out
         except SwarmError as error:
             seen = None
             yield notice(error)
-        await asyncio.sleep(max(pause, LOAD_FACTOR * (time.monotonic() - began)))
+        took = time.monotonic() - began
+        rest = max(pause, LOAD_FACTOR * took)
+        while took >= slow_after and rest > slow_after:
+            yield _event({"slow": True})
+            await asyncio.sleep(slow_after)
+            rest -= slow_after
+        await asyncio.sleep(rest)
 
 
 def reload() -> bytes:

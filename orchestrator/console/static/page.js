@@ -5,6 +5,7 @@
 const PAUSE = 3000; // milliseconds until the next attempt to connect
 const FIRST_NEWS = 5000; // milliseconds in which a new connection brings its first message
 const NEXT_NEWS = 30000; // the same for the next ones; the server sends one at least every 15 s
+const SILENT = "the swarm does not answer";
 const SLICE = 10; // milliseconds of work after which the browser may draw and react
 const connection = document.getElementById("connection");
 const notice = document.getElementById("notice");
@@ -121,18 +122,27 @@ function showLost(problem) {
 
 function expectNews(milliseconds) {
   clearTimeout(silence);
-  silence = setTimeout(showLost, milliseconds, "the swarm does not answer");
+  silence = setTimeout(showLost, milliseconds, SILENT);
+}
+
+// The managers answer, but reading this page takes long. An error that the server has named stays until a read succeeds.
+function showSlow() {
+  if (!notice.hidden && !notice.textContent.endsWith(SILENT)) return;
+  show("slow", `slow, as of ${TIME_STYLES.second.format(currentAt)}`);
+  expectNews(NEXT_NEWS);
 }
 
 let applied = Promise.resolve(); // changes must not overtake each other
 function receive(message) {
   applied = applied.finally(() => apply(message));
   if (message.notice) return showLost(message.notice);
+  if (message.slow && !message.regions) return showSlow();
   if (message.repeats && !notice.hidden) return; // only the next message shows that lines come again
   currentAt = new Date();
   ended = Boolean(message.ended);
   show(ended ? "" : "live", ended ? "ended" : "live");
   if (ended) disconnect();
+  else if (message.slow) showSlow();
   else expectNews(NEXT_NEWS);
 }
 
