@@ -53,6 +53,12 @@ def crash_loop(service: types.Service, tasks: Sequence[types.Task], now: float) 
     return None
 
 
+def loop_began(service: types.Service, tasks: Sequence[types.Task], now: float) -> float:
+    """The wall-clock time of the first crash of the loops, as far as their slots still have it. 0 if there is none."""
+    looping = (slot for slot in _troubled_slots(tasks) if crash_loop(service, slot, now))
+    return min(filter(None, map(_first_crash_at, looping)), default=0.0)
+
+
 def last_crash(snapshot: Snapshot, service: types.Service, now: float) -> types.Task | None:
     """The task that crashed last, if the current revision is in a loop by a fault of its own. Otherwise None."""
     if is_job(service.spec) or not snapshot.tasks.failures(service.revision_id, now - CRASH_WINDOW, now):
@@ -102,6 +108,18 @@ def _troubled_slots(tasks: Sequence[types.Task]) -> list[Slot]:
         if (slot := slots.get(slot_key(task))) is not None:
             slot.append(task)
     return list(slots.values())
+
+
+def _first_crash_at(slot: Slot) -> float:
+    """When the last series of crashes began. A long run, another revision or a planned stop separates two series."""
+    began = 0.0
+    for task in filter(is_ended, reversed(slot)):
+        if task.revision_id != slot[-1].revision_id or not exited_by_itself(task):
+            break
+        began = _exited_at(task)
+        if running_seconds(task) >= SHORT_RUN:
+            break
+    return began
 
 
 def _fails_in_a_row(service: types.Service, task: types.Task, slot: Slot, now: float) -> bool:

@@ -29,11 +29,11 @@ class Dates:
         self._written = dict(self._dates)
 
     def stamp(self, findings: Iterable[Finding], now: float) -> None:
-        """Sets `since` of those that lack it."""
+        """Sets `since` of those that lack it. A crash loop keeps its date when its first tasks leave the history."""
         for each in findings:
             key, own = key_of(each), seconds_of(each.since)
             self._dates[key] = min(self._dates.get(key, now), own or now)
-            if not own:
+            if not own or each.kind == "crashing":
                 each.since.CopyFrom(timestamp(self._dates[key]))
 
     def known(self) -> dict[Key, float]:

@@ -12,6 +12,7 @@ from swarm.v1.types_pb2 import Service, Task
 
 from orchestrator.core.controllers.runs import running_task
 from orchestrator.core.queries.advice import origin_of
+from orchestrator.core.services.crashes import loop_began
 from orchestrator.core.services.databases import endangers_data
 from orchestrator.core.services.requested_rollbacks import roll_back_service
 from orchestrator.core.services.undoing import earlier_revision
@@ -56,7 +57,10 @@ def crashing_finding(
     errors = (
         each.status.error for each in sorted(snapshot.tasks.of_service(service.id), key=_age) if has_crashed(each)
     )
-    return finding("service", name, "crashing", f"{problem}: {next(errors, 'it exits')}", advice, severity=severity)
+    since = loop_began(service, list(snapshot.tasks.of_service(service.id)), now)
+    return finding(
+        "service", name, "crashing", f"{problem}: {next(errors, 'it exits')}", advice, severity=severity, since=since
+    )
 
 
 def _age(task: Task) -> int:

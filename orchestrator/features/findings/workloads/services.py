@@ -27,7 +27,7 @@ from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.stopping_tasks import describe_deadline, is_finishing, stop_deadline
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
-from orchestrator.core.services.crashes import crash_loop, has_steady_task, late_crashes, newest_failed
+from orchestrator.core.services.crashes import crash_loop, has_steady_task, late_crashes, loop_began, newest_failed
 from orchestrator.core.services.verdicts import crashing_release
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
@@ -105,7 +105,9 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
         yield crashing_finding(snapshot, service, release, now, running=_running(found), severity=severity)
     elif loop:
         problem, advice = f"keeps failing ({_running(found)}): {loop.reason}", _advice(snapshot, service, loop.task)
-        yield finding("service", name, "crashing", problem, advice, severity=severity)
+        yield finding(
+            "service", name, "crashing", problem, advice, severity=severity, since=loop_began(service, current, now)
+        )
     elif (run := _last_ended(service)) is not None and run.failed:
         reason = "it exceeded the job's timeout" if run.timed_out else counts.problem(service)
         yield finding(

@@ -51,3 +51,8 @@ async def test_a_manager_that_is_not_asked_dates_findings_too(tmp_path: Path, mo
     api.clock.advance(30)
     found = (await api.overview.GetStatus(GetStatusRequest(), CONTEXT)).findings
     assert {each.since.seconds for each in found} == {began} and "web" in {each.name for each in found}
+
+
+def test_a_crash_loop_keeps_its_date_when_its_first_tasks_leave_the_history() -> None:
+    dates = Dates()
+    assert since(dates, "crashing", 147, own=100) == since(dates, "crashing", 900, own=700) == 100
