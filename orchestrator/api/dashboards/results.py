@@ -106,6 +106,7 @@ def firing(alerts: Sequence[Mapping[str, Any]]) -> list[Dashboard.Alert]:
                     severity=labels.get("severity", ""),
                     type=type_,
                     name=name,
+                    finding=labels.get("finding", ""),
                     summary=alert["annotations"].get("summary", ""),
                     since=timestamp(datetime.fromisoformat(alert["activeAt"]).timestamp()),
                 )

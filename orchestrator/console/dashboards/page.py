@@ -37,7 +37,7 @@ def dashboard_page(
         block("problems", _problems(choice, found, findings, rights)),
         block("notices", (tag("p", prose(text), class_="warning") for text in found.notices)),
         block("figures", tag("ul", map(_tile, found.figures), class_="tiles") if found.figures else None),
-        block("troubles", _alerts(choice, found, rights), _failures(found)),
+        block("troubles", _alerts(choice, found, findings or (), rights), _failures(found)),
         Region("charts", dict(_charts(choice, found, findings or ()))),
         block("tables", (_table(each, choice) for each in found.tables)),
     )
@@ -95,11 +95,24 @@ def _tile(figure: Dashboard.Figure) -> Markup:
     return tag("li", tag("span", figure.title, class_="note"), tag("b", _text(figure), sign), class_=tone)
 
 
-def _alerts(choice: DashboardChoice, found: Dashboard, rights: Rights) -> Markup | None:
+def _sentence(alert: Dashboard.Alert, findings: Sequence[Finding]) -> str:
+    """What an alert says. One about a problem has the words of `status`, because its own summary is only a code."""
+    if not alert.finding:
+        return alert.summary
+    key = (alert.type, alert.name, alert.finding)
+    problem = next((each.problem for each in findings if (each.type, each.name, each.kind) == key), "")
+    subject = f"{alert.type.capitalize()} {alert.name}" if alert.name else ""
+    if not problem:
+        return f"{subject or 'The swarm'} had a problem when Prometheus last looked"
+    return f"{subject} {problem}".lstrip()
+
+
+def _alerts(choice: DashboardChoice, found: Dashboard, findings: Sequence[Finding], rights: Rights) -> Markup | None:
     def about(alert: Dashboard.Alert) -> Content:
+        sentence = _sentence(alert, findings)
         if alert.type == "service" or (alert.type == "node" and rights.may_open("node")):
-            return tag("a", alert.summary or alert.name, href=dashboard_path(alert.type, alert.name, choice.span))
-        return prose(alert.summary)
+            return tag("a", sentence or alert.name, href=dashboard_path(alert.type, alert.name, choice.span))
+        return prose(sentence)
 
     rows = [
         tag(

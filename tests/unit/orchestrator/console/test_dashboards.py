@@ -8,6 +8,7 @@ from urllib.parse import parse_qsl, urlsplit
 from swarm.v1.dashboards_pb2 import Dashboard
 from swarm.v1.overview_pb2 import Finding
 
+from orchestrator.api.dashboards.results import firing
 from orchestrator.console.dashboards.page import dashboard_page
 from orchestrator.console.dashboards.reading import DashboardChoice
 from orchestrator.console.guard import Guard
@@ -93,3 +94,13 @@ async def test_without_prometheus_the_page_says_how_to_get_it(browser: Browser, 
         ({"span": "9999d"}, "400"),
     ):
         assert (await browser.get("dashboards", **query)).status.startswith(status)
+
+
+def test_an_alert_about_a_problem_reads_as_a_sentence() -> None:
+    labels = {"alertname": "SwarmProblem", "type": "service", "name": "api", "finding": "server-errors"}
+    alert = {"state": "firing", "labels": labels, "annotations": {"summary": "service api: server-errors"}}
+    found = Dashboard(alerts=firing([{**alert, "activeAt": "2027-01-01T00:00:00Z"}]))
+    problem = Finding(type="service", name="api", kind="server-errors", problem="fails 60% of its requests")
+    for findings, sentence in (([problem], "Service api fails 60% of its requests"), ([], "Service api had a problem")):
+        shown = dashboard_page(DashboardChoice.of({}), found, findings, ADMIN).regions()["troubles"].html()
+        assert sentence in shown and "server-errors" not in shown
