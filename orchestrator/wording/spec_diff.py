@@ -73,6 +73,16 @@ def task_spec(revision: types.ServiceRevision) -> types.ServiceSpec:
     return types.ServiceSpec(name=revision.spec.name, task=revision.spec.task)
 
 
+def replaced_by(
+    revision: types.ServiceRevision, revisions: Iterable[types.ServiceRevision]
+) -> types.ServiceRevision | None:
+    """The revision that was current before `revision`, if it is still kept. After a rollback that is not the previous number.
+
+    Earlier releases did not record it, so their revisions are compared with the previous number."""
+    number = revision.replaced_number or revision.number - 1
+    return next((each for each in revisions if each.number == number), None)
+
+
 def _masked(spec: types.ServiceSpec) -> types.ServiceSpec:
     """A copy without the values of the options of its log driver and its volumes, and without the ids of its files."""
     masked = deepcopy(spec)

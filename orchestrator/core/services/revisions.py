@@ -19,7 +19,8 @@ KEPT_REVISIONS = 10  # newest revisions of each service, for `service history` a
 
 def next_revision(snapshot: Snapshot, service: Service, spec: ServiceSpec, ids: IdSource) -> ServiceRevision:
     number = 1 + max((revision.number for revision in snapshot.revisions.of_service(service.id)), default=0)
-    return ServiceRevision(id=ids(), service_id=service.id, number=number, spec=spec)
+    current = snapshot.revisions.get(service.revision_id) or ServiceRevision()
+    return ServiceRevision(id=ids(), service_id=service.id, number=number, spec=spec, replaced_number=current.number)
 
 
 def replaces(new: ServiceRevision, old: ServiceRevision) -> bool:

@@ -16,7 +16,7 @@ from orchestrator.cli.invocation import Service, reading, session
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import network_names
 from orchestrator.wording import words
-from orchestrator.wording.spec_diff import differences, task_spec
+from orchestrator.wording.spec_diff import differences, replaced_by, task_spec
 
 COLUMNS = ("REVISION", "CREATED", "OUTCOME", "STATE", "IMAGE", "DIGEST", "CHANGES")
 OUTCOMES = {True: "served", False: "not served", None: ""}
@@ -29,10 +29,9 @@ def history(context: typer.Context, service: Service, *, options: SwarmListOptio
     response = managers.call(lambda stub: stub.ListRevisions, control.GetRequest(reference=service))
     states = {response.previous_id: "previous", **dict.fromkeys(response.rolled_back_ids, "rolled back")}
     states |= {response.rollback_id: "previous", response.current_id: "current", response.canary_id: "canary"}
-    older = dict(zip((one.id for one in response.revisions), response.revisions[1:], strict=False))
 
     def row(revision: types.ServiceRevision) -> list[str | Cell]:
-        before = older.get(revision.id)
+        before = replaced_by(revision, response.revisions)
         changed = [] if before is None else differences(task_spec(before), task_spec(revision), {})
         state = states.get(revision.id, "")
         return [

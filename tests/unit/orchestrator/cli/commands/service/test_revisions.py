@@ -235,3 +235,11 @@ def test_restart_changes_no_setting_and_starts_a_stopped_service(managers: Serve
     assert swarmctl("service", "restart", "--detach", "web") == "web\n"
     assert swarmctl("service", "diff", "web", "3") == "+ Forced updates: 1\n"
     assert not managers.api.snapshot.services.by_name("web").stopped
+
+
+def test_history_compares_with_the_revision_that_a_rollback_returned_to(swarmctl: Run) -> None:
+    swarmctl("service", "create", "--detach", "--name", "web", "--no-resolve-image", "nginx:1")
+    swarmctl("service", "update", "--detach", "--no-resolve-image", "--image", "nginx:bad", "web")
+    swarmctl("service", "rollback", "--detach", "--to", "1", "web")
+    swarmctl("service", "update", "--detach", "--no-resolve-image", "--env-add", "A=1", "web")
+    assert swarmctl("service", "history", "--format", "{{.Changes}}", "web").split() == ["Env", "Image"]
