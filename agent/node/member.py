@@ -580,7 +580,7 @@ class JoinedNode:
     def _console_settings(self, domain: str) -> ConsoleSettings:
         """The settings of the console that this node's proxy serves.
 
-        This host's manager comes first, on loopback: only there does it believe the addresses of browsers."""
+        This host's manager comes first, on loopback: only there does it fully believe the addresses of browsers."""
         record = self.record
         own = [port for host, port in map(split_address, record.managers) if host == record.address]
         managers = [*(join_address("127.0.0.1", port) for port in own), *record.managers]

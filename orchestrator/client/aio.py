@@ -13,6 +13,7 @@ from typing import Any
 import grpc
 from google.protobuf.message import Message
 from swarm.audit.accounts import Account, own_account
+from swarm.audit.browsers import browser_options
 from swarm.basics.errors import SwarmError, Unauthenticated, Unavailable, from_rpc
 from swarm.basics.names import MANAGER_TLS_NAME
 from swarm.concurrency.cancellation import raise_if_cancelled
@@ -77,7 +78,9 @@ class AsyncCaller:
         while True:
             attempt = await self._next_attempt(failover)
             try:
-                response = await start_call(method(self.channel(attempt.endpoint)), request, timeout=attempt.timeout)
+                response = await start_call(
+                    method(self.channel(attempt.endpoint)), request, timeout=attempt.timeout, **browser_options()
+                )
             except grpc.aio.AioRpcError as error:
                 await self._failed(failover, attempt, error, can_repeat=isinstance(request, Message))
             else:
@@ -89,7 +92,7 @@ class AsyncCaller:
         failover = Failover(self._policy, self.endpoints, self._effects, timeout=timeout)
         while True:
             attempt = await self._next_attempt(failover)
-            call = start_call(method(self.channel(attempt.endpoint)), request, timeout=timeout)
+            call = start_call(method(self.channel(attempt.endpoint)), request, timeout=timeout, **browser_options())
             can_repeat = isinstance(request, Message)  # a stream of requests can be read only once
             try:
                 async for response in call:

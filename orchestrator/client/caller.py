@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import grpc
 from swarm.audit.accounts import own_account
+from swarm.audit.browsers import browser_options
 from swarm.basics.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -111,7 +112,9 @@ class Caller[StubT]:
         if stale:
             cast(Any, request).stale = True
         self.check_level(request, timeout)
-        response: Any = self._retry(lambda stub, seconds: method(stub)(request, timeout=seconds), timeout, is_write)
+        response: Any = self._retry(
+            lambda stub, seconds: method(stub)(request, timeout=seconds, **browser_options()), timeout, is_write
+        )
         if stale and has_field(response, "replica") and response.HasField("replica"):
             self.replica = response.replica
         if response.DESCRIPTOR.name == "GetClusterResponse":
@@ -127,7 +130,9 @@ class Caller[StubT]:
 
         def send(stub: StubT, seconds: float) -> list[Any]:
             with _interrupt_delayed():
-                calls = [method(stub).future(request, timeout=seconds) for method, request in reads]
+                calls = [
+                    method(stub).future(request, timeout=seconds, **browser_options()) for method, request in reads
+                ]
             try:
                 return [call.result() for call in calls]
             finally:
@@ -171,7 +176,7 @@ class Caller[StubT]:
         def start(stub: StubT, _: float) -> tuple[Any, list[ResponseT]]:
             message = request()
             with _interrupt_delayed():
-                call = method(stub)(message, timeout=timeout)
+                call = method(stub)(message, timeout=timeout, **browser_options())
             return call, list(islice(call, 1))  # only the first response shows that the server works
 
         while True:
@@ -211,7 +216,7 @@ class Caller[StubT]:
                 responses.cancel()  # otherwise the server would accept the truncated stream as complete
 
         with _interrupt_delayed():
-            responses = method(stub)(guarded(), timeout=timeout)
+            responses = method(stub)(guarded(), timeout=timeout, **browser_options())
             started.set()
         try:
             yield from responses

@@ -38,6 +38,7 @@ from orchestrator.console.pages.events import event_lines
 from orchestrator.console.pages.logs import log_lines
 from orchestrator.console.paths import FRONT, number_in
 from orchestrator.console.reading import Managers, state_index
+from orchestrator.console.refusals import Refused, report_refusal
 from orchestrator.console.rights import Rights
 from orchestrator.console.shell import run_shell
 
@@ -69,7 +70,7 @@ class UserSite:
         self._threads = ThreadPoolExecutor(THREADS)
         self._loaded: dict[str, Page] = {}  # pages that were just sent, so that their changes can follow; oldest first
         self._numbers = itertools.count()
-        self._shared = Shared(connect, self._threads.submit)
+        self._shared = Shared(connect, self._start)
         self._rights = Rights()  # as last read
         self._answers = Answers(partial(self._in_thread, self._with_rights))
 
@@ -82,10 +83,16 @@ class UserSite:
         try:
             return await self._route(request, path)
         except SwarmError as error:
+            if isinstance(error, Refused):
+                await self.report(error)
             status = next((status for kind, status in _STATUSES if isinstance(error, kind)), "409 Conflict")
             before = request.headers.get("referer", "").rpartition("/")[2]
             back = FRONT if before.startswith("change") else FRONT + before
             return layout.document(error_page("That did not work", str(error), back), self._frame(path), status=status)
+
+    async def report(self, refused: Refused) -> None:
+        """Puts a refusal of this user into the audit log."""
+        await self._in_thread(lambda: report_refusal(self._connect(), refused))
 
     async def _route(self, request: Request, path: str) -> Document:
         query = request.query
@@ -136,7 +143,7 @@ class UserSite:
     def _managers(self, session: Session) -> Managers:
         managers = Managers.of(session)
         if managers.rights != self._rights:  # the caches may hold what the user may no longer see
-            self._shared, self._rights = Shared(self._connect, self._threads.submit), managers.rights
+            self._shared, self._rights = Shared(self._connect, self._start), managers.rights
         return managers
 
     def _async_managers(self) -> AsyncCaller:
@@ -177,6 +184,10 @@ class UserSite:
         except SwarmError as error:
             yield notice(error)
 
+    def _start(self, function: Callable[[], None]) -> None:
+        """Like `_in_thread`, but from any thread, and without a result."""
+        self._threads.submit(copy_context().run, function)
+
     def _in_thread(self, function: Callable[..., Any], *arguments: Any) -> asyncio.Future[Any]:
-        """Runs the function in a thread. It keeps the context, which names the lab for links."""
+        """Runs the function in a thread. It keeps the context, which names the lab and the browser's address."""
         return asyncio.get_running_loop().run_in_executor(self._threads, copy_context().run, function, *arguments)

@@ -79,6 +79,7 @@ from orchestrator.core.identity.certificates import UnlistedCertificates
 from orchestrator.core.identity.enrolment import CertificatesService, EnrolmentService
 from orchestrator.core.identity.rotation import RotationKeeper
 from orchestrator.core.identity.users.rights import with_rights
+from orchestrator.core.queries.proxies import is_proxy_address
 from orchestrator.core.queries.standby import may_serve_original
 from orchestrator.core.raft import RaftConfig, RaftNode
 from orchestrator.core.raft.admission import supported_level
@@ -344,16 +345,21 @@ class Manager:
     def _make_servers(self) -> tuple[RpcServer, RpcServer, RpcServer]:
         """The servers of the cluster port, the enrolment port and the local socket, with their services."""
         callers = CallerChecks(self.store, self.consensus, self._unlisted, self._clock)
+
+        def is_proxy_node(address: str) -> bool:
+            return is_proxy_address(self.store.snapshot(), address)
+
         cluster = RpcServer(
             audit=self._audit.add,
             hides=lambda peer, name: hides(self.store.snapshot(), peer, name),
+            is_proxy_node=is_proxy_node,
             is_revoked=callers.is_revoked,
             waits_for=lambda peer: peer.is_user,  # they upload images; nodes transfer nothing to managers
             with_rights=lambda peer: with_rights(self.store.snapshot(), peer, self._clock.wall()),
             is_demoted=callers.is_demoted,
             call_priority=self._transactions.call_priority,
         )
-        enrolment = RpcServer(anonymous=True, audit=self._audit.add)
+        enrolment = RpcServer(anonymous=True, audit=self._audit.add, is_proxy_node=is_proxy_node)
         local = RpcServer(audit=self._audit.add, call_priority=self._transactions.call_priority)
         channels, forwarder = self._channels, self._control.forwarder
         overview = OverviewService(

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 
+from swarm.audit.browsers import trusted_address
 from swarm.audit.calls import acting_for, current_call, record_login
 from swarm.basics.clock import Clock, seconds_of
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, ResourceExhausted, Unauthenticated, UserDisabled
@@ -66,11 +67,11 @@ class LoginService(UserLoginServicer):
         Raises ResourceExhausted. A valid token passes, so that nobody can lock out others behind the same address."""
         caller = current_call().actor
         assert caller is not None
-        address = ipaddress.ip_address(caller.origin)
+        address = ipaddress.ip_address(trusted_address(caller.origin))
         if address.is_loopback:  # the console
             with suppress(ValueError):
                 address = ipaddress.ip_address(request.client_address.removeprefix("::ffff:").partition("%")[0])
-        caller.origin = str(address)
+            caller.origin = str(address)
         try:
             credentials.proven_by(self.store.snapshot(), getattr(request, "token", ""), self.clock.wall())
         except Unauthenticated:

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 
+from swarm.audit.calls import record_refusal
 from swarm.basics.clock import Clock, seconds_of
 from swarm.basics.errors import FailedPrecondition, NotFound, ResourceExhausted
 from swarm.basics.ids import IdSource
@@ -49,7 +50,9 @@ class UsersService(UsersServicer):
         self._links = RateLimit(*LINKS)
 
     def register(self, server: RpcServer, forwarder: Forwarder) -> None:
-        forwarder.register(server, add_UsersServicer_to_server, self, {"WhoAmI": ServedBy.ANYWHERE})
+        forwarder.register(
+            server, add_UsersServicer_to_server, self, dict.fromkeys(("WhoAmI", "ReportRefusal"), ServedBy.ANYWHERE)
+        )
 
     async def _read(self) -> Snapshot:
         await self.transactions.barrier(timeout=READ_TIMEOUT)
@@ -57,6 +60,10 @@ class UsersService(UsersServicer):
 
     async def WhoAmI(self, request: users.WhoAmIRequest, context: object) -> users.Identity:
         return identity_of(self.store.snapshot(), current_peer())
+
+    async def ReportRefusal(self, request: users.ReportRefusalRequest, context: object) -> users.ReportRefusalResponse:
+        record_refusal(f"console {request.action}", request.target, request.reason)
+        return users.ReportRefusalResponse()
 
     async def GetRights(self, request: users.RightsRequest, context: object) -> users.Rights:
         peer = Peer(request.name, Role.USER, "", session=request.session_id)

@@ -1,8 +1,10 @@
 """Checks each request to the console, and passes it to a login or to the pages of its session."""
 
 import logging
+from contextlib import suppress
 from urllib.parse import quote, urlencode
 
+from swarm.audit.browsers import browser_address
 from swarm.basics import errors
 from swarm.basics.clock import Clock
 from swarm.http.messages import Document, Request, plain
@@ -14,6 +16,7 @@ from orchestrator.console.access.login import CALLBACK, Login
 from orchestrator.console.access.login_pages import refusal_page
 from orchestrator.console.access.managers import ManagerEndpoints
 from orchestrator.console.access.sessions import BrowserSessions
+from orchestrator.console.refusals import Refused
 
 log = logging.getLogger(__name__)
 
@@ -41,13 +44,14 @@ class Gate:
         }
 
     async def handle(self, request: Request) -> Document:
+        browser_address.set(browsers.address_of(request))  # it also holds for the streams of the response
         at_console = browsers.host_of(request) == self._managers.settings.domain
         is_webhook = at_console and webhooks.is_webhook(request)
         try:
             if is_webhook:
                 response = await webhooks.trigger_poll(self._managers, self._attempts, request)
             elif browsers.is_foreign(request):
-                raise errors.PermissionDenied("this request comes from another site")
+                raise await self._refusal_of_foreign(request)
             else:
                 response = await (self._at_console(request) if at_console else self._at_site(request))
         except errors.SwarmError as error:
@@ -55,6 +59,14 @@ class Gate:
             is_page = at_console and not is_webhook
             response = layout.document(refusal_page(reason), status=status) if is_page else plain(status, reason)
         return layout.finished(response, request)
+
+    async def _refusal_of_foreign(self, request: Request) -> Refused:
+        """The refusal of a request that another site has sent. It leaves a record if it came with the login of a user."""
+        refused = Refused("this request comes from another site", "request", request.path)
+        with suppress(errors.SwarmError):
+            if session := await self.sessions.of(request):
+                await session.report(refused)
+        return refused
 
     async def _at_site(self, request: Request) -> Document:
         if (request.method, request.path) != ("GET", SITE_LOGIN_PATH):

@@ -22,6 +22,7 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Endpoints
 from orchestrator.console.access.browsers import SESSION_COOKIE, Attempts, address_of, cookie_of
 from orchestrator.console.access.managers import CALL_TIMEOUT, ManagerEndpoints
+from orchestrator.console.refusals import Refused
 from orchestrator.console.site import UserSite
 
 CHECK_PERIOD = 2.0  # seconds
@@ -52,6 +53,9 @@ class BrowserSession:
         if (takeover := response.takeover) is not None:
             return replace(response, takeover=lambda stream: self._while_open(takeover(stream)))
         return response if isinstance(response.body, bytes) else replace(response, body=self._parts(response.body))
+
+    async def report(self, refused: Refused) -> None:
+        await self._site.report(refused)
 
     async def is_current(self) -> bool:
         """Whether the session may still be used. It stays while no manager answers: the managers check each call anyway."""

@@ -14,13 +14,14 @@ from contextlib import closing
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import parse_qsl, urlencode
 
-from swarm.basics.errors import InvalidArgument, NotFound, PermissionDenied
+from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.basics.ids import id_source
 
 from orchestrator.client.calls import retry_conflicts
 from orchestrator.console.changes import nodes, secrets, services, stacks, users
 from orchestrator.console.changes.plan import CONTENT, FILE, HOST, ConsoleChange, Form, Plan, Report, Subject
 from orchestrator.console.paths import FRONT
+from orchestrator.console.refusals import Refused
 
 if TYPE_CHECKING:
     from orchestrator.client.session import Session
@@ -104,10 +105,10 @@ def _read(session: Session, rights: Rights, form: Form) -> Subject[Any]:
     if name not in CHANGES or not form.get("of"):
         raise InvalidArgument(_INCOMPLETE)
     if name in _OF_ADMINISTRATORS and not rights.is_admin:
-        raise PermissionDenied("only administrators may make this change; ask one")
+        raise Refused("only administrators may make this change; ask one", name, form["of"])
     subject = CHANGES[name].read(session, form["of"])
     if not rights.may_change(subject.name):
-        raise PermissionDenied(f'you may only view {subject.kind} "{subject.name}"; ask an administrator')
+        raise Refused(f'you may only view {subject.kind} "{subject.name}"; ask an administrator', name, subject.name)
     return subject
 
 

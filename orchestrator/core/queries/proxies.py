@@ -14,6 +14,12 @@ def proxy_nodes(snapshot: Snapshot) -> list[Node]:
     return [node for node in snapshot.nodes if is_proxy_node(snapshot.cluster, node)]
 
 
+def is_proxy_address(snapshot: Snapshot, address: str) -> bool:
+    """Whether a node with this address may run a proxy, and with it the console."""
+    nodes = (node for node in snapshot.nodes if node.description.address == address)
+    return snapshot.cluster is not None and any(is_proxy_node(snapshot.cluster, node) for node in nodes)
+
+
 def has_possible_impostor(snapshot: Snapshot, cluster: Cluster) -> bool:
     """Whether only its own reports keep a worker from being a proxy."""
     forgeable = forgeable_constraints(cluster)

@@ -113,6 +113,13 @@ def record_login(user: str, role: Role, how: str) -> None:
         call.record(AuditRecord(type=LOGIN, actor=call.actor, action="login", detail=how))
 
 
+def record_refusal(action: str, target: str, reason: str) -> None:
+    """Records that the caller of the current call was refused elsewhere."""
+    call = current_call()
+    if call.actor is not None:
+        call.record(AuditRecord(type=REFUSAL, actor=call.actor, action=action, target=target, detail=reason))
+
+
 def record_renewal(node: Peer, name: str) -> None:
     """Records that the current call has given the node a new certificate. It displaces only the records of nodes."""
     current_call().record(

@@ -159,6 +159,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     "/swarm.v1.Enrolment/Rejoin": _ANONYMOUS,
     **{"/swarm.v1.UserLogin/" + method: _ANONYMOUS for method in ("GetLoginOptions", "StartLogin", "LogIn")},
     "/swarm.v1.Users/WhoAmI": _READ | {Role.USER},
+    "/swarm.v1.Users/ReportRefusal": _READ | {Role.USER},
     "/swarm.v1.Users/GetRights": _LOCAL,
     **{"/swarm.v1.Users/" + method: _WRITE | {Role.USER} for method in ("CreateLink", "LogOut")},
     **{"/swarm.v1.Users/" + method: _WRITE for method in ("Invite", "ListCredentials", "ListAccess", "RevokeCredentials")},

@@ -34,6 +34,7 @@ from urllib.parse import quote, unquote
 import grpc
 
 from swarm.audit.accounts import Account, account_in
+from swarm.audit.browsers import BROWSER_KEY, origin_of
 from swarm.audit.calls import AuditedCall, Record, actor_of, current_call
 from swarm.basics.errors import (
     DeadlineExceeded,
@@ -161,18 +162,13 @@ def _account(context: grpc.aio.ServicerContext[Any, Any]) -> Account:
     return account_in(_header(context, "user-agent"))
 
 
-def _note_caller(peer: Peer, method: str, context: grpc.aio.ServicerContext[Any, Any], *, forwarded: bool) -> None:
-    if acts_as_user(peer, method):
-        origin = unquote(_header(context, FORWARDED_ORIGIN_KEY)) if forwarded else caller_address(context)
-        current_call().actor = actor_of(peer, origin or _account(context).origin)
-
-
 class RpcServer:
     """A gRPC server. Add services and listeners, then start it.
 
     `is_revoked` returns whether a peer with a valid certificate is no longer a member. `is_demoted` returns whether a peer
     with a manager certificate is only a worker now. `with_rights` adds a user's current rights, or raises.
     `audit` gets the records that no transaction carries. `hides` returns whether a name means a thing that a peer cannot see.
+    `is_proxy_node` returns whether an address belongs to a node that may serve the console.
     `waits_for` returns whether a peer may have a patient connection; each of its calls then costs a search of all sockets.
     Unary calls register with `call_priority`. `server` is for the generated `add_…Servicer_to_server` functions.
     """
@@ -186,6 +182,7 @@ class RpcServer:
         with_rights: Callable[[Peer], Peer] = lambda peer: peer,
         audit: Record = lambda _: None,
         hides: Callable[[Peer, str], bool] = lambda _peer, _name: False,
+        is_proxy_node: Callable[[str], bool] = lambda _: False,
         waits_for: Callable[[Peer], bool] = lambda peer: peer.is_node,
         call_priority: CallPriority | None = None,
         check_period: float = REVOCATION_CHECK_PERIOD,
@@ -199,6 +196,7 @@ class RpcServer:
             with_rights,
             audit,
             hides,
+            is_proxy_node,
             waits_for,
             call_priority or CallPriority(),
             check_period,
@@ -273,6 +271,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
     with_rights: Callable[[Peer], Peer]
     audit: Record
     hides: Callable[[Peer, str], bool]
+    is_proxy_node: Callable[[str], bool]
     waits_for: Callable[[Peer], bool]
     call_priority: CallPriority
     check_period: float
@@ -307,12 +306,23 @@ class _Interceptor(grpc.aio.ServerInterceptor):
         comes the direct caller, then the original caller if a manager forwarded the call."""
         caller = self._with_current_role(self._identify(context))
         forwarded = self._forwarded_peer(caller, context)
-        _note_caller(forwarded or caller, method, context, forwarded=forwarded is not None)
+        self._note_caller(forwarded or caller, method, context, forwarded=forwarded is not None)
         peers = (self.with_rights(caller),) if forwarded is None else (caller, self.with_rights(forwarded))
         self._check_members(peers)
         _peer.set(peers[-1])
         _forwarded.set(forwarded is not None)
         return peers
+
+    def _note_caller(
+        self, peer: Peer, method: str, context: grpc.aio.ServicerContext[Any, Any], *, forwarded: bool
+    ) -> None:
+        if not acts_as_user(peer, method):
+            return
+        if forwarded:
+            origin = unquote(_header(context, FORWARDED_ORIGIN_KEY))
+        else:
+            origin = origin_of(caller_address(context), _header(context, BROWSER_KEY), self.is_proxy_node)
+        current_call().actor = actor_of(peer, origin or _account(context).origin)
 
     def _identify(self, context: grpc.aio.ServicerContext[Any, Any]) -> Peer:
         if str(context.peer()).startswith("unix:"):

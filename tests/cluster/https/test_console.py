@@ -66,6 +66,7 @@ def test_members_see_their_own_things_until_their_session_ends(shop: TestLab) ->
     domains = ann.open(f"{CONSOLE}domains").body.decode()
     assert SHOP_DOMAIN in domains and DOMAIN not in domains
     eventually(lambda: f"site {SHOP_DOMAIN}" in shop.swarmctl("audit", "--format=json"))
+    assert "127.0.0.1" not in shop.swarmctl("audit", "--filter=user=ann", "--format={{.Origin}}").split()
 
     earlier = deepcopy(ann)
     assert b"Log in" in ann.open(f"{CONSOLE}logout", b"").body

@@ -13,8 +13,8 @@ from tests.unit.rights.served import serving
 from tests.unit.rights.world import METHODS
 
 NODES = {Role.MANAGER, Role.WORKER}
-# The two reports only tell of other calls, and those leave their own records.
-READS = re.compile(r"/(Get|List|Check|Find|Resolve|Verify|Try|Exchange|Who)\w*$|/Report(Audit|Event)$")
+# The reports only tell of other calls, and those leave their own records.
+READS = re.compile(r"/(Get|List|Check|Find|Resolve|Verify|Try|Exchange|Who)\w*$|/Report(Audit|Event|Refusal)$")
 CREDENTIAL = re.compile(r"(?<!page_)token|secret$|password|(?<!public_)key$|key_pem|certificate_pem|^code$")
 PUBLIC = {"/swarm.v1.Control/GetSiteAuthority"}  # their responses only sound like credentials
 RECORD_THEMSELVES = {"/swarm.v1.Certificates/Renew"}  # tests/unit/orchestrator/core/identity/test_rejoins.py checks it

@@ -38,7 +38,7 @@ HARMLESS = {  # an answer
     "Control": "GetInfo GetCluster ListNodes GetNode ListImageHosts GetSiteAuthority",
     "Overview": "GetTraffic",
     "BuildHost": "FindLayers Upload",
-    "Users": "WhoAmI CreateLink LogOut",
+    "Users": "WhoAmI CreateLink LogOut ReportRefusal",
 }
 NOT_FOUND = {
     "Control": """GetService WatchService ServiceLogs GetTask ListRevisions GetNetwork GetObject GetStack WatchRelease

@@ -163,3 +163,28 @@ async def test_a_resumed_session_leaves_no_record(swarm: Swarm, browser: Browser
         lambda: "|token" in (log := swarm.admin("audit", "--format={{.Type}}|{{.Action}}|{{.Details}}")) and log
     )
     assert "change|login" not in records
+
+
+async def test_the_audit_log_has_the_address_of_each_request_and_the_consoles_refusals(
+    swarm: Swarm, browser: Browser
+) -> None:
+    """The console calls the follower, which forwards the change."""
+    swarm.admin("service", "create", "-d", "--no-resolve-image", "--name=shop-web", "localhost/web")
+    await browser.log_in("gus", "--team=shop")
+    at_home, browser.headers["x-real-ip"] = browser.headers["x-real-ip"], "2001:db8::7"
+    await browser.send("change", fields_of(await browser.page("change?change=stop&of=shop-web")))
+    assert "may not open" in await browser.page("audit")
+    assert "only administrators" in await browser.page("change?change=drain&of=a")
+    browser.headers["origin"] = "https://other.test"
+    assert (await browser.send("change", {})).status.startswith("403")
+    expected = {
+        f"login|{at_home}",
+        *(f"{action}|2001:db8::7" for action in ("service stop", "console page", "console drain", "console request")),
+    }
+
+    def records() -> set[str]:
+        log = swarm.admin("audit", "--filter=user=gus", "--format={{.Action}}|{{.Origin}}")
+        return set(log.replace("refused: ", "").splitlines())
+
+    eventually(lambda: len(records()) >= len(expected))
+    assert records() == expected
