@@ -5,7 +5,7 @@ from contextlib import closing
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
-from swarm.basics.errors import NotFound, PermissionDenied
+from swarm.basics.errors import NotFound
 from swarm.v1.monitoring_pb2 import UsageHistory
 
 from orchestrator.client.image_users import read_image_users
@@ -14,7 +14,6 @@ from orchestrator.client.teams import list_teams
 from orchestrator.console.cache import BackgroundCache
 from orchestrator.console.dashboards.page import dashboard_page
 from orchestrator.console.dashboards.reading import DashboardChoice, DashboardReader
-from orchestrator.console.health import Health
 from orchestrator.console.inventory import DISK_PERIOD, VOLUMES_PERIOD, read_disk, read_files, read_stacks, read_volumes
 from orchestrator.console.log_search import subject_of
 from orchestrator.console.markup import Page
@@ -41,6 +40,7 @@ from orchestrator.console.reading import (
     read_audit,
     read_cluster,
     read_findings,
+    read_health,
     read_node,
     read_release,
     read_routes,
@@ -49,6 +49,7 @@ from orchestrator.console.reading import (
     read_summary,
     read_task,
 )
+from orchestrator.console.refusals import Refused
 from orchestrator.console.traffic import PERIOD as TRAFFIC_PERIOD
 from orchestrator.console.traffic import read_traffic
 from orchestrator.console.usage import PERIOD as USAGE_PERIOD
@@ -123,7 +124,7 @@ def page_at(path: str, query: Mapping[str, str], managers: Managers, shared: Sha
         return logs_page(query, subject, (owner, service_path(owner)) if owner else None, now)
 
     def audit() -> Page:
-        wanted = {key: query[key] for key in AUDIT_FILTERS if query.get(key)}
+        wanted = {key: value for key in AUDIT_FILTERS if (value := query.get(key, "").strip())}
         return audit_page(read_audit(managers, wanted, number_in(query, "before")), wanted)
 
     pages: dict[str, Callable[[], Page]] = {
@@ -135,11 +136,11 @@ def page_at(path: str, query: Mapping[str, str], managers: Managers, shared: Sha
         "service": service,
         "settings": lambda: settings_page(read_summary(control, name), network_names(control)),
         "node": node,
-        "stacks": lambda: stacks_page(read_stacks(control), Health(read_findings(managers)), list_teams(control)),
+        "stacks": lambda: stacks_page(read_stacks(control), read_health(managers), list_teams(control)),
         "release": lambda: release_page(read_release(control, name, number_in(query, "number"))),
         "stack": lambda: stack_page(read_stack(managers, name, shared.curves, now), shared.traffic.latest()),
         "domains": lambda: domains_page(read_routes(control), shared.traffic.latest(), rights, now),
-        "volumes": lambda: volumes_page(shared.volumes.aged(), shared.volume_sizes.aged()),
+        "volumes": lambda: volumes_page(shared.volumes.aged(), shared.volume_sizes.aged(), now),
         "secrets": lambda: files_page("secret", read_files(control, "secret"), rights, now),
         "configs": lambda: files_page("config", read_files(control, "config"), rights, now),
         "images": lambda: images_page(shared.disk.aged(), read_image_users(control)),
@@ -155,5 +156,5 @@ def page_at(path: str, query: Mapping[str, str], managers: Managers, shared: Sha
     if path not in pages:
         raise NotFound(f"there is no page {path!r}")
     if not rights.may_open(path):
-        raise PermissionDenied(f"you may not open the page {path!r}; ask an administrator")
+        raise Refused(f"you may not open the page {path!r}; ask an administrator", "page", path)
     return pages[path]()

@@ -21,17 +21,22 @@ class Badge(NamedTuple):
     word: str
 
 
+UNKNOWN = Badge(WAIT, "?", "unknown")
 _FINISHED = {
     types.TASK_STATE_COMPLETE: Badge(DONE, "■", "completed"),
     types.TASK_STATE_SHUTDOWN: Badge(DONE, "■", "stopped"),
 }
 
 
-def badge_of(task: types.Task, node_problem: str = "") -> Badge:
-    """The badge that shows a task's health. `node_problem` says why the task's status may be outdated."""
+def badge_of(task: types.Task, node_problem: str = "", *, has_leader: bool = True) -> Badge:
+    """The badge that shows a task's health. `node_problem` says why the task's status may be outdated.
+
+    Only a leader records statuses and notices lost hosts. Without one, a task is unknown unless it has exited."""
     state = task.status.state
     if node_problem:
         return Badge(BAD, "?", "node down")
+    if not has_leader and state <= types.TASK_STATE_RUNNING:
+        return UNKNOWN
     if state == types.TASK_STATE_RUNNING:
         is_stopping = task.desired_state > types.TASK_STATE_RUNNING
         return Badge(WAIT, "…", "stopping") if is_stopping else _running(task.status.health)
@@ -65,10 +70,13 @@ UPDATES = {
 
 
 class Health:
-    """The health of services. Only the managers' findings say that one has a problem. They are None if they are unknown."""
+    """The health of services. Only the managers' findings say that one has a problem. They are None if they are unknown.
 
-    def __init__(self, findings: Sequence[Finding] | None) -> None:
-        self._is_known = findings is not None
+    Without a leader, a service can have a problem, but is never known to be healthy."""
+
+    def __init__(self, findings: Sequence[Finding] | None, *, has_leader: bool = True) -> None:
+        self.has_leader = has_leader
+        self._is_known = findings is not None and has_leader
         self._problems: Mapping[str, Finding] = service_problems(findings or ())
 
     def problem(self, summary: control.ServiceSummary) -> Finding | None:

@@ -13,7 +13,7 @@ from orchestrator.client.teams import list_teams
 from orchestrator.client.users import list_access
 from orchestrator.console.curve import Curves
 from orchestrator.console.health import Health
-from orchestrator.console.reading import CurveReader, Managers, read_findings, read_services, state_index
+from orchestrator.console.reading import CurveReader, Managers, has_leader, read_health, read_services
 
 
 @dataclass(frozen=True)
@@ -43,7 +43,7 @@ class TeamDetails:
 
 def read_teams(connections: Managers) -> Teams:
     managers = connections.control
-    return Teams(list_teams(managers), read_services(managers), Health(read_findings(connections)))
+    return Teams(list_teams(managers), read_services(managers), read_health(connections))
 
 
 def read_team(connections: Managers, reference: str, curves: CurveReader, now: float) -> TeamDetails:
@@ -52,24 +52,19 @@ def read_team(connections: Managers, reference: str, curves: CurveReader, now: f
     spec = get_object(managers, "team", reference).spec
     services = [each for each in read_services(managers) if owns_name(spec, each.service.spec.name)]
     users = read_users(connections, now) if connections.rights.may_open("users") else None
-    health, usage = Health(read_findings(connections)), _read_usage(connections, spec.name)
+    health, usage = read_health(connections), _read_usage(connections, spec.name)
     return TeamDetails(spec, services, health, curves.read(managers, now), usage, users)
 
 
 def _read_usage(connections: Managers, team: str) -> TeamUsage | None:
-    if not _has_leader(connections):
+    if not has_leader(connections):
         return None
     request = ListTeamUsageRequest(references=[team])
     return connections.overview.call(lambda stub: stub.ListTeamUsage, request).teams[0]
 
 
-def _has_leader(connections: Managers) -> bool:
-    _, _, leader_id = state_index(connections)
-    return bool(leader_id)
-
-
 def read_users(connections: Managers, now: float) -> Users:
-    access = list_access(connections.users) if _has_leader(connections) else None
+    access = list_access(connections.users) if has_leader(connections) else None
     return Users(list_objects(connections.control, "user"), access, list_teams(connections.control), now)
 
 

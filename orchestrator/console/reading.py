@@ -22,6 +22,7 @@ from orchestrator.client.calls import listed, task_pages
 from orchestrator.client.objects import network_names
 from orchestrator.client.teams import list_teams, owner_of
 from orchestrator.console.curve import SPANS, Curves, draw_all
+from orchestrator.console.health import Health
 from orchestrator.console.rights import ADMIN, Rights, read_rights
 from orchestrator.console.usage import Usage
 from orchestrator.wording.objects import manager_statuses
@@ -89,6 +90,7 @@ class StackDetails:
     rights: Rights
     findings: Sequence[overview.Finding] | None = ()  # None: unknown
     team: str = ""
+    has_leader: bool = True
 
 
 @dataclass(frozen=True)
@@ -116,6 +118,7 @@ class ServiceDetails:
     team: str = ""
     network_names: Mapping[str, str] = field(default_factory=dict)  # by id
     can_roll_back: bool = False
+    has_leader: bool = True
 
 
 @dataclass(frozen=True)
@@ -128,12 +131,18 @@ class NodeDetails:
     rights: Rights = ADMIN
     usage: Usage = Usage()  # noqa: RUF009 – immutable
     only_here: str = ""  # what no other node has
+    has_leader: bool = True
 
 
 def state_index(connections: Managers) -> tuple[str, int, str]:
     """A value that changes if and only if the swarm's state changes, or another manager responds or leads."""
     info = connections.control.call(lambda stub: stub.GetInfo, control.GetInfoRequest())
     return info.node_id, info.raft.applied_index, info.leader_id
+
+
+def has_leader(connections: Managers) -> bool:
+    _, _, leader_id = state_index(connections)
+    return bool(leader_id)
 
 
 class CurveReader:
@@ -203,6 +212,7 @@ def read_service(connections: Managers, reference: str, usage: Usage, now: float
         team,
         names,
         can_roll_back,
+        has_leader(connections),
     )
 
 
@@ -217,7 +227,9 @@ def read_node(connections: Managers, reference: str, usage: Usage) -> NodeDetail
     tasks += _stopping_on(managers, [node.id])
     status = manager_statuses(members).get(node.id, "")
     only_here = _only_on(connections, node.id) if members.leader_id and connections.rights.sees_all else ""
-    return NodeDetails(node, status, without_past_runs(tasks), connections.rights, usage, only_here)
+    return NodeDetails(
+        node, status, without_past_runs(tasks), connections.rights, usage, only_here, has_leader=bool(members.leader_id)
+    )
 
 
 def _only_on(connections: Managers, node_id: str) -> str:
@@ -236,7 +248,17 @@ def read_stack(connections: Managers, name: str, curves: CurveReader, now: float
         raise NotFound(f"nothing found in stack: {name}")
     findings = read_findings(connections)
     team = owner_of(list_teams(managers), name)
-    return StackDetails(now, name, services, history, curves.read(managers, now), connections.rights, findings, team)
+    return StackDetails(
+        now,
+        name,
+        services,
+        history,
+        curves.read(managers, now),
+        connections.rights,
+        findings,
+        team,
+        has_leader(connections),
+    )
 
 
 def read_release(managers: Caller[ControlStub], stack: str, number: int) -> ReleaseDetails:
@@ -301,11 +323,14 @@ def _health(managers: Caller[ControlStub], *service_ids: str) -> dict[str, Point
 
 def read_findings(connections: Managers) -> Sequence[overview.Finding] | None:
     """Reads the findings of the leader, or of any manager if there is no leader. None if they are unknown."""
-    _, _, leader_id = state_index(connections)
-    request = overview.GetStatusRequest(stale=not leader_id)
+    request = overview.GetStatusRequest(stale=not has_leader(connections))
     with suppress(Unavailable):  # the leader was lost a moment ago
         return connections.overview.call(lambda stub: stub.GetStatus, request).findings
     return None
+
+
+def read_health(connections: Managers) -> Health:
+    return Health(read_findings(connections), has_leader=has_leader(connections))
 
 
 def _neighbours(

@@ -1,6 +1,7 @@
 """The page of logs, and pages that lose their connection, in a real browser but without a lab."""
 
 import re
+import threading
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -10,6 +11,8 @@ import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 from swarm.v1 import control_pb2 as control
 
+from orchestrator.console import site
+from orchestrator.console.contents import page_at
 from tests.support.chromium import CHROMIUM
 from tests.support.small_console import SmallConsole, small_console
 from tests.unit.orchestrator.api.support import web
@@ -185,13 +188,31 @@ def test_a_page_notices_that_its_server_is_silent(page: Page, console: SmallCons
     expect_old_state(page, "does not answer")
 
 
+def test_a_slow_page_says_that_it_is_slow(page: Page, console: SmallConsole, monkeypatch: pytest.MonkeyPatch) -> None:
+    page.goto(console.url())
+    expect(page.locator("#connection")).to_have_text("live")
+    may_end = threading.Event()
+    monkeypatch.setattr(site, "page_at", lambda *arguments: may_end.wait(60) and page_at(*arguments))
+    page.evaluate(
+        "new MutationObserver(() => (window.wasLost ||= !notice.hidden)).observe(notice, { attributes: true })"
+    )
+    set_hidden(page, True)
+    set_hidden(page, False)
+    expect(page.locator("#connection")).to_contain_text("slow, as of")
+    console.served.call("CreateService", control.CreateServiceRequest(spec=web("db")))
+    may_end.set()
+    expect(page.locator("#services > li")).to_have_count(2)
+    expect(page.locator("#connection")).to_have_text("live")
+    assert not page.evaluate("window.wasLost")
+
+
 def test_the_filter_keeps_its_result_in_view(page: Page, console: SmallConsole) -> None:
     for slot in range(1, 17):
         console.add_task(slot, "w1")
     console.served.call("CreateService", control.CreateServiceRequest(spec=web("db")))
     page.set_viewport_size({"width": 390, "height": 600})
     page.goto(console.url())
-    page.get_by_role("searchbox").fill("db")
+    page.get_by_role("searchbox").fill("db ")
     page.keyboard.press("Enter")
     expect(page.locator("#services > li")).to_have_count(1)
     expect(page.locator("#services > li")).to_be_in_viewport()

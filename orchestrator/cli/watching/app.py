@@ -157,7 +157,7 @@ class WatchApp(App[None]):
 
     def _arranged(self, rows: Sequence[WatchRow]) -> list[WatchRow]:
         """The rows, filtered and sorted as the user wants them."""
-        text = self._field.value.lower()
+        text = self._field.value.strip().lower()
         found = [row for row in rows if any(text in cell.text.lower() for cell in row.cells)]
         column = self._sort.get(self._query.view)
         if column is not None:

@@ -42,7 +42,7 @@ class DashboardChoice(NamedTuple):
             raise InvalidArgument(f"span {span!r} is not a time like 15m, 6h or 7d; check the address of this page")
         splits = tuple((key.removeprefix(SPLIT), label) for key, label in query.items() if key.startswith(SPLIT))
         skip = min(number_in(query, "skip"), 2**32 - 1)
-        return cls(query.get("type") or "swarm", query.get("name", ""), span, query.get("q", ""), skip, splits)
+        return cls(query.get("type") or "swarm", query.get("name", ""), span, query.get("q", "").strip(), skip, splits)
 
     def path(self) -> str:
         splits = {SPLIT + metric: label for metric, label in self.splits}

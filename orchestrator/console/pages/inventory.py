@@ -20,9 +20,11 @@ from orchestrator.console.paths import stack_path
 from orchestrator.console.rights import Rights
 from orchestrator.docker.images import short_name
 from orchestrator.wording import words
+from orchestrator.wording.volumes import places_of, size_of
 
 MAX_NAMED = 5  # nodes or tasks in one cell
 UNTAGGED = ":<none>"  # ends the name of an image that a node got by its digest
+_NOT_MEASURED = "not measured"
 _ASKING = "Querying the nodes. This page updates when they respond."
 
 
@@ -68,22 +70,20 @@ def files_page(kind: str, files: Sequence[ListedFile], rights: Rights, now: floa
 
 
 def volumes_page(
-    found: Aged[control.ListVolumesResponse] | None, measured: Aged[control.ListVolumesResponse] | None
+    found: Aged[control.ListVolumesResponse] | None, measured: Aged[control.ListVolumesResponse] | None, now: float
 ) -> Page:
     """The page that lists volumes.
 
     `measured` has the sizes, and may be older. Each is None while the nodes are being asked."""
     with_sizes, listed = (each.value if each else control.ListVolumesResponse() for each in (measured, found))
-    sizes = {
-        volume.spec.name: words.size(sum(known))
-        for volume in with_sizes.volumes
-        if (known := [node.size_bytes for node in volume.nodes if node.HasField("size_bytes")])
-    }
+    sizes = {volume.spec.name: volume for volume in with_sizes.volumes}
 
     def row(volume: control.VolumeSummary) -> Row:
-        name, nodes = volume.spec.name, sorted(node.node_name for node in volume.nodes)
-        where = some_of(nodes, MAX_NAMED) if nodes else "none yet"
-        size = sizes.get(name, "not measured")
+        name, places = volume.spec.name, places_of(volume, now)
+        where = some_of(places, MAX_NAMED) if places else "none yet"
+        size = (
+            size_of(volume, sizes.get(name, control.VolumeSummary()), _NOT_MEASURED) if volume.nodes else _NOT_MEASURED
+        )
         return Row(
             (tag("strong", breakable(name)), size, where, volume.spec.driver or "local", service_links(volume.services))
         )

@@ -21,7 +21,10 @@ def node_page(details: NodeDetails, history: UsageHistory | None = None, span: s
         Region("actions", {"availability": availability(details)}, attributes={"class": "actions"}),
         *charts(node_path(details.node.id), dashboard_path("node", name_of(details.node)), history, span, now),
         tag("h2", "Tasks"),
-        Region("tasks", {"cells": tag("div", cells(details.tasks, labelled=True), id="cells")}),
+        Region(
+            "tasks",
+            {"cells": tag("div", cells(details.tasks, labelled=True, has_leader=details.has_leader), id="cells")},
+        ),
     )
 
 
@@ -31,7 +34,7 @@ def facts(details: NodeDetails, now: float) -> Markup:
     size = f"{words.cpus(resources.nano_cpus)} CPUs, {words.size(resources.memory_bytes)} memory"
     return tag(
         "div",
-        tag("p", *node_words(node, details.manager_status)),
+        tag("p", *node_words(node, details.manager_status, has_leader=details.has_leader)),
         _problem(node.status, now),
         tag("p", f"{description.address} · {size} · version {description.engine_version}", class_="note"),
         tag("p", f"Only this node has {details.only_here}.") if details.only_here else None,

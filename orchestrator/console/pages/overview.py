@@ -14,7 +14,7 @@ from swarm.v1.traffic_pb2 import Traffic
 from orchestrator.client.teams import owner_of
 from orchestrator.console.chart import PERCENT, RATE
 from orchestrator.console.curve import Curves, axis
-from orchestrator.console.health import BAD, DONE, GOOD, UPDATES, WAIT, Badge, Health, badge_of
+from orchestrator.console.health import BAD, DONE, GOOD, UNKNOWN, UPDATES, WAIT, Badge, Health, badge_of
 from orchestrator.console.markup import Content, Markup, Page, Region, breakable, join, moment, prose, tag, titled
 from orchestrator.console.pages.parts import block, heading, pill
 from orchestrator.console.paths import FRONT, log_path, node_path, service_path, stack_log_path, stack_path, team_path
@@ -36,10 +36,12 @@ _LOGS: Links = {"service": log_path, "stack": stack_log_path}
 
 
 def overview(cluster: Cluster, wanted: str = "", traffic: Traffic | None = None) -> Page:
-    """The front page. It shows only services whose names contain `wanted`."""
-    used, health = usage_of_services(cluster), Health(cluster.findings)
+    """The front page. It shows only services whose names contain each word of `wanted`."""
+    used, health = usage_of_services(cluster), Health(cluster.findings, has_leader=bool(cluster.info.leader_id))
     shown = health.unhealthy_first(
-        each for each in cluster.services if wanted.lower() in each.service.spec.name.lower()
+        each
+        for each in cluster.services
+        if all(word in each.service.spec.name.lower() for word in wanted.lower().split())
     )
     rows = {
         f"s-{each.service.id}": service_row(
@@ -54,8 +56,8 @@ def overview(cluster: Cluster, wanted: str = "", traffic: Traffic | None = None)
     }
     if not rows:
         text = (
-            f'No service has "{wanted}" in its name.'
-            if wanted
+            f'No service has "{wanted.strip()}" in its name.'
+            if wanted.strip()
             else "No services yet. `swarmctl stack deploy` creates them."
         )
         rows["s-none"] = tag("li", prose(text), id="s-none", class_="empty")
@@ -159,9 +161,10 @@ def since_and_logs(finding: Finding) -> Markup:
     return join(since, " · " if since and logs else None, logs)
 
 
-def legend() -> Markup:
+def legend(*, has_leader: bool) -> Markup:
     """What the signs mean."""
-    meanings = ((GOOD, "✓", "healthy"), (WAIT, "…", "starting"), (BAD, "✕", "failing"), (DONE, "■", "completed"))
+    live = ((GOOD, "✓", "healthy"), (WAIT, "…", "starting")) if has_leader else (UNKNOWN,)
+    meanings = (*live, (BAD, "✕", "failing"), (DONE, "■", "completed"))
     return tag(
         "p",
         *(tag("span", tag("i", sign, class_=f"sign {kind}"), f" {word}") for kind, sign, word in meanings),
@@ -196,34 +199,37 @@ def node_section(cluster: Cluster) -> tuple[Markup, Region]:
     nodes = sorted(cluster.nodes, key=lambda node: (node.role != types.NODE_ROLE_MANAGER, name_of(node), node.id))
     labelled = max(map(len, placed.values()), default=0) <= MAX_LABELLED
     columns = {f"n-{node.id}": node_column(node, cluster, placed.pop(node.id, []), labelled) for node in nodes}
+    has_leader = bool(cluster.info.leader_id)
     waiting = [each for tasks in placed.values() for each in tasks]
     if waiting:
         columns["n-none"] = tag(
             "li",
             tag("h3", "No node yet"),
             tag("p", "These tasks wait", class_="note"),
-            cells(waiting, labelled),
+            cells(waiting, labelled, has_leader=has_leader),
             id="n-none",
             class_="node",
         )
-    return heading(tag("h2", "Nodes"), legend()), Region("nodes", columns, "ul", {"class": "nodes"})
+    return heading(tag("h2", "Nodes"), legend(has_leader=has_leader)), Region(
+        "nodes", columns, "ul", {"class": "nodes"}
+    )
 
 
 def node_column(node: types.Node, cluster: Cluster, tasks: Sequence[NamedTask], labelled: bool) -> Markup:
-    status = cluster.manager_statuses.get(node.id, "")
+    status, has_leader = cluster.manager_statuses.get(node.id, ""), bool(cluster.info.leader_id)
     return tag(
         "li",
         tag("h3", tag("a", breakable(name_of(node)), href=node_path(node.id))),
-        tag("p", *node_words(node, status), class_="note"),
+        tag("p", *node_words(node, status, has_leader=has_leader), class_="note"),
         meters(cluster.usage.of_host(node)),
-        cells(tasks, labelled),
+        cells(tasks, labelled, has_leader=has_leader),
         id=f"n-{node.id}",
         class_="node down" if node.status.state == types.NODE_STATE_DOWN else "node",
     )
 
 
-def node_words(node: types.Node, manager_status: str) -> list[Markup | str]:
-    """The role and state of a node."""
+def node_words(node: types.Node, manager_status: str, *, has_leader: bool) -> list[Markup | str]:
+    """The role and state of a node. Only a leader knows whether it is still ready."""
     role = {"Leader": "leader", "Reachable": "manager"}.get(
         manager_status, enum_word(types.NodeRole.DESCRIPTOR, node.role)
     )
@@ -232,24 +238,28 @@ def node_words(node: types.Node, manager_status: str) -> list[Markup | str]:
         found.append(" · behind NAT")
     if node.status.state != types.NODE_STATE_READY:
         found += [" · ", tag("strong", enum_word(types.NodeState.DESCRIPTOR, node.status.state) or "unknown")]
+    elif not has_leader:
+        found += [" · ", tag("strong", "unreachable" if manager_status == "Unreachable" else "unknown")]
     if node.spec.availability in (types.AVAILABILITY_PAUSE, types.AVAILABILITY_DRAIN):
         drained = node.spec.availability == types.AVAILABILITY_DRAIN
         found += [" · ", tag("strong", "drained" if drained else "paused")]
     return found
 
 
-def cells(tasks: Sequence[NamedTask], labelled: bool) -> Markup:
+def cells(tasks: Sequence[NamedTask], labelled: bool, *, has_leader: bool) -> Markup:
     if not tasks:
         return tag("p", "no tasks", class_="note")
     return tag(
-        "ul", *(tag("li", cell(each, labelled)) for each in tasks), class_="cells named" if labelled else "cells"
+        "ul",
+        *(tag("li", cell(each, labelled, has_leader=has_leader)) for each in tasks),
+        class_="cells named" if labelled else "cells",
     )
 
 
-def cell(each: NamedTask, labelled: bool) -> Markup:
+def cell(each: NamedTask, labelled: bool, *, has_leader: bool) -> Markup:
     """A task, as a link to the reason why it looks like this."""
     task, names = each
-    seen = badge_of(task, names.node_problem)
+    seen = badge_of(task, names.node_problem, has_leader=has_leader)
     problem = words.shorten(problem_of(task) or names.node_problem, 200)
     title = f"{short_name(each)}: {seen.word}{f' – {problem}' if problem else ''}"
     return tag(
@@ -308,7 +318,12 @@ def service_row(
             href=service_path(service.spec.name),
             id=f"l-{service.id}",
         ),
-        tag("span", counted(summary), tag("span", f" {seen.word}", class_="hidden"), class_="count"),
+        tag(
+            "span",
+            counted(summary, has_leader=health.has_leader),
+            tag("span", f" {seen.word}", class_="hidden"),
+            class_="count",
+        ),
         tag("div", curves.of(service.id), axis(curves.span) if found else None, class_="history"),
         tag("span", breakable(words.short_image(service.spec.task.container.image)), class_="image"),
         tag("span", str(use or ""), class_="use"),
@@ -325,8 +340,8 @@ def service_row(
     )
 
 
-def counted(summary: control.ServiceSummary) -> str:
-    """Healthy and wanted tasks."""
+def counted(summary: control.ServiceSummary, *, has_leader: bool) -> str:
+    """Healthy and wanted tasks. Only a leader knows how many are healthy."""
     if is_job(summary.service.spec) or (summary.completed and summary.desired and not expected_of(summary)):
         return f"{summary.completed} completed"
-    return f"{summary.healthy}/{max(summary.desired, summary.expected)}"
+    return f"{summary.healthy if has_leader else '?'}/{max(summary.desired, summary.expected)}"

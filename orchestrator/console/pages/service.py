@@ -1,7 +1,6 @@
 """The page of one service: its health, its updates, and its tasks with the reasons of their failures. Pure."""
 
 from collections.abc import Iterable, Iterator
-from itertools import islice, zip_longest
 
 from swarm.basics.names import STACK_LABEL
 from swarm.specs.networking import ports
@@ -11,7 +10,7 @@ from swarm.v1.monitoring_pb2 import UsageHistory
 from swarm.v1.traffic_pb2 import Responses, Traffic
 
 from orchestrator.console import curve
-from orchestrator.console.health import BAD, Health, badge_of
+from orchestrator.console.health import BAD, UNKNOWN, Health, badge_of
 from orchestrator.console.markup import Markup, Page, Region, breakable, join, prose, tag
 from orchestrator.console.pages.charts import service_charts
 from orchestrator.console.pages.differences import difference_list
@@ -34,7 +33,7 @@ from orchestrator.console.traffic import route_rows, routes_line, traffic_of
 from orchestrator.wording import words
 from orchestrator.wording.objects import problem_of
 from orchestrator.wording.routes import response_figures
-from orchestrator.wording.spec_diff import differences, task_spec
+from orchestrator.wording.spec_diff import differences, replaced_by, task_spec
 
 MAX_ENDED = 20  # exited tasks that are listed, the newest first
 MAX_UPDATES = 10
@@ -72,9 +71,9 @@ def service_page(
 
 def state(details: ServiceDetails, traffic: Traffic | None) -> Markup:
     """The health, now and in the last hours."""
-    summary, health = details.summary, Health(details.findings)
+    summary, health = details.summary, Health(details.findings, has_leader=details.has_leader)
     seen, found = health.badge(summary), health.problem(summary)
-    used = details.usage.of(details.tasks)
+    used, count = details.usage.of(details.tasks), counted(summary, has_leader=details.has_leader)
     span = curve.span_of([details.health], details.now)
     update, problem = summary.service.update_status, found.problem if found else ""
     return tag(
@@ -83,7 +82,7 @@ def state(details: ServiceDetails, traffic: Traffic | None) -> Markup:
             "p",
             tag("span", seen.sign, class_=f"sign {seen.kind}", aria_hidden="true"),
             tag("strong", seen.word.capitalize()),
-            f" · {counted(summary)} tasks" if "/" in counted(summary) else f" · {counted(summary)}",
+            f" · {count} tasks" if "/" in count else f" · {count}",
         ),
         routes_line(summary.service, traffic),
         tag("p", f"Uses {used} of memory", class_="note") if used else None,
@@ -185,10 +184,10 @@ def task_row(each: NamedTask, details: ServiceDetails) -> Markup:
     """A task, with the reason if something is wrong with it."""
     task, names = each
     used = details.usage.of([each])
-    seen = badge_of(task, names.node_problem)
+    seen = badge_of(task, names.node_problem, has_leader=details.has_leader)
     problem = problem_of(task) or names.node_problem or names.held_up
     terminal = tag("a", "terminal", href=terminal_path(task.id), aria_label=f"terminal of {names.task}")
-    since = f", {age(task.status.at, details.now)}" if task.status.HasField("at") else ""
+    since = f", {age(task.status.at, details.now)}" if task.status.HasField("at") and seen != UNKNOWN else ""
     return tag(
         "li",
         tag("span", sign_of(seen), class_=seen.kind),
@@ -215,7 +214,9 @@ def _connections(details: ServiceDetails) -> Iterator[tuple[str, Markup]]:
 
 
 def _updates(details: ServiceDetails) -> Iterator[tuple[str, Markup]]:
-    for revision, older in islice(zip_longest(details.revisions, details.revisions[1:]), MAX_UPDATES):
+    for revision in details.revisions[:MAX_UPDATES]:
+        older = replaced_by(revision, details.revisions)
+        base = f" · compared with revision {older.number}" if older and older.number != revision.number - 1 else ""
         current = revision.id == details.summary.service.revision_id
         created = age(revision.meta.created_at, details.now)
         yield (
@@ -224,7 +225,7 @@ def _updates(details: ServiceDetails) -> Iterator[tuple[str, Markup]]:
                 "li",
                 tag("strong", f"Revision {revision.number}"),
                 join(" ", revision.spec.task.container.image.partition("@")[0]),
-                tag("span", f" {created}{' · current' if current else ''}", class_="note"),
+                tag("span", f" {created}{' · current' if current else ''}{base}", class_="note"),
                 older and difference_list(differences(task_spec(older), task_spec(revision), details.network_names)),
                 id=f"r-{revision.id}",
             ),

@@ -22,7 +22,7 @@ _NO_RELEASES = "No releases yet. `swarmctl stack deploy` records them."
 
 
 def stack_page(details: StackDetails, traffic: Traffic | None) -> Page:
-    health = Health(details.findings)
+    health = Health(details.findings, has_leader=details.has_leader)
     services = {
         f"s-{each.service.id}": service_row(each, health, details.curves, None, traffic)
         for each in health.unhealthy_first(details.services)

@@ -1,6 +1,7 @@
 """`swarmctl volume create | ls | inspect | rm | prune`."""
 
 import secrets
+import time
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass
@@ -46,6 +47,7 @@ from orchestrator.cli.objects.volumes import (
 )
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.wording import words
+from orchestrator.wording.volumes import places_of, size_of
 
 COLUMNS = ("DRIVER", "VOLUME NAME", "NODES", "USED BY")
 
@@ -142,51 +144,16 @@ def _row(volume: control.VolumeSummary, options: VolumeListOptions) -> list[str 
     cells: list[str | Cell] = [volume.spec.driver, Cell(volume.spec.name, "bold")]
     if is_pattern(volume.spec.name):
         return [*cells, _coverage(volume), "", *([""] if options.size else [])]
-    cells += [_nodes(volume), ", ".join(volume.services)]
+    names = ", ".join(node.node_name for node in volume.nodes)
+    cells += [Cell(", ".join(places_of(volume, time.time())), value=names), ", ".join(volume.services)]
     if options.size:
-        places: list[control.VolumeOnNode | control.UnusedCopy] = [*volume.nodes, *volume.unused_copies]
-        is_known = all(place.HasField("size_bytes") for place in places)
-        cells.append(words.size(sum(place.size_bytes for place in places)) if is_known else "unknown")
+        cells.append(size_of(volume, volume, "unknown"))
     return cells
 
 
 def _coverage(pattern: control.VolumeSummary) -> Cell:
     others = f"; not for {some_of(list(pattern.left_out))}" if pattern.left_out else ""
     return Cell(f"(pattern for {words.plural(len(pattern.followers), 'volume')}{others})", value="")
-
-
-def _nodes(volume: control.VolumeSummary) -> Cell:
-    """The nodes that have the volume. First those with its current contents, then the copies and the others, with their age."""
-    names = [node.node_name for node in volume.nodes]
-    used = [node for node in volume.nodes if node.tasks]
-    ordered = sorted(volume.nodes, key=lambda node: not _is_current(node, volume))
-    lost = [(name, "missing") for name in volume.missing_nodes]
-    lost += [(name, "down") for name in volume.down_nodes if name not in names]
-    if volume.home.removed.hostname:
-        lost.append((volume.home.removed.hostname, "removed"))
-    copies = [(copy.node_name, f"copy, {words.ago(output.since(copy.contents_at))}") for copy in volume.copies]
-    spare = [(copy.node_name, "unused copy" if copy.superseded else "old copy") for copy in volume.unused_copies]
-    lacks_primary = volume.home.node_id not in ("", *(node.node_id for node in volume.nodes))
-    has_both = any(name in names for name, _ in copies + spare)
-    is_marked = lost or lacks_primary or has_both or len(used) < len(names) > 1
-    shown = [(node.node_name, _use(node, volume) if is_marked else "") for node in ordered]
-    first = sum(_is_current(node, volume) for node in ordered)  # narrow terminals cut off the end
-    order = [*shown[:first], *copies, *lost, *shown[first:]] if first else [*lost, *copies, *shown]
-    remarks: dict[str, list[str]] = {}  # a node may have both a copy and older contents
-    for name, remark in order + spare:
-        remarks.setdefault(name, []).extend([remark] if remark else [])
-    parts = [f"{name} ({'; '.join(found)})" if found else name for name, found in remarks.items()]
-    return Cell(", ".join(parts), value=", ".join(names))
-
-
-def _is_current(node: control.VolumeOnNode, volume: control.VolumeSummary) -> bool:
-    return bool(node.tasks) or node.node_id == volume.home.node_id
-
-
-def _use(node: control.VolumeOnNode, volume: control.VolumeSummary) -> str:
-    if _is_current(node, volume):
-        return "in conflict" if volume.home.conflict else "in use" if node.tasks else "current"
-    return f"used {words.ago(output.since(node.used_at))}" if node.HasField("used_at") else ""
 
 
 def inspect(

@@ -374,7 +374,7 @@ def test_a_drained_node_shows_the_tasks_that_are_still_stopping(swarm: Swarm) ->
     with closing(Session(Target(host=swarm.served.host).find())) as client:
         managers = Managers.of(client)
         pages = read_node(managers, "m1", Usage()), read_cluster(managers, CurveReader(), Usage(), 0.0)
-    assert all("worker.1: stopping" in str(cells(each.tasks, labelled=True)) for each in pages)
+    assert all("worker.1: stopping" in str(cells(each.tasks, labelled=True, has_leader=True)) for each in pages)
 
 
 async def test_a_rotation_says_that_it_ends_a_canary(swarm: Swarm, sites: tuple[UserSite, UserSite]) -> None:

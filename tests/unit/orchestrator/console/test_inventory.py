@@ -45,11 +45,29 @@ def test_stacks_secrets_and_configs_name_their_services(tmp_path: Path) -> None:
 
 def test_volumes_get_their_sizes_later() -> None:
     found = control.ListVolumesResponse(missing=["w3 is down"])
-    assert all(each in volumes_page(Aged(found, 0), None).html() for each in ("There is no volume", "w3 is down"))
+    assert all(each in volumes_page(Aged(found, 0), None, 0).html() for each in ("There is no volume", "w3 is down"))
     found.volumes.add(spec=types.VolumeSpec(name="data")).nodes.add(node_name="w1", size_bytes=2000)
-    assert "data not measured w1" in words_in(volumes_page(Aged(found, 0), None).html())
-    shown = words_in(volumes_page(Aged(found, 25), Aged(found, 500)).html())
+    assert "data not measured w1" in words_in(volumes_page(Aged(found, 0), None, 0).html())
+    shown = words_in(volumes_page(Aged(found, 25), Aged(found, 500), 0).html())
     assert "data 2kB w1" in shown and "Listed 20 seconds ago. Sizes measured 8 minutes ago." in shown
+
+
+def test_a_moved_volume_says_where_its_current_files_are_and_counts_them_once() -> None:
+    def listed(primary: str, *nodes: str, tasks: tuple[str, ...] = ()) -> Aged[control.ListVolumesResponse]:
+        found = control.ListVolumesResponse()
+        volume = found.volumes.add(spec={"name": "data"}, home={"node_id": primary})
+        for name in nodes:
+            volume.nodes.add(node_id=name, node_name=name, size_bytes=20 * 10**6, used_at={"seconds": 1}, tasks=tasks)
+        return Aged(found, 0)
+
+    def shown(found, measured=None) -> str:
+        return words_in(volumes_page(found, measured or found, 601).html())
+
+    moved = listed("w2", "w1", "w2")
+    assert "data 20MB (+20MB older) w2 (current), w1 (used 10 minutes ago)" in shown(moved)
+    assert "data not measured (+20MB older)" in shown(moved, listed("w1", "w1")), "the sizes are from before the move"
+    assert "data not measured (+20MB older)" in shown(listed("w2", "w1")), "the primary node does not answer"
+    assert "data 40MB w1, w2" in shown(listed("", "w1", "w2", tasks=("db",))), "each replica has its own files"
 
 
 def test_images_say_where_they_are_and_who_uses_them() -> None:

@@ -283,3 +283,35 @@ def test_without_a_leader_the_number_of_ready_nodes_is_unknown() -> None:
     leaderless = cluster()
     leaderless.info.leader_id = ""
     assert "Nodes ready ? of 2" in words_in(overview(leaderless).html())
+
+
+def test_without_a_leader_no_task_is_green() -> None:
+    tasks = (task("web.1"), task("web.2", types.TASK_STATE_FAILED))
+    leaderless = cluster(*tasks, services=[summary("web", 2, 1)], manager_statuses={"n1": "Unreachable"})
+    leaderless.info.leader_id = ""
+    regions = overview(leaderless).regions()
+    columns = regions["nodes"].children
+    assert "unreachable" in columns["n-n1"] and "unknown" in columns["n-n2"]
+    assert "? web ?/2 health unknown" in words_in(regions["services"].html())
+    of_node = node_page(NodeDetails(leaderless.nodes[0], tasks=tasks, has_leader=False))
+    of_service = service_page(ServiceDetails(NOW, summary("web", 2, 1), tasks, has_leader=False))
+    for html in (columns["n-n1"], of_node.regions()["tasks"].html(), of_service.regions()["tasks"].html()):
+        assert "? web.1" in words_in(html) and "✕ web.2" in words_in(html) and "good" not in html
+
+
+def test_the_filter_finds_names_with_all_its_words() -> None:
+    found = cluster(services=[summary(name, 1, 1) for name in ("shop_web", "shop_db", "blog_web")])
+    for wanted, names in (("shop ", "shop_web shop_db"), (" Shop web", "shop_web"), (" ", "shop_web shop_db blog_web")):
+        assert list(overview(found, wanted).regions()["services"].children) == [f"s-{name}" for name in names.split()]
+
+
+def test_a_revision_is_compared_with_the_one_that_it_replaced() -> None:
+    def revision(number: int, replaced: int, image: str, *env: str) -> types.ServiceRevision:
+        made = types.ServiceRevision(id=str(number), number=number, replaced_number=replaced)
+        made.spec.task.container.MergeFrom(types.ContainerSpec(image=image, env=env))
+        return made
+
+    revisions = [revision(3, 1, "good", "A=1"), revision(2, 0, "bad"), revision(1, 0, "good")]
+    rows = service_page(ServiceDetails(NOW, summary("web", 1, 1), revisions=revisions)).regions()["updates"].children
+    assert "Env" in rows["r-3"] and "Image" not in rows["r-3"] and "compared with revision 1" in rows["r-3"]
+    assert "Image" in rows["r-2"]
