@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 
 from swarm.basics.clock import Clock
@@ -18,7 +18,7 @@ from orchestrator.api.nodes.inside import asked_usage
 from orchestrator.api.nodes.reads import AgentReader
 from orchestrator.api.traffic import read_traffic
 from orchestrator.core.controllers import scaling
-from orchestrator.core.controllers.scaling import INTERVAL, REQUEST_WINDOW, Load, Wish
+from orchestrator.core.controllers.scaling import INTERVAL, REQUEST_WINDOW, Load, Total, Wish
 from orchestrator.core.store import Change, Snapshot, Store, Transactions
 
 log = logging.getLogger(__name__)
@@ -32,6 +32,7 @@ class Autoscaler:
     transactions: Transactions
     agents: AgentReader
     clock: Clock
+    total_of: Callable[[Service], Total | None] = lambda service: None
 
     async def run(self) -> None:
         """Measures the load of services and scales them, until cancelled."""
@@ -51,7 +52,7 @@ class Autoscaler:
             }
             wishes = {each.id: wishes.get(each.id, []) for each in services}
             for service in services:
-                load = _load(service, cpus, counted)
+                load = _load(service, cpus, counted, self.total_of(service))
                 wish = scaling.wish_of(snapshot, service, load, self.clock.wall(), self.clock.monotonic())
                 wishes[service.id] = scaling.remembered(service, wishes[service.id], wish)
                 await self._commit(service, scaling.rescale(service, wishes[service.id]))
@@ -89,10 +90,10 @@ class Autoscaler:
         return await read_traffic(snapshot, self.agents.channel, REQUEST_WINDOW, ids) if ids else Traffic()
 
 
-def _load(service: Service, cpus: dict[str, float], counted: Traffic) -> Load:
+def _load(service: Service, cpus: dict[str, float], counted: Traffic, total: Total | None) -> Load:
     """The CPU usage and the request rates of a service's tasks.
 
     Only the responses of tasks count, so clients that a guard refuses add no replicas."""
     responses = counted.services[service.id].tasks
     rates = {id_: traffic.count(each) / REQUEST_WINDOW for id_, each in responses.items()}
-    return Load(cpus, rates, has_all_requests=counted.seconds >= REQUEST_WINDOW and not counted.missing)
+    return Load(cpus, rates, has_all_requests=counted.seconds >= REQUEST_WINDOW and not counted.missing, total=total)

@@ -52,6 +52,7 @@ from swarm.v1.types_pb2 import Node, RaftSettings, ServiceSpec
 from swarm.version import VERSION
 
 from orchestrator.api.control import ControlService
+from orchestrator.api.dashboards.prometheus import Prometheus
 from orchestrator.api.forwarding.channels import PeerChannels, agent_address
 from orchestrator.api.forwarding.forwarder import Forwarder, ServedBy
 from orchestrator.api.health_history import HealthHistory
@@ -98,6 +99,7 @@ from orchestrator.features.findings.observer import Observer
 from orchestrator.features.https.keeper import CertificateKeeper
 from orchestrator.features.https.records import RecordKeeper
 from orchestrator.features.notifications.notifier import Notifier
+from orchestrator.manager.alert_judge import AlertJudge
 from orchestrator.manager.autolock import AutoLock, NotLocked
 from orchestrator.manager.autoscaler import Autoscaler
 from orchestrator.manager.backups import Backups
@@ -119,6 +121,8 @@ from orchestrator.manager.problems import publish_problems
 from orchestrator.manager.roles import RoleKeeper
 from orchestrator.manager.serving import until_served
 from orchestrator.manager.upgrades import FeatureKeeper
+from orchestrator.prometheus.expression_watch import ExpressionWatch
+from orchestrator.prometheus.expressions import CONCURRENT_STACKS
 from orchestrator.prometheus.monitoring_port import MonitoringPort
 from orchestrator.prometheus.scrape_watch import watch_scrapes
 from orchestrator.prometheus.server import ManagerMetrics
@@ -174,6 +178,8 @@ class Manager:
             faults=Faults(),
             dates_file=options.paths.manager / "findings.json",
         )
+        prometheus = Prometheus(self._channels.to_agent, CONCURRENT_STACKS)  # its own, so that no dashboard delays it
+        self._expressions = ExpressionWatch(self.store, prometheus.find, self._clock, self._observer.readings)
         self._notifier = Notifier(
             self.store, self._transactions, self.consensus, self._observer, clock=self._clock, rng=self._rng
         )
@@ -279,7 +285,8 @@ class Manager:
             "DNS records": RecordKeeper(store, clock, self._observer.stale_records).run,
             # reactions to what the swarm observes
             "update verdicts": Judge(store, transactions, to_agent, clock).run,
-            "autoscaling": Autoscaler(store, transactions, reader, clock).run,
+            "release conditions": AlertJudge(store, transactions, self._expressions.find_prometheus, clock).run,
+            "autoscaling": Autoscaler(store, transactions, reader, clock, self._expressions.total_of).run,
             "notifications": self._notifier.run,
         }
 
@@ -545,6 +552,7 @@ class Manager:
             "task counters": self._metrics.count,
             "monitoring port": self._make_monitoring_port().run,
             "scrapes": partial(watch_scrapes, self.store, self._channels.to_agent, self._observer, self._clock),
+            "expressions": self._expressions.run,
         }
         if (options := self._options).metrics:
             loops["metrics"] = partial(

@@ -16,12 +16,11 @@ from swarm.rules.task_causes import has_left
 from swarm.specs.syntax.wording import enum_word
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.queries.scraping import Scraping, labelled_services, scraped_tasks
+from orchestrator.core.queries.scraping import NO_STACK, Scraping, labelled_services, scraped_tasks
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.store.tables import bare_address, node_name
 
-NO_STACK = "-"
 AGENT_JOB, MANAGER_JOB = "swarm-agent", "swarm-manager"
 RELAYED = {AGENT_JOB: "/metrics/agent", MANAGER_JOB: "/metrics/manager"}  # paths of the monitoring port
 _PORTS = {AGENT_JOB: AGENT_METRICS_PORT, MANAGER_JOB: MANAGER_METRICS_PORT}

@@ -70,6 +70,7 @@ def manager_page(
                 page.add(table.VOLUME_COPY, seconds_of(copy.held.contents_at), *labels)
                 page.add(table.VOLUME_COPY_COMPARED, seconds_of(copy.held.comparison.finished_at), *labels)
                 page.add(table.VOLUME_COPY_DIFFERING, copy.held.comparison.differing, *labels)
+        findings = [each for each in findings if not each.from_metrics]  # they would fire SwarmProblem
         _add_findings(page, findings)
         if with_reasons:
             _add_reasons(page, findings)

@@ -151,6 +151,10 @@ ELSEWHERE = {
         ("autoscale-max", "autoscale-cpu", "autoscale-requests"),
         "tests/cluster/https/test_scaling.py::test_the_replicas_follow_real_load",
     ),
+    **dict.fromkeys(
+        ("autoscale-expr", "autoscale-target"),
+        "tests/cluster/test_expressions.py::test_a_queue_scales_its_workers_alerts_and_fails_a_release",
+    ),
     "maintenance": "tests/cluster/https/test_downtime.py::test_planned_downtime_loses_no_request",
     "max-concurrent": f"{_JOBS}::test_a_job_completes_each_slot_once_and_runs_few_at_a_time",
     "schedule": f"{_JOBS}::test_each_planned_time_leads_to_one_run",

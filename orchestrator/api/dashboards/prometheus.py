@@ -22,10 +22,16 @@ MAX_CONCURRENT = 4  # requests of one manager, so that many open pages cannot ov
 type Ask = Callable[[str, dict[str, str | int]], Awaitable[Any]]  # a path below /api/v1 and its parameters → `data`
 
 
+class QueryRefused(SwarmError):
+    """Prometheus works, but cannot evaluate this query."""
+
+    is_timeout = False
+
+
 class Prometheus:
-    def __init__(self, agent_channel: AgentChannel) -> None:
+    def __init__(self, agent_channel: AgentChannel, max_concurrent: int = MAX_CONCURRENT) -> None:
         self._agent_channel = agent_channel
-        self._slots = asyncio.Semaphore(MAX_CONCURRENT)
+        self._slots = asyncio.Semaphore(max_concurrent)
 
     def find(self, snapshot: Snapshot) -> Ask:
         """Returns a function that asks the swarm's Prometheus.
@@ -34,7 +40,7 @@ class Prometheus:
         task = _running_task(snapshot)
 
         async def ask(path: str, parameters: dict[str, str | int]) -> Any:
-            target = f"/api/v1/{path}?{urlencode({**parameters, 'timeout': TIMEOUT - 1})}"
+            target = f"/api/v1/{path}?{urlencode({'timeout': TIMEOUT - 1, **parameters})}"
             request = PrometheusRequest(task_id=task.id, target=target)
             async with self._slots:
                 response = await call_agent(
@@ -65,6 +71,11 @@ def _data(body: bytes) -> Any:
         document = json.loads(body)
         if document["status"] == "success":
             return document["data"]
-        raise SwarmError(f"it refused a query ({document['errorType']})")  # the message may quote other teams' labels
+        cause = document["errorType"]  # the message may quote other teams' labels
+        if cause not in ("bad_data", "execution", "timeout"):
+            raise SwarmError(f"it refused a query ({cause})")
+        error = QueryRefused(f"it refused a query ({cause})")
+        error.is_timeout = cause == "timeout"
+        raise error
     except ValueError, KeyError, TypeError:
         raise SwarmError("it is not ready yet, or serves its API at another path") from None

@@ -27,6 +27,7 @@ from orchestrator.core.controllers.service_view import NodeCondition, ServiceSta
 from orchestrator.core.controllers.slots import reconcile_slot
 from orchestrator.core.controllers.updates import failures
 from orchestrator.core.queries.update_status import set_status
+from orchestrator.core.services.alert_watch import await_verdict
 from orchestrator.core.services.update_defaults import failure_action
 from orchestrator.core.store import Change, Decision, Update, copy_of, earliest
 from orchestrator.core.store.states import is_serving
@@ -61,7 +62,8 @@ def reconcile_canary(own: ServiceView, slots: Sequence[Slot], opened: Collection
     wanted = view.service.spec.mode.replicated.replicas
     fitting = victims_first(view, [slot for slot in current if not view.is_dirty(slot.newest)])
     stay = fitting[max(0, len(fitting) - wanted) :]
-    if not own.service.canary.failure and (what := failures(view, stay, wanted)):
+    canary = own.service.canary
+    if not canary.failure and (what := failures(view, stay, wanted) or canary.alert_watch.verdict.failure):
         return Decision((Update(_failed(own, what)),))
     kept = {slot.key for slot in stay}
     changes: list[Change] = [stop(task) for slot in current if slot.key not in kept for task in slot.current]
@@ -72,7 +74,17 @@ def reconcile_canary(own: ServiceView, slots: Sequence[Slot], opened: Collection
     limiter = HandoverLimiter(replace(view, idle=()), stay)
     decisions = [reconcile_slot(view, slot, limiter) for slot in stay]
     changes += [change for decision in decisions for change in decision.changes]
+    if len(stay) == wanted and all(is_serving(slot.newest) for slot in stay):
+        decisions.append(watched := _await_conditions(own))
+        changes += watched.changes
     return Decision(tuple(changes), earliest([decision.wake_at for decision in decisions]))
+
+
+def _await_conditions(view: ServiceView) -> Decision:
+    """Advances the watch of a canary whose tasks all serve."""
+    changed = copy_of(view.service)
+    deadline = await_verdict(view.snapshot, changed, view.now)
+    return Decision(() if changed == view.service else (Update(changed),), deadline)
 
 
 def _lingers(view: ServiceView, slot: Slot) -> bool:

@@ -62,6 +62,7 @@ from orchestrator.core.queries.pods import main_of, pod_of
 from orchestrator.core.queries.restarts import exited_by_itself, restart_at
 from orchestrator.core.queries.stopping_tasks import describe_deadline, is_finishing
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
+from orchestrator.core.services import alert_watch
 from orchestrator.core.services.site_watch import why_watched
 from orchestrator.core.services.update_defaults import is_hurrying, monitor_period
 from orchestrator.core.services.verdicts import start_failure
@@ -179,6 +180,7 @@ class RolloutProgress:
     vacant: list[Task] = field(default_factory=list)  # not awaited; a sidecar has those of its main service
     stable_in: float | None = None  # seconds until the monitor period ends; None while tasks are pending
     stopping_task_id: str = ""  # of a task that takes long to stop, and that the change waits for
+    unjudged: str = ""  # says that release conditions could not judge the change
 
 
 def measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: float) -> RolloutProgress:
@@ -224,6 +226,8 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
     if not progress.pending and len(slots) + done + len(progress.vacant) == desired and not lacks_node:
         monitored = [] if is_hurrying(service) or (in_rollback and service.update_status.hurries) else progress.arrived
         progress.stable_in = max(_stable_in(service, monitored, now), (state.watched_until or now) - now)
+    if not service.HasField("canary") and service.update_status.alert_watch != before.alert_watch:
+        progress.unjudged = alert_watch.why_unjudged(service)
     progress.outcome, progress.message = _conclusion(state, slots, progress, before, now)
     if not progress.outcome and (old := _awaited_stop(state, all_slots, lacks_slots=len(slots) < desired)):
         progress.stopping_task_id = old.id
@@ -265,7 +269,8 @@ def _conclusion(
     if state.watched_until:
         return outcome, f"the new version {WHY_WATCHED}"
     reason = stall_reason(state.snapshot, state.service, now) or _remark(state, slots)
-    return outcome, reason or why_watched(state.service) or _no_node(state)
+    watched = why_watched(state.service) or alert_watch.why_watched(state.snapshot, state.service)
+    return outcome, reason or watched or _no_node(state)
 
 
 def _vacant(snapshot: Snapshot, service: Service, now: float, *, in_rollback: bool) -> list[Task]:
@@ -295,13 +300,20 @@ def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutP
             outlived_at(state.service, task) - now for task in progress.arrived if awaits_verdict(state.service, task)
         )
         progress.stable_in = _stable_in(service, progress.arrived, now) or min(1.0, max([0.0, *left]))
-    if failure := service.canary.failure or failures(state, slots, len(slots)):
+    if (
+        failure := service.canary.failure
+        or failures(state, slots, len(slots))
+        or alert_watch.watch_of(service).verdict.failure
+    ):
         if service.canary.failure:  # otherwise the next round applies the failure action
             progress.outcome, progress.message = OUTCOME_PAUSED, f"the canary of service {name} is paused: {failure}"
     elif failure := _failure(state, progress):
         progress.outcome, progress.message = OUTCOME_FAILED, f"the canary of service {name} does not run: {failure}"
+    elif progress.stable_in == 0 and alert_watch.awaited_conditions(snapshot, service):
+        progress.message = alert_watch.why_watched(snapshot, service)
     elif progress.stable_in == 0:
-        progress.outcome, progress.message = OUTCOME_CONVERGED, f"the canary of service {name} runs"
+        remarks = filter(None, (f"the canary of service {name} runs", alert_watch.why_unjudged(service)))
+        progress.outcome, progress.message = OUTCOME_CONVERGED, ": ".join(remarks)
     else:
         progress.message = stall_reason(snapshot, service, now)
     return progress
@@ -379,6 +391,7 @@ def _outcome(state: ServiceState, progress: RolloutProgress, before: UpdateStatu
         or closed_port(service, progress.arrived)
         or _no_node(state)
     )
+    remark = "; ".join(filter(None, (remark, progress.unjudged)))
     return OUTCOME_CONVERGED, f"service {name} {verb}" + (f": {remark}" if remark else "")
 
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import STACK_LABEL
-from swarm.specs.scheduling.modes import current_replicas, is_autoscaled, most_replicas
+from swarm.specs.scheduling.modes import MAX_REPLICAS, current_replicas, is_autoscaled, most_replicas
 from swarm.specs.storage.writers import keeps_data
 from swarm.v1.types_pb2 import Service, Task
 
@@ -32,6 +32,14 @@ CALM = 300.0  # seconds in which no wish may be higher, before a service shrinks
 WARM_UP = 30.0  # seconds; many programs use much CPU time when they start
 
 
+class Total(NamedTuple):
+    """The value of a service's autoscaling expression."""
+
+    expr: str
+    value: float
+    is_complete: bool  # Prometheus reads all tasks that export its metrics
+
+
 @dataclass(frozen=True)
 class Load:
     """What was measured, by task id. A task without an entry has no figure."""
@@ -39,6 +47,7 @@ class Load:
     cpus: Mapping[str, float] = field(default_factory=dict)
     requests: Mapping[str, float] = field(default_factory=dict)  # a second; also of tasks that have stopped
     has_all_requests: bool = False  # every proxy has answered for the whole window
+    total: Total | None = None
 
 
 class Wish(NamedTuple):
@@ -132,6 +141,10 @@ def _needs(snapshot: Snapshot, service: Service, load: Load, now: float) -> Iter
         rate = sum(each for id_, each in load.requests.items() if id_ not in canaries)
         reason = f"{rate:.0f} requests a second, at a target of {settings.requests} per task"
         yield rate / settings.requests, load.has_all_requests and bool(tasks and service.spec.routes), reason
+    if settings.expr:
+        value, is_complete = (load.total.value, load.total.is_complete) if load.total else (0.0, False)
+        needed = min(value / settings.target, MAX_REPLICAS)  # the quotient may be infinite
+        yield needed, is_complete, f"its expression yields {value:g}, at a target of {settings.target:g} per task"
 
 
 def remembered(service: Service, earlier: Sequence[Wish], wish: Wish) -> list[Wish]:

@@ -14,7 +14,7 @@ after its last slot. A rollback is complete even if some slots are vacant (`disr
 While the first new tasks of a worker are watched (`services.watching`), only slots that do not work get new tasks.
 
 An update also fails if that of another service of its quorum fails before this one has replaced its members, or if the visitors
-of its stack get errors (`site_judging`).
+of its stack get errors (`site_judging`), or if a release condition fires (`alert_judging`).
 """
 
 from collections.abc import Sequence
@@ -48,6 +48,7 @@ from orchestrator.core.queries.isolated_nodes import is_from_original
 from orchestrator.core.queries.quorums import forms_quorum, majority_of
 from orchestrator.core.queries.restarts import restart_at
 from orchestrator.core.queries.update_status import IN_PROGRESS, complete, is_rollback, set_status
+from orchestrator.core.services.alert_watch import await_verdict
 from orchestrator.core.services.failure_actions import keeping_later_edits
 from orchestrator.core.services.site_watch import MAX_EXTENSION, find_last_stop, watch_ends_at, watch_of
 from orchestrator.core.services.update_defaults import config_of, slots_at_once
@@ -150,6 +151,7 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
     progress = _measure(view, service, config, slots)
     watch = watch_of(service)
     reason = update_failure(service, progress.failed, total) or (watch.verdict.failure if watch else "")
+    reason = reason or service.update_status.alert_watch.verdict.failure
     if not reason and (progress.dirty or progress.prepared):
         reason = failure_of_peer(view, service)
     if reason and not is_rollback(service) and is_from_original(view.snapshot, view.revision.meta):
@@ -176,17 +178,23 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
 
 
 def _finish(view: ServiceView, service: Service, changes: list[Change]) -> UpdateDecision:
-    """Completes an update that has replaced all tasks, once its watch of the stack's domains has a verdict."""
-    changed, watch = copy_of(service), watch_of(service)
+    """Completes an update that has replaced all tasks, once the stack's domains and release conditions have judged it."""
+    changed = copy_of(service)
+    deadline = earliest([_await_sites(view, changed), await_verdict(view.snapshot, changed, view.now)])
+    if deadline is None:
+        complete(changed, view.now)
+    return UpdateDecision(tuple(changes) if changed == service else (Update(changed),), deadline)
+
+
+def _await_sites(view: ServiceView, service: Service) -> float | None:
+    """Advances the site watch of `service`, which must be a copy. Returns until when to wait, or None if it is over."""
+    watch = watch_of(service)
     if watch is None or watch.HasField("verdict"):
-        complete(changed, view.now)
-    elif not watch.HasField("old_stopped_at"):
-        changed.site_watch.old_stopped_at.CopyFrom(timestamp(find_last_stop(view.snapshot, service, view.now)))
-    elif (deadline := watch_ends_at(service) + MAX_EXTENSION + VERDICT_TIMEOUT) > view.now:
-        return UpdateDecision(tuple(changes), deadline)
-    else:
-        complete(changed, view.now)
-    return UpdateDecision((Update(changed),))
+        return None
+    if not watch.HasField("old_stopped_at"):
+        watch.old_stopped_at.CopyFrom(timestamp(find_last_stop(view.snapshot, service, view.now)))
+    deadline = watch_ends_at(service) + MAX_EXTENSION + VERDICT_TIMEOUT
+    return deadline if deadline > view.now else None
 
 
 def _chosen(view: ServiceView, candidates: list[Slot], progress: _UpdateState, most: int) -> list[Slot]:

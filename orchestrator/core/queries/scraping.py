@@ -14,6 +14,7 @@ from orchestrator.core.store.states import is_live
 PORT_LABEL, PATH_LABEL = "prometheus.port", "prometheus.path"  # of services or their containers
 DEFAULT_PATH = "/metrics"
 MAX_PORTS = 16
+NO_STACK = "-"  # the label `stack` of the series of a service that has none
 # Of each series that the swarm's Prometheus reads from a task. The swarm's own series never have `port`.
 TARGET_LABELS = ("job", "instance", "service", "stack", "task", "task_id", "node", "port")
 
@@ -40,6 +41,10 @@ def scraping_of(service: types.Service) -> Scraping | None:
         )
     path = spec.labels.get(PATH_LABEL, spec.task.container.labels.get(PATH_LABEL)) or DEFAULT_PATH
     return Scraping(tuple(dict.fromkeys(map(int, words))), "/" + path.removeprefix("/"))
+
+
+def is_labelled(service: types.Service) -> bool:
+    return PORT_LABEL in service.spec.labels or PORT_LABEL in service.spec.task.container.labels
 
 
 def labelled_services(snapshot: Snapshot) -> Iterator[tuple[types.Service, Scraping]]:

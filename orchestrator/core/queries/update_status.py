@@ -47,6 +47,7 @@ def set_status(
     if state in IN_PROGRESS:
         status.started_at.CopyFrom(timestamp(now))
         status.hurries = False
+        status.ClearField("alert_watch")
         status.ClearField("completed_at")
     else:
         status.completed_at.CopyFrom(timestamp(now))

@@ -64,6 +64,7 @@ def as_canary(
         )
         canary.started_at.CopyFrom(timestamp(now))
         canary.failure = ""
+    canary.ClearField("alert_watch")
     canary.tasks = request.canary_tasks
     if request.HasField("canary_percent"):
         canary.percent = request.canary_percent

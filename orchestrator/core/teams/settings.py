@@ -22,13 +22,14 @@ from orchestrator.core.teams.obstacles import Obstacle, refuse
 
 _FREE = {
     "ServiceSpec": """name labels task mode update rollback endpoint_mode ports schedule depends_on rebalance
-        ordered shares_task_id autoscale maintenance clone
+        ordered shares_task_id autoscale maintenance clone alerts
         without_effect hides_platforms docker_defaults routes image_ports job_timeout retries_steps
         no_route_check image_database_port""",
     "ServiceMode": "replicated global replicated_job global_job",
     "CloneForm": "replicas env restore",
     "Restore": "args",
-    "Autoscale": "max_replicas nano_cpus requests",
+    "Autoscale": "max_replicas nano_cpus requests expr target",
+    "Alert": "name expr duration summary fails_release",
     "ReplicatedMode": "replicas",
     "ReplicatedJobMode": "total_completions max_concurrent",
     "UpdateConfig": "parallelism all_at_once delay failure_action monitor max_failure_ratio order",

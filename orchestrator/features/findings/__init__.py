@@ -47,6 +47,7 @@ from orchestrator.features.findings.storage.project_files import project_file_fi
 from orchestrator.features.findings.storage.read_back import read_back_findings
 from orchestrator.features.findings.storage.volumes import volume_findings
 from orchestrator.features.findings.teams import with_teams
+from orchestrator.features.findings.workloads.alerts import alert_findings
 from orchestrator.features.findings.workloads.images import image_findings
 from orchestrator.features.findings.workloads.listeners import listener_findings
 from orchestrator.features.findings.workloads.memory import memory_findings
@@ -99,6 +100,7 @@ def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Cal
         "clones": lambda: clone_findings(snapshot, now),
         "listeners": lambda: listener_findings(snapshot),
         "metrics of services": lambda: scrape_findings(snapshot, observed.unscraped, now),
+        "alerts": lambda: alert_findings(snapshot, observed.readings),
         "traffic": lambda: traffic_findings(snapshot, observed.failing),
         "proxies": lambda: proxy_findings(snapshot),
         "floating addresses": lambda: floating_findings(snapshot),

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import Literal, NamedTuple, NewType
 
 from swarm.basics.clock import timestamp
@@ -44,10 +45,12 @@ Kind = Literal[
     "out-of-memory", "upgrade-running", "upgrade-unfinished", "waits-for-data", "wireguard-go", "without-vote",
     "backups-ahead", "runs-ahead", "just-started", "not-checked", "not-compared", "set-aside", "state-differs", "too-old",
     "replicas-differ", "renamed-host", "shared-name", "invalid-label", "not-scraped",
+    "bad-expression", "no-monitoring", "slow-responses",
 ]  # fmt: skip
 OpenKind = NewType("OpenKind", str)  # one that has a port or a role in it, or that an agent or an issuer reports
 
 type Key = tuple[str, str, str]  # identifies a problem
+type ReadingKey = tuple[str, str]  # the id of a service, and which of its expressions
 type Answers = Mapping[str, Running | None]  # what agents run, by node id; None: the node does not answer
 
 
@@ -94,6 +97,27 @@ class Unscraped(NamedTuple):
     is_direct: bool = False  # Prometheus reads it over a network, as it did in earlier releases
 
 
+class Trouble(Enum):
+    """Why an expression has no effect."""
+
+    REFUSED = auto()
+    TOO_COSTLY = auto()
+    NO_METRIC = auto()
+    NO_VALUE = auto()
+    SEVERAL_SERIES = auto()
+
+
+@dataclass(frozen=True)
+class Reading:
+    """What Prometheus last said about one expression of a service. Times are wall-clock times."""
+
+    firing_since: float | None = None
+    trouble: Trouble | None = None
+    missing: Sequence[str] = ()  # the metrics that have no series
+    troubled_since: float = 0.0
+    seen_at: float = 0.0
+
+
 class Compared(NamedTuple):
     """How the state of a follower compares with the leader's."""
 
@@ -117,6 +141,7 @@ class Observed:
     stale_records: Mapping[str, SiteProblem] = field(default_factory=dict)  # by a name of `--proxy-dns`
     failing: Mapping[str, Failing] = field(default_factory=dict)  # by service id
     unscraped: Mapping[str, Unscraped] = field(default_factory=dict, kw_only=True)  # by service id
+    readings: Mapping[ReadingKey, Reading] = field(default_factory=dict, kw_only=True)
     reached_at: Mapping[str, float] = field(default_factory=dict)  # node id → when that manager was last reachable
     silences: Mapping[str, SilenceCause] = field(default_factory=dict, kw_only=True)  # by the id of a silent node
     answers: Answers = field(default_factory=dict)  # only without a leader

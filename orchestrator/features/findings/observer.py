@@ -27,7 +27,7 @@ from orchestrator.features.findings.cluster.managers import lost_managers
 from orchestrator.features.findings.cluster.nodes import losses, times_of_losses
 from orchestrator.features.findings.cluster.silence import address_to_examine, is_unheard
 from orchestrator.features.findings.dates import Dates
-from orchestrator.features.findings.finding import Compared, Failing, Unscraped
+from orchestrator.features.findings.finding import Compared, Failing, Reading, ReadingKey, Unscraped
 from orchestrator.features.findings.routes.traffic import (
     RECENT_WINDOW,
     SHORT_WINDOW,
@@ -52,7 +52,7 @@ class Observer:
     """Computes the findings of this manager.
 
     `undelivered` says why notifications do not arrive. The notifier sets it. `stale_records` says the same for
-    the DNS records of proxies, and `unscraped` for the metrics of services."""
+    the DNS records of proxies, and `unscraped` for the metrics of services. `readings` has the state of their alerts."""
 
     def __init__(
         self,
@@ -74,6 +74,7 @@ class Observer:
         self._clock = clock
         self.undelivered: Mapping[str, str] = {}
         self.unscraped: Mapping[str, Unscraped] = {}
+        self.readings: dict[ReadingKey, Reading] = {}
         self.stale_records: dict[str, SiteProblem] = {}
         self.control_faults, self.assignment_faults = Faults(), Faults()
         self.compared: dict[Member, Compared] = {}
@@ -95,6 +96,7 @@ class Observer:
             stale_records=dict(self.stale_records),
             failing=self._failing,
             unscraped=self.unscraped,
+            readings=dict(self.readings),
             reached_at=self._reached_at,
             silences=dict(self._silences),
             problems=self._problems(),

@@ -32,7 +32,7 @@ EVENTS = {
     "ImageName.published_at", "ImageHolder.since", "VolumeHome.since", "StackRequest.created_at",
     "ScheduledRehearsal.since", "FollowedImage.seen_at", "SourceDeployment.started_at", "SiteProblem.since", "SiteOrder.at",
     "Credential.used_at", "NodeStatus.moved_at", "Edit.failed_at", "SetAsideVolume.since", "SiteWatch.began_at",
-    "SiteWatch.old_stopped_at",
+    "SiteWatch.old_stopped_at", "AlertWatch.replaced_at",
 }  # fmt: skip
 # They count as never, so the work is due at once. As the present, they would make old work look new.
 PROOFS = {"BackupStatus.attempted_at", "ReadBack.intact_at"}

@@ -9,6 +9,7 @@ from typing import Any
 
 from swarm.basics.errors import InvalidArgument, MissingInput
 from swarm.basics.names import PREDEFINED_NETWORKS, STACK_LABEL
+from swarm.specs.alerts import check_alert
 from swarm.specs.containers.cdi import is_device_name
 from swarm.specs.https.routes import route_secrets, show_route
 from swarm.specs.networking.networks import RESERVED, set_options
@@ -371,6 +372,7 @@ class _Service:
             )
         spec.shares_task_id = bool(node.get("x-shares-task-id"))
         self._add_clone_form(spec)
+        self._add_alerts(spec)
         self._name_route_secrets(spec)
         spec.labels.update({STACK_LABEL: self._project.name, IMAGE: image, **self._mounted.labels(spec.name)})
         spec.task.container.labels[STACK_LABEL] = self._project.name
@@ -393,6 +395,17 @@ class _Service:
         if form.get("replicas") is not None:
             with self._problems.at(form):
                 spec.clone.replicas = quantities.count(str(form.get("replicas")), "replicas")
+
+    def _add_alerts(self, spec: types.ServiceSpec) -> None:
+        for name, entry in sorted((self._node.child("x-alerts").value or {}).items()):
+            alert = spec.alerts.add(name=name, expr=entry.get("expr"), fails_release=bool(entry.get("fails_release")))
+            alert.summary = (entry.get("summary") or "").strip()
+            if entry.get("for"):
+                alert.duration.CopyFrom(duration(entry.get("for"), "for"))
+            try:
+                check_alert(alert)
+            except InvalidField as error:
+                self._problems.error(entry.value.get(error.field.rpartition(".")[2], entry), error.problem)
 
     def _name_route_secrets(self, spec: types.ServiceSpec) -> None:
         """Routes name a secret by its key in the files, or else by its name in the swarm."""

@@ -26,6 +26,7 @@ _FIELDS = {
     "x-schedule": "schedule",
     "x-timeout": "job_timeout",
     "x-autoscale": "autoscale",
+    "x-alerts": "alerts",
     "x-ordered": "ordered",
     "x-clone": "clone",
     "x-readiness": "task.container.readiness",

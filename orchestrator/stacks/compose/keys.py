@@ -170,6 +170,13 @@ SCHEDULE = Record({
     "catch_up": _duration().to("schedule-catch-up"),
 }, "cron", required=("cron",))  # fmt: skip
 
+ALERT = Record({
+    "expr": Text().about("PromQL; the alert fires while it yields any series"),
+    "for": _duration().about("How long the expression must hold first"),
+    "summary": Text().about("One sentence that says what is wrong"),
+    "fails_release": Boolean().about("An update in this stack fails if the alert begins to fire"),
+}, "expr", required=("expr",))  # fmt: skip
+
 DEVICE_REQUEST = Record({
     "driver": Text(words=(*cdi.GPU_DRIVERS, "cdi")),
     "capabilities": Texts(),
@@ -186,6 +193,8 @@ DEPLOY = Record({
         "max": Number().to("autoscale-max"),
         "cpus": _cpus().to("autoscale-cpu"),
         "requests": Number().to("autoscale-requests"),
+        "expr": Text().to("autoscale-expr"),
+        "target": Text().to("autoscale-target"),
     }, required=("max",)).about("Scale by load, from replicas up to max"),
     "x-ordered": Boolean().to("ordered"),
     "x-max-concurrent": Number().to("max-concurrent"),
@@ -369,6 +378,7 @@ SERVICE = Record({
     "x-clone": Record({"replicas": Number(), "environment": Pairs(bare=None), "restore": ExactCommand()}).about(
         "The smaller form of this service in previews and rehearsals"
     ),
+    "x-alerts": Table(ALERT).about("Alerts on the metrics of this stack, by name"),
     "x-shares-task-id": Boolean().for_manifests(),
     "x-route-check": Boolean().to("no-route-check", lambda checks, _: not checks).about(
         "Whether a new task must answer / without 5xx (default: true)"

@@ -45,7 +45,8 @@ MEMBER_REACHABLE = _cluster.gauge(
 )
 FINDING = _cluster.gauge(
     "swarm_finding",
-    "1 for each line of `swarmctl status`. The severity is critical, warning or note; a note is no problem.",
+    "1 for each line of `swarmctl status`, except those that come from Prometheus. "
+    "The severity is critical, warning or note; a note is no problem.",
     "type",
     "name",
     "finding",

@@ -17,6 +17,7 @@ from swarm.v1.types_pb2 import PORT_PROTOCOL_UDP, ServiceSpec
 IMAGE, RESTART = "image", "restart counter"
 _NAMES = {
     "mode": "replicas",
+    "autoscale.target": "autoscale.expr",
     "task.force_update": RESTART,
     "task.placement.platforms": IMAGE,
     **{f"task.container.{field}": IMAGE for field in ("image", "image_digest", "image_in_swarm")},
@@ -25,6 +26,7 @@ _ITEMS: Mapping[str, Callable[[Any], str]] = {  # the lists in which each item i
     "ports": lambda port: (
         f"port {span(port.target_port, port.further_ports)}{'/udp' if port.protocol == PORT_PROTOCOL_UDP else ''}"
     ),
+    "alerts": lambda alert: f"alert {alert.name}",
     "routes": lambda route: f"route {route.domain}{route.path}",
     "task.placement.constraints": lambda text: f"constraint {text}",
     "task.container.env": lambda entry: f"variable {entry.partition('=')[0]}",

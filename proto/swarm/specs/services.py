@@ -10,6 +10,7 @@ from typing import Any
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.basics.names import HOST_NETWORK, NO_NETWORK, PREDEFINED_NETWORKS
+from swarm.specs.alerts import Alerts
 from swarm.specs.clone_form import check_clone_form
 from swarm.specs.containers import devices
 from swarm.specs.containers.file_paths import files_of
@@ -304,6 +305,7 @@ SECTIONS = (
     )),
     Section("", (
         PreStart(),
+        Alerts(),
         LogDriver(),
         WindowsOnly(),
         Networks("network", "task.networks", "NETWORK",

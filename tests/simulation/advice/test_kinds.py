@@ -15,12 +15,12 @@ from tests.simulation.advice.cases import CASES, FOLLOWED
 NOT_RUN = {
     "its command only shows something": """
         node:cloned plugin:plugin-failed service:job-failed service:no-node service:not-ready service:restarting
-        service:server-errors service:stalled service:starting service:finishing""",
+        service:server-errors service:stalled service:starting service:finishing service:slow-responses""",
     "it has no command: users wait, or repair their program, image or files": """
         certificate:ca-rotation stack:ignored-protection image:image-lost image:image-one-holder service:not-listening
         service:unreachable service:untrusted-image stack:not-removed stack:restoring volume:others-ahead
         service:writes-to-image service:runs-ahead volume:backups-ahead swarm:just-started swarm:not-checked
-        volume:copy-in-use""",
+        volume:copy-in-use service:bad-expression alerts:*""",
     "it acts on a host, its network or its version": """
         manager:certificate-expired manager:no-leader manager:not-compared manager:unreachable node:cannot-encrypt
         node:unconnected node:unfit node:too-old swarm:address-doubled swarm:key-rotation
@@ -33,6 +33,7 @@ IN_A_LAB = {  # these cluster tests run the printed advice, and see the finding 
     "service:files-left-behind": "test_volumes_of_images.py::test_the_volume_of_an_image_follows_its_slot",
     "manager:state-differs": "test_own_faults.py::test_a_swarm_contains_its_own_faults",
     "service:not-scraped": "test_monitoring.py::test_one_label_is_all_that_a_service_needs",
+    "service:no-monitoring": "test_expressions.py::test_a_queue_scales_its_workers_alerts_and_fails_a_release",
     "service:egress-refused": "test_team_limits.py::test_a_task_reaches_only_what_its_team_may",
 }
 IN_THE_SWARM_SIMULATION = {"volume:backup-partial", "stack:restore-unfinished"}  # `tests/simulation/swarm/forge.py`

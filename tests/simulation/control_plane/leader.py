@@ -23,6 +23,7 @@ from orchestrator.features.delivery.requests.keeping import keep_requests
 from orchestrator.features.delivery.sources.budget import Workspaces
 from orchestrator.features.delivery.sources.follower import SourceFollower
 from orchestrator.features.delivery.sources.workers import Workers
+from orchestrator.manager.alert_judge import AlertJudge
 from orchestrator.manager.judge import Judge
 from tests.simulation.control_plane.meters import MeteredAutoscaler, Meters
 from tests.support.supervision import StrictSupervisor
@@ -75,6 +76,7 @@ class Leader:
         self.meters: Meters | None = None  # with them, it also autoscales
         self.workers: Workers | None = None  # with them, it also follows sources
         self.agent_channel: AgentChannel | None = None  # with it, it also judges updates
+        self.find_prometheus: Any = None  # with it, it also judges by release conditions
         self.is_replaced = True
         RUNNING.add(self)
         self._turn()
@@ -114,6 +116,8 @@ class Leader:
                 loops.append(MeteredAutoscaler(world, self, self.meters).run())
             if self.agent_channel is not None:
                 loops.append(Judge(world.store, self, self.agent_channel, world.clock).run())
+            if self.find_prometheus is not None:
+                loops.append(AlertJudge(world.store, self, self.find_prometheus, world.clock).run())
             if self.workers is not None:
                 workspaces = Workspaces(world.store, Path(gettempdir()))
                 follower = SourceFollower(world.store, self, world.clock, world.new_id, self.workers, workspaces)

@@ -35,7 +35,7 @@ def scale(
 ) -> None:
     """Set the number of replicas of services.
 
-    For autoscaling, use `service update` with --autoscale-max, and --autoscale-cpu or --autoscale-requests.
+    For autoscaling, use `service update` with --autoscale-max, and a target such as --autoscale-cpu.
     """
     wanted: dict[str, int] = {}
     for word in scales:

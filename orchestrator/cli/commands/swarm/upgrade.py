@@ -175,7 +175,7 @@ class ManagerCalls:
                 node=one.name if one.type in ("node", "manager") else "",
             )
             for one in status.findings
-            if not one.note
+            if not (one.note or one.from_metrics)
         ]
 
     def show_kept_rules(self, swarm: plan.ListedSwarm) -> None:

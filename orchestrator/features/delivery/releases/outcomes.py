@@ -62,7 +62,11 @@ def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> Relea
     notes = (
         note
         for each in measured
-        for note in (closed_port(each.service, each.progress.arrived), vacancy(each.progress.vacant))
+        for note in (
+            closed_port(each.service, each.progress.arrived),
+            vacancy(each.progress.vacant),
+            each.progress.unjudged,
+        )
     )
     warnings = list(filter(None, notes))
     return ReleaseOutcome(stacks.RELEASE_STATE_PAUSED if is_partial else stacks.RELEASE_STATE_SERVED, warnings=warnings)

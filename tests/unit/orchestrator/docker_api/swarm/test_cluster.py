@@ -33,6 +33,7 @@ OURS = (
     "retries_steps",
     "ordered",
     "autoscale",
+    "alerts",
     "clone",
     "maintenance",
     "shares_task_id",

@@ -101,6 +101,8 @@ CREATE: list[tuple[list[str], dict[str, Any]]] = [
     (["--schedule", "@daily", "--schedule-catch-up", "1h"], {"schedule.cron": "@daily", "schedule.catch_up": "1h"}),
     (["--autoscale-max", "5", "--autoscale-cpu", "0.5", "--autoscale-requests", "20"],
         {"autoscale.max_replicas": 5, "autoscale.nano_cpus": 500_000_000, "autoscale.requests": 20}),
+    (["--autoscale-max", "5", "--autoscale-expr", "max(jobs)", "--autoscale-target", "0.5"],
+        {"autoscale.max_replicas": 5, "autoscale.expr": "max(jobs)", "autoscale.target": 0.5}),
     (["--domain", "a.test", "--maintenance"], {"routes": [as_json(Route(domain="a.test"))], "maintenance": True}),
     (["--job-timeout", "1h"], {"job_timeout": "1h"}),
     (["--publish", "8080:80"], {"ports": [tcp(8080, 80)]}),

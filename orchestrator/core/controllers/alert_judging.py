@@ -1,0 +1,125 @@
+"""Judges updates and canaries by the alerts of their stack that have `fails_release`. Pure. `manager.alert_judge` asks.
+
+1. An alert does not judge if it fired when the change began, or if its expression held then. So it never undoes a repair.
+2. The change fails if another one holds for its duration. That counts from the second scrape of the first new task, because
+   the figures have gaps before. It does not count while the stack recovers from a lost host or a restart (`recovery`).
+3. The change passes when all new tasks have been scraped twice, the longest duration has passed since, and no expression holds.
+
+Missing figures fail nothing. The change then passes, and `AlertWatch.unjudged` says why. Prometheus keeps the history, so a
+new leader reaches the same verdict.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from math import inf
+from typing import NamedTuple
+
+from swarm.basics.clock import seconds_of
+from swarm.v1.types_pb2 import Service, Task
+
+from orchestrator.core.controllers.firing import STEP, History, firing_since, holds_now
+from orchestrator.core.controllers.recovery import recovered_at
+from orchestrator.core.queries.roles import is_database
+from orchestrator.core.queries.scraping import is_labelled, scraped_tasks
+from orchestrator.core.queries.stacks import services_beside
+from orchestrator.core.services.alert_watch import (
+    FIGURES_TIMEOUT,
+    Condition,
+    awaited_conditions,
+    latest_end,
+    watch_of,
+)
+from orchestrator.core.store import Snapshot, copy_of
+
+MAX_SAMPLED = 20  # new tasks whose scrapes are awaited
+
+
+class Evidence(NamedTuple):
+    """What Prometheus knows of one condition."""
+
+    condition: Condition
+    before: History  # up to the start of the change
+    lately: History
+    problem: str = ""  # why its figures are missing
+
+
+def began_at(service: Service) -> float:
+    return seconds_of((service.canary if service.HasField("canary") else service.update_status).started_at)
+
+
+def sampled_tasks(snapshot: Snapshot, service: Service) -> list[Task]:
+    """The first new task that runs, and the newest ones."""
+    revision_id = service.canary.revision_id or service.revision_id
+    new = (task for task in scraped_tasks(snapshot, service) if task.revision_id == revision_id)
+    tasks = sorted(new, key=lambda task: task.meta.created_index)
+    return tasks[:1] + tasks[1:][1 - MAX_SAMPLED :]
+
+
+def judge_by_alerts(
+    snapshot: Snapshot, service: Service, evidence: Sequence[Evidence], scraped: Mapping[str, float], now: float
+) -> Service | None:
+    """A copy of the service with a verdict. None while the watch goes on.
+
+    `scraped` says when Prometheus had scraped a task twice, by its id. `now` is the wall-clock time."""
+    replaced_at = seconds_of(watch_of(service).replaced_at) or inf
+    times = _scrape_times(snapshot, service, scraped)
+    recovered = recovered_at(snapshot, services_beside(snapshot, service), began_at(service))
+    counts_from = max(min(times), recovered, began_at(service))
+    judging = [each for each in evidence if not _why_excused(each)]
+    for each in judging if _may_be_cause(snapshot, service) else ():
+        counted = {at: holds for at, holds in each.lately.items() if at >= counts_from}
+        if firing_since(counted, each.condition.duration) is not None:
+            summary = each.condition.alert.summary
+            return with_verdict(service, failure=f"{each.condition} fired" + (f": {summary}" if summary else ""))
+    if replaced_at == inf:
+        return None
+    reasons = [f"{each.condition} {why}" for each in evidence if (why := _why_excused(each) or each.problem)]
+    if judging and not _is_over(judging, max(*times, counts_from)):
+        if (is_unscraped := max(times) == inf) and now < replaced_at + FIGURES_TIMEOUT:
+            return None
+        if not is_unscraped and now < latest_end(service, [each.condition for each in judging]):
+            return None
+        reasons.append(
+            "Prometheus has not scraped all new tasks" if is_unscraped else "the figures were not clear in time"
+        )
+    return with_verdict(service, unjudged=reasons[:3])
+
+
+def with_verdict(service: Service, *, failure: str = "", unjudged: Collection[str] = ()) -> Service:
+    changed = copy_of(service)
+    watch = watch_of(changed)
+    watch.verdict.failure, watch.unjudged = failure, "; ".join(unjudged)
+    return changed
+
+
+def _scrape_times(snapshot: Snapshot, service: Service, scraped: Mapping[str, float]) -> list[float]:
+    """When Prometheus had two samples that each new task may have influenced. Infinite for a task that lacks them."""
+    tasks = sampled_tasks(snapshot, service)
+    if is_labelled(service):
+        return [scraped.get(task.id, inf) for task in tasks] or [inf]
+    return [seconds_of(task.status.recorded_at) + 2 * STEP for task in tasks] or [inf]  # others export the figures
+
+
+def _why_excused(evidence: Evidence) -> str:
+    if not evidence.before:
+        return evidence.problem or "has no figures from before"
+    has_fired = holds_now(evidence.before) or firing_since(evidence.before, evidence.condition.duration) is not None
+    return "was active before" if has_fired else ""
+
+
+def _is_over(judging: Sequence[Evidence], since: float) -> bool:
+    """Whether each condition has had its duration to fire, and is not about to."""
+    return all(
+        max(each.lately, default=0.0) > since + each.condition.duration and not holds_now(each.lately)
+        for each in judging
+    )
+
+
+def _may_be_cause(snapshot: Snapshot, service: Service) -> bool:
+    """A database may be unable to go back, so other updates fail in its place."""
+    watched = (each for each in services_beside(snapshot, service) if _is_watched_or_failed(snapshot, each, service))
+    return not is_database(snapshot, service) or all(is_database(snapshot, each) for each in watched)
+
+
+def _is_watched_or_failed(snapshot: Snapshot, other: Service, service: Service) -> bool:
+    has_failed = bool(other.update_status.reason) and seconds_of(other.update_status.started_at) >= began_at(service)
+    return has_failed or bool(watch_of(other).verdict.failure or awaited_conditions(snapshot, other))

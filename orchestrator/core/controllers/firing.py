@@ -1,0 +1,33 @@
+"""When an alert fires, by the history that Prometheus has of its expression. Pure.
+
+An expression *holds* while it yields any series. So an alert is one state, whichever tasks its series come from. A history
+has no entry for the times at which Prometheus scraped nothing, and these times count neither for an alert nor against it.
+"""
+
+from collections.abc import Mapping
+
+STEP = 15  # seconds between two entries of a history; Prometheus scrapes as often
+QUIET = 90  # seconds without a result that end an alert; the series of a replaced task are back sooner
+LOOK_BACK = 600  # seconds of history that a look reads, besides the alert's duration
+
+type History = Mapping[float, bool]  # whether the expression held, by wall-clock time
+
+
+def firing_since(history: History, duration: float, known_since: float | None = None) -> float | None:
+    """When the expression of a firing alert began to hold. None if the alert does not fire.
+
+    `known_since` is the result of the last look, which may have begun before this history."""
+    since, began, held, quiet = known_since, 0.0, 0, 0
+    for at, holds in sorted(history.items()):
+        held, quiet = (held + 1, 0) if holds else (0, quiet + 1)
+        if held == 1:
+            began = at
+        if holds and since is None and (held - 1) * STEP >= duration:
+            since = began
+        elif quiet * STEP > QUIET:
+            since = None
+    return since
+
+
+def holds_now(history: History) -> bool:
+    return bool(history) and history[max(history)]

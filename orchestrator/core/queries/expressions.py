@@ -1,0 +1,31 @@
+"""Which PromQL expressions of services the managers evaluate, and which series these may read."""
+
+from swarm.basics.names import PROMETHEUS_SERVICE, STACK_LABEL
+from swarm.specs.promql import Scope
+from swarm.v1.types_pb2 import Alert, Service
+
+from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.scraping import NO_STACK
+from orchestrator.core.store import Snapshot
+
+
+def has_monitoring(snapshot: Snapshot) -> bool:
+    service = snapshot.services.by_name(PROMETHEUS_SERVICE)
+    return service is not None and not service.removing
+
+
+def scope_of(snapshot: Snapshot, service: Service) -> Scope:
+    """The series of the service's stack, or only its own if it has no stack.
+
+    An administrator may put a team's service into a stack of others. That does not show the team their series."""
+    name, stack = service.spec.name, service.spec.labels.get(STACK_LABEL) or NO_STACK
+    team = snapshot.teams.owner_of(name)
+    is_own = stack != NO_STACK and (team is None or team == snapshot.teams.owner_of(stack))
+    return Scope("stack", stack) if is_own else Scope("service", name)
+
+
+def active_alerts(snapshot: Snapshot, service: Service) -> list[Alert]:
+    """The alerts that are evaluated. Clones and stopped services have none."""
+    if not service.spec.alerts or service.removing or service.stopped or clone_owning(snapshot, service.spec.name):
+        return []
+    return list(service.spec.alerts)

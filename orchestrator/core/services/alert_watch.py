@@ -1,0 +1,102 @@
+"""Reads the watch that an update or a canary has if its stack has release conditions. Pure.
+
+`controllers.alert_judging` explains it. The controllers note when all new tasks run, and await the judge's verdict.
+"""
+
+from math import inf
+from typing import NamedTuple
+
+from swarm.basics.clock import seconds_of, timestamp
+from swarm.basics.names import some_of
+from swarm.specs.scheduling.modes import is_job
+from swarm.specs.syntax import wording
+from swarm.v1 import types_pb2 as types
+from swarm.v1.types_pb2 import Alert, AlertWatch, Service
+
+from orchestrator.core.queries.expressions import active_alerts, has_monitoring, scope_of
+from orchestrator.core.queries.pods import main_of
+from orchestrator.core.queries.stacks import services_beside
+from orchestrator.core.store import Snapshot
+
+FIGURES_TIMEOUT = 120.0  # seconds; Prometheus needs about 60 to find a new task and scrape it twice
+VERDICT_TIMEOUT = 30.0  # seconds that the controllers give the judge after a watch must have ended
+NO_MONITORING = "monitoring is off"
+NO_ANSWER = "Prometheus did not answer"
+
+
+class Condition(NamedTuple):
+    owner: Service
+    alert: Alert
+
+    def __str__(self) -> str:
+        return f"alert {self.alert.name} of {self.owner.spec.name}"
+
+    @property
+    def duration(self) -> float:
+        return seconds_of(self.alert.duration)
+
+
+def watch_of(service: Service) -> AlertWatch:
+    """The watch of the service's canary if it has one, else of its update."""
+    return service.canary.alert_watch if service.HasField("canary") else service.update_status.alert_watch
+
+
+def is_on_trial(service: Service) -> bool:
+    """Whether the service has an update or a canary that has neither failed nor got a verdict. Rollbacks get none."""
+    is_updating = service.update_status.state == types.UPDATE_STATE_UPDATING
+    is_open = not service.canary.failure if service.HasField("canary") else is_updating
+    return is_open and not (watch_of(service).HasField("verdict") or service.removing or service.stopped)
+
+
+def awaited_conditions(snapshot: Snapshot, service: Service) -> list[Condition]:
+    """The release conditions that have yet to judge the service: those of its whole stack."""
+    config = service.spec.update
+    can_fail = config.failure_action != types.FAILURE_ACTION_CONTINUE and config.max_failure_ratio < 1
+    if not (is_on_trial(service) and can_fail) or is_job(service.spec) or main_of(snapshot, service.id) is not None:
+        return []
+    return [
+        Condition(owner, alert)
+        for owner in services_beside(snapshot, service)
+        for alert in active_alerts(snapshot, owner)
+        if alert.fails_release and scope_of(snapshot, owner) == scope_of(snapshot, service)
+    ]
+
+
+def latest_end(service: Service, conditions: list[Condition]) -> float:
+    """When the watch ends at the latest. An expression that begins to hold at its regular end can still fire before."""
+    watch = watch_of(service)
+    if not watch.HasField("replaced_at"):
+        return inf
+    return seconds_of(watch.replaced_at) + FIGURES_TIMEOUT + 2 * max(each.duration for each in conditions)
+
+
+def await_verdict(snapshot: Snapshot, service: Service, now: float) -> float | None:
+    """Advances the watch of `service`, which must be a copy, and whose new tasks all run.
+
+    Returns until when to wait for the judge, or None if the watch is over."""
+    if not (conditions := awaited_conditions(snapshot, service)):
+        return None
+    watch = watch_of(service)
+    if not watch.HasField("replaced_at"):
+        watch.replaced_at.CopyFrom(timestamp(now))
+    if has_monitoring(snapshot) and (deadline := latest_end(service, conditions) + VERDICT_TIMEOUT) > now:
+        return deadline
+    watch.verdict.SetInParent()
+    watch.unjudged = NO_ANSWER if has_monitoring(snapshot) else NO_MONITORING
+    return None
+
+
+def why_watched(snapshot: Snapshot, service: Service) -> str:
+    """What an update or a canary waits for once its new tasks run. Empty if it does not wait for release conditions."""
+    if not watch_of(service).HasField("replaced_at") or not (conditions := awaited_conditions(snapshot, service)):
+        return ""
+    longest = max(each.duration for each in conditions)
+    names = some_of(sorted({each.alert.name for each in conditions}))
+    more = f", and for {wording.duration(longest)} more" if longest else ""
+    return f"watching {names} until Prometheus has scraped the new tasks twice{more}"
+
+
+def why_unjudged(service: Service) -> str:
+    """Empty unless the last update or the canary has passed without the judgement of a release condition."""
+    reason = watch_of(service).unjudged
+    return reason and f"the release conditions could not judge {service.spec.name}: {reason}"

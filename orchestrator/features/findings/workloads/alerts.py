@@ -1,0 +1,105 @@
+"""Alerts that fire, and expressions that have no effect. `prometheus.expression_watch` asks Prometheus.
+
+These findings are about what a service does, and not about the swarm. So they have `Finding.from_metrics`.
+"""
+
+from collections.abc import Iterator, Mapping
+
+from swarm.basics.clock import seconds_of
+from swarm.basics.names import some_of
+from swarm.specs.scheduling.modes import is_autoscaled
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import Alert, Service
+
+from orchestrator.core.queries.expressions import active_alerts, has_monitoring
+from orchestrator.core.queries.scraping import PORT_LABEL
+from orchestrator.core.store import Snapshot
+from orchestrator.features.findings.finding import NOTE, WARNING, OpenKind, Reading, ReadingKey, Trouble, finding
+
+SLOW, AUTOSCALING = "slow-responses", "autoscaling"  # with the kinds of a service's alerts, they name its readings
+GRACE_PERIOD = 90.0  # seconds for which a trouble must last; a new task has no rate for a minute
+_TROUBLES = {
+    Trouble.REFUSED: (
+        "Prometheus refuses the expression",
+        "correct it; a common cause is an operator that finds several series with the same labels on one side",
+    ),
+    Trouble.TOO_COSTLY: ("the expression takes too long", "let it read fewer series, or a shorter range"),
+    Trouble.SEVERAL_SERIES: ("the expression yields several series", "wrap it in sum(…) or max(…)"),
+    Trouble.NO_VALUE: (
+        "the expression yields no number",
+        "check its labels; if no series means 0, append `or vector(0)`",
+    ),
+    Trouble.NO_METRIC: (
+        "no service of its stack exports {}",
+        f"check the name, and that the exporter has the label {PORT_LABEL}",
+    ),
+}
+
+
+def kind_of(alert: Alert) -> OpenKind:
+    return OpenKind(f"alert-{alert.name}")
+
+
+def keys_of(snapshot: Snapshot, service: Service) -> list[ReadingKey]:
+    """The readings that the service needs."""
+    kinds: list[str] = [kind_of(alert) for alert in active_alerts(snapshot, service)]
+    if not (service.removing or service.stopped):
+        kinds += [SLOW] if service.spec.routes else []
+        kinds += [AUTOSCALING] if service.spec.autoscale.expr and is_autoscaled(service.spec) else []
+    return [(service.id, kind) for kind in kinds]
+
+
+def last_reading(snapshot: Snapshot, readings: Mapping[ReadingKey, Reading], service: Service, kind: str) -> Reading:
+    """Until Prometheus has answered this manager, an alert fires if the webhook was told so."""
+    if (reading := readings.get((service.id, kind))) is not None:
+        return reading
+    cluster, team = snapshot.cluster, snapshot.teams.owner_of(service.spec.name)
+    notices = (*(cluster.notifications.notices if cluster else ()), *(team.notifications.notices if team else ()))
+    told = (each for each in notices if (each.type, each.name, each.kind) == ("service", service.spec.name, kind))
+    return Reading(next((seconds_of(each.at) for each in told), None))
+
+
+def alert_findings(snapshot: Snapshot, readings: Mapping[ReadingKey, Reading]) -> Iterator[Finding]:
+    is_monitored = has_monitoring(snapshot)
+    for service in snapshot.services:
+        for found in _measured(snapshot, readings, service) if is_monitored else _unmonitored(snapshot, service):
+            found.from_metrics = True
+            yield found
+
+
+def _unmonitored(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
+    kinds = {kind for _, kind in keys_of(snapshot, service)} - {SLOW}
+    unused = ["alerts"] * bool(kinds - {AUTOSCALING}) + ["an autoscaling expression"] * (AUTOSCALING in kinds)
+    if unused:
+        problem = f"has {' and '.join(unused)} without effect, because monitoring is off"
+        advice = "an administrator turns it on: " + swarmctl("monitoring enable")
+        yield finding("service", service.spec.name, "no-monitoring", problem, advice, severity=NOTE)
+
+
+def _measured(snapshot: Snapshot, readings: Mapping[ReadingKey, Reading], service: Service) -> Iterator[Finding]:
+    name = service.spec.name
+    own = {kind: last_reading(snapshot, readings, service, kind) for _, kind in keys_of(snapshot, service)}
+    for alert in active_alerts(snapshot, service):
+        reading = own[kind_of(alert)]
+        if since := reading.firing_since:
+            problem = f"has the alert {alert.name}: {alert.summary or ' '.join(alert.expr.split())}"
+            yield finding("service", name, kind_of(alert), problem, swarmctl("service logs {}", name), since=since)
+        # Many counters appear only with their first event, so a healthy service may lack one.
+        severity = NOTE if reading.trouble is Trouble.NO_METRIC else WARNING
+        yield from _troubled(name, f"cannot fire its alert {alert.name}", reading, severity)
+    if AUTOSCALING in own:
+        yield from _troubled(name, "cannot scale by its expression", own[AUTOSCALING], WARNING)
+    if SLOW in own and (since := own[SLOW].firing_since):
+        problem = "responds slowly: more than 5% of its requests take longer than 2.5 s"
+        advice = f"`{swarmctl('dashboard')}` shows its latency and its load"
+        yield finding("service", name, "slow-responses", problem, advice, since=since)
+
+
+def _troubled(name: str, effect: str, reading: Reading, severity: str) -> Iterator[Finding]:
+    if reading.trouble and reading.seen_at - reading.troubled_since >= GRACE_PERIOD:
+        cause, advice = _TROUBLES[reading.trouble]
+        problem = f"{effect}: {cause.format(some_of(reading.missing))}"
+        yield finding(
+            "service", name, "bad-expression", problem, advice, severity=severity, since=reading.troubled_since
+        )

@@ -1,0 +1,146 @@
+"""Evaluates the alerts and the autoscaling expressions of all services, for the findings and the autoscaler.
+
+It runs on every manager, so that a new leader has the same findings as the old one. While Prometheus does not answer, the
+last readings stay. Without monitoring it asks nothing.
+"""
+
+import asyncio
+import math
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+
+from swarm.basics.clock import Clock, seconds_of
+from swarm.basics.errors import InvalidArgument, SwarmError
+from swarm.concurrency.keyed_tasks import KeyedTasks
+from swarm.concurrency.timers import sleep_about
+from swarm.specs.promql import Scope
+from swarm.v1.types_pb2 import Alert, Service
+
+from orchestrator.api.dashboards.prometheus import Ask, QueryRefused
+from orchestrator.core.controllers.firing import STEP, firing_since
+from orchestrator.core.controllers.scaling import Total
+from orchestrator.core.queries.expressions import active_alerts, has_monitoring, scope_of
+from orchestrator.core.queries.scraping import labelled_services, scraped_tasks
+from orchestrator.core.store import Snapshot, Store
+from orchestrator.features.findings.finding import Reading, ReadingKey, Trouble
+from orchestrator.features.findings.workloads.alerts import AUTOSCALING, SLOW, keys_of, kind_of, last_reading
+from orchestrator.prometheus.expressions import Evaluator
+
+MAX_AGE = 2.0 * STEP  # seconds for which a total counts
+_SWARM = Scope("job", "")  # the key of the swarm's own alert
+
+
+@dataclass(eq=False)
+class ExpressionWatch:
+    store: Store
+    find_prometheus: Callable[[Snapshot], Ask]
+    clock: Clock
+    readings: dict[ReadingKey, Reading]  # the observer's
+    _totals: dict[str, tuple[float, Total]] = field(default_factory=dict)  # with the monotonic time, by service id
+
+    def total_of(self, service: Service) -> Total | None:
+        """The current value of the service's autoscaling expression, if it has one."""
+        at, total = self._totals.get(service.id, (-math.inf, None))
+        is_current = total is not None and total.expr == service.spec.autoscale.expr
+        return total if is_current and self.clock.monotonic() - at <= MAX_AGE else None
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            looks = KeyedTasks(group)
+            while True:
+                await sleep_about(STEP)
+                snapshot = self.store.snapshot()
+                services = list(snapshot.services) if has_monitoring(snapshot) else []
+                self._forget_all_but({key for each in services for key in keys_of(snapshot, each)})
+                by_scope = defaultdict(list)
+                for service in services:
+                    if service.spec.alerts or service.spec.autoscale.expr:
+                        by_scope[scope_of(snapshot, service)].append(service)
+                for scope, own in by_scope.items():
+                    looks.start_if_idle(scope, partial(self.look_at_stack, scope, own))
+                if routed := [each for each in services if each.spec.routes]:
+                    looks.start_if_idle(_SWARM, partial(self.look_at_latency, routed))
+
+    def _forget_all_but(self, keys: Collection[ReadingKey]) -> None:
+        for key in self.readings.keys() - keys:
+            del self.readings[key]
+        self._totals = {id_: total for id_, total in self._totals.items() if (id_, AUTOSCALING) in keys}
+
+    async def look_at_stack(self, scope: Scope, services: Sequence[Service]) -> None:
+        snapshot = self.store.snapshot()
+        with suppress(SwarmError):  # a Prometheus that does not run has a finding of its own
+            evaluator = Evaluator(self.find_prometheus(snapshot), scope)
+            for service in services:
+                if (service.id, AUTOSCALING) in keys_of(snapshot, service):
+                    await self._look_at_total(evaluator, service)
+            for service in services:
+                for alert in active_alerts(snapshot, service):
+                    await self._look_at_alert(evaluator, service, alert)
+
+    async def look_at_latency(self, services: Sequence[Service]) -> None:
+        snapshot = self.store.snapshot()
+        since = {each.spec.name: last_reading(snapshot, self.readings, each, SLOW).firing_since for each in services}
+        with suppress(SwarmError):
+            evaluator = Evaluator(self.find_prometheus(snapshot), _SWARM)
+            histories = await evaluator.read_slow_services({name for name in since if since[name]}, self.clock.wall())
+            for service in services:
+                name = service.spec.name
+                self.readings[service.id, SLOW] = Reading(firing_since(histories.get(name, {}), 0, since[name]))
+
+    async def _look_at_alert(self, evaluator: Evaluator, service: Service, alert: Alert) -> None:
+        kind, duration, now = kind_of(alert), seconds_of(alert.duration), self.clock.wall()
+        last = last_reading(self.store.snapshot(), self.readings, service, kind)
+        try:
+            since = firing_since(await evaluator.read_history(alert.expr, duration, now), duration, last.firing_since)
+            missing = () if since else _missing(await evaluator.read_exporters(alert.expr, now))
+            found = Reading(since, Trouble.NO_METRIC if missing else None, missing)
+        except (QueryRefused, InvalidArgument) as error:
+            found = Reading(last.firing_since, _trouble_of(error))
+        self._note(service, kind, found)
+
+    async def _look_at_total(self, evaluator: Evaluator, service: Service) -> None:
+        expression, now = service.spec.autoscale.expr, self.clock.wall()
+        try:
+            values = await evaluator.read_values(expression, now)
+            exporters = await evaluator.read_exporters(expression, now)
+            targets = await evaluator.count_targets(now)
+        except (QueryRefused, InvalidArgument) as error:
+            self._note(service, AUTOSCALING, Reading(trouble=_trouble_of(error)))
+            return
+        if len(values) == 1 and math.isfinite(values[0]):
+            is_complete = _are_all_scraped(self.store.snapshot(), service, exporters, targets)
+            self._totals[service.id] = self.clock.monotonic(), Total(expression, max(0.0, values[0]), is_complete)
+            self._note(service, AUTOSCALING, Reading())
+            return
+        self._totals.pop(service.id, None)
+        missing = _missing(exporters)
+        trouble = Trouble.SEVERAL_SERIES if len(values) > 1 else Trouble.NO_METRIC if missing else Trouble.NO_VALUE
+        self._note(service, AUTOSCALING, Reading(None, trouble, missing))
+
+    def _note(self, service: Service, kind: str, found: Reading) -> None:
+        last, now = self.readings.get((service.id, kind), Reading()), self.clock.wall()
+        since = last.troubled_since if last.trouble and found.trouble else now
+        self.readings[service.id, kind] = replace(found, troubled_since=since, seen_at=now)
+
+
+def _missing(exporters: Mapping[str, set[str]]) -> tuple[str, ...]:
+    return tuple(sorted(metric for metric, services in exporters.items() if not services))
+
+
+def _trouble_of(error: SwarmError) -> Trouble:
+    return Trouble.TOO_COSTLY if isinstance(error, QueryRefused) and error.is_timeout else Trouble.REFUSED
+
+
+def _are_all_scraped(
+    snapshot: Snapshot, service: Service, exporters: Mapping[str, set[str]], targets: Mapping[str, int]
+) -> bool:
+    """Whether Prometheus reads all tasks that export the metrics. If one metric is missing, any task might have it."""
+    scope, names = scope_of(snapshot, service), set().union(*exporters.values())
+    return all(
+        targets.get(each.spec.name, 0) >= max(1, len(scraped_tasks(snapshot, each))) * len(scraping.ports)
+        for each, scraping in labelled_services(snapshot)
+        if each.spec.name in names or (_missing(exporters) and scope_of(snapshot, each) == scope)
+    )
