@@ -37,7 +37,7 @@ def stacks_page(
             tag("a", tag("strong", breakable(name)), href=stack_path(name)),
             health_pill(health.worst(summaries)),
             team_link(owner_of(teams, name)),
-            str(sum(each.healthy for each in summaries)),
+            str(sum(each.healthy for each in summaries)) if health.has_leader else "?",
             service_links(sorted(each.service.spec.name for each in summaries)),
         )
         return Row(cells, f"Problems in {some_of(failing, MAX_NAMED)}" if failing else "")

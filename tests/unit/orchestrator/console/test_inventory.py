@@ -34,10 +34,12 @@ def test_stacks_secrets_and_configs_name_their_services(tmp_path: Path) -> None:
         )
         managers, now = api.session.control(stale=True), api.api.clock.wall()
         stacks = stacks_page(read_stacks(managers), Health(()), [TeamSpec(name="sales", prefixes=["shop"])]).html()
+        leaderless = stacks_page(read_stacks(managers), Health((), has_leader=False)).html()
         secrets, configs = (
             files_page(kind, read_files(managers, kind), ADMIN, now).html() for kind in ("secret", "config")
         )
     assert words_in(stacks) == "Stacks Stack Health Team Ready Services shop … starting sales 0 shop_web"
+    assert words_in(leaderless).endswith("shop ? health unknown ? shop_web")
     assert "key 1 just now shop_web Rotate…" in words_in(secrets)
     assert "&lt;b&gt;" in configs and "<b>" not in configs and "Rotate" not in configs
     assert "hunter" not in secrets + configs
