@@ -169,9 +169,13 @@ class _Neighbours:
 
 
 def _doubt(effect: Effect, cause: Effect) -> bool:
-    """Like `inherit`, for a service that may not need the cause."""
+    """Like `inherit`, for a service that may not need the cause. The outcome is never worse than that of the cause."""
     if effect.outcome not in (UNAFFECTED, RETURNS) or rank(effect) <= rank(cause):
         return False
-    effect.outcome, effect.reason = UNKNOWN, f"it may need the service {cause.name}"
+    if cause.outcome == RETURNS:
+        effect.outcome, effect.seconds = RETURNS, cause.seconds
+        effect.reason = f"it keeps running, but may need the service {cause.name}"
+    else:
+        effect.outcome, effect.reason = UNKNOWN, f"it may need the service {cause.name}"
     effect.advice = f"name {cause.name} in `depends_on` of its clients"
     return True

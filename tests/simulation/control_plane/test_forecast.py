@@ -242,6 +242,26 @@ def test_a_server_without_known_clients_may_be_needed_only_by_its_stack(stack, p
     assert [effects[name].outcome for name in specs] == ["needs-person", *outcomes, "unaffected"]
 
 
+def test_a_server_that_returns_leaves_no_outcome_in_its_stack_unknown() -> None:
+    world = World(1, nodes=3)
+    specs = {"store": service_spec(1), "web": service_spec(3)}
+    network = world.create_network("shop")
+    for spec in specs.values():
+        spec.task.networks.add(network=network)
+        spec.labels[STACK_LABEL] = "shop"
+    ids = {name: world.create_service(name, spec) for name, spec in specs.items()}
+    world.run(60)
+    for task in map(copy_of, (*world.tasks(ids["store"]), *world.tasks(ids["web"]))):
+        task.status.open_ports[:] = [80]
+        world.commit("dispatcher", [Update(task)])
+    effects = predicted(world, without=[world.tasks(ids["store"])[0].node_id])
+    assert [(effects[name].outcome, effects[name].reason) for name in specs] == [
+        ("returns", "its tasks start on another node"),
+        ("returns", "it keeps running, but may need the service store"),
+    ]
+    assert effects["web"].seconds == effects["store"].seconds
+
+
 def test_a_backup_that_is_ahead_of_the_reported_copy_leaves_the_failover_open() -> None:
     world = VolumeWorld(1, {"data": {"copies", "failover", "backups"}}, first="n3")
     world.run(111)
