@@ -1,12 +1,12 @@
 """The volumes that leave a drained node, and those that stay, in words."""
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from swarm.basics.names import some_of
 from swarm.rules.stay_causes import why_stays
 from swarm.v1.control_pb2 import VolumeDeparture
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node, Service
 
 _FURTHER = "further volumes"
 
@@ -29,17 +29,18 @@ class Departures(NamedTuple):
         """One sentence, or none."""
         return [f"Would move from {self.name}: {some_of(leaving)}"] if (leaving := self.leaving()) else []
 
-    def interruption(self) -> list[str]:
-        """One sentence about the services whose volumes would move, or none."""
-        services = sorted({service for each in self._leaving() for service in each.services})
+    def interruption(self, services: Iterable[Service]) -> list[str]:
+        """One sentence about those of the services that a move of their volumes would interrupt, or none."""
+        names = sorted({service for _, service in self._interrupted(services)})
         rule = "Moving a volume interrupts its service: the tasks that use it stop, and start again on the new node"
-        return [f"{rule}. This affects {some_of(services)}"] if services else []
+        return [f"{rule}. This affects {some_of(names)}"] if names else []
 
-    def each_move(self) -> Iterator[str]:
+    def each_move(self, services: Iterable[Service]) -> Iterator[str]:
         """What `would_move` and `interruption` sum up, with a sentence for each volume and service."""
-        for each in self._leaving():
-            yield f"volume {each.name} moves from {self.name}"
-            yield from (f"moving the volume {each.name} interrupts {service}" for service in each.services)
+        for volume in self.leaving():
+            yield f"volume {volume} moves from {self.name}"
+        for volume, service in self._interrupted(services):
+            yield f"moving the volume {volume} interrupts {service}"
 
     def staying(self, verb: str, moved: Collection[str] = ()) -> list[str]:
         """A sentence for each cause. It leaves out the old contents of the volumes that have `moved`."""
@@ -52,6 +53,11 @@ class Departures(NamedTuple):
 
     def _leaving(self) -> list[VolumeDeparture]:
         return [each for each in self.volumes if not each.cause and not self._is_stranded(each)]
+
+    def _interrupted(self, services: Iterable[Service]) -> list[tuple[str, str]]:
+        """Each volume that would move, with each of its services that is not stopped."""
+        started = {each.spec.name for each in services if not each.stopped}
+        return [(each.name, name) for each in self._leaving() for name in each.services if name in started]
 
     def _is_stranded(self, volume: VolumeDeparture) -> bool:
         """A move that has begun outlasts a short silence of the node."""

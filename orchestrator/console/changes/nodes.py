@@ -10,7 +10,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import ForecastRequest
 
 from orchestrator.client.forecasts import get_forecast
-from orchestrator.client.objects import AVAILABILITIES, get_node
+from orchestrator.client.objects import AVAILABILITIES, get_node, list_services
 from orchestrator.console.changes.plan import ConsoleChange, Form, Plan, Subject
 from orchestrator.console.paths import node_path
 from orchestrator.console.reading import read_routes
@@ -53,6 +53,7 @@ def _drain(session: Session, node: types.Node, _: Form) -> Plan:
     (forecast,) = get_forecast(session.overview(), ForecastRequest(drain=node.id)).forecasts
     listed = session.control().call(lambda stub: stub.ListDepartures, control.GetRequest(reference=node.id))
     volumes, findings = Departures(node, name_of(node), listed.departures), forecast_findings(forecast)
+    services = list_services(session.control())
     risks = [" → ".join(filter(None, (statement(each), each.advice))) for each in findings if not each.note]
     return Plan(
         f"Drain {name_of(node)}?",
@@ -63,8 +64,8 @@ def _drain(session: Session, node: types.Node, _: Form) -> Plan:
         partial(_make_available, session, node, types.AVAILABILITY_DRAIN),
         warnings=volumes.staying("Would stay"),
         outlook=[*(statement(each) for each in findings if each.note), *volumes.would_move()],
-        risks=[*risks, *volumes.interruption()],
-        gist=[*outcomes(forecast), *volumes.each_move()],
+        risks=[*risks, *volumes.interruption(services)],
+        gist=[*outcomes(forecast), *volumes.each_move(services)],
     )
 
 

@@ -30,7 +30,7 @@ from orchestrator.cli.formatting.forecasts import print_forecast
 from orchestrator.cli.invocation import Managers, Node, session
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client.objects import change_node, get_node, resolve_self
+from orchestrator.client.objects import change_node, get_node, list_services, resolve_self
 from orchestrator.wording.departures import Departures
 
 BEGIN_TIMEOUT = 2.0  # seconds that --detach waits to learn the first targets
@@ -95,7 +95,8 @@ def _preview(managers: Managers, request: control.GetRequest, name: str) -> None
     """Names the volumes that would move, and those that would stay. The forecast has only what services notice."""
     departures = managers.call(lambda stub: stub.ListDepartures, request).departures
     volumes = Departures(get_node(managers, request.reference), name, departures)
-    for sentence in (*volumes.would_move(), *volumes.interruption(), *volumes.staying("Would stay")):
+    interruption = volumes.interruption(list_services(managers))
+    for sentence in (*volumes.would_move(), *interruption, *volumes.staying("Would stay")):
         output.note(sentence)
 
 

@@ -272,6 +272,12 @@ async def test_a_drain_moves_no_volume_that_it_did_not_show(swarm: Swarm, sites:
     for said in (await ask(site, "drain", "w1"), swarm.run("node drain --dry-run w1")):
         assert "Moving a volume interrupts its service" in said and "This affects db" in said
         assert "service db is back by itself" in said
+    swarm.run("service stop --detach db")
+    question = await ask(site, "drain", "w1")
+    for said in (question, swarm.run("node drain --dry-run w1")):
+        assert "Would move from w1: ann, data" in said and "interrupts" not in said
+    swarm.run("service start --detach db")
+    assert "It would now say: moving the volume data interrupts db" in text(await answer(site, question))
 
 
 async def test_a_rollback_of_a_stack_names_its_steps(swarm: Swarm, sites: tuple[UserSite, UserSite]) -> None:
