@@ -86,10 +86,11 @@ def summary(forecasts: Sequence[Forecast], *, is_note: bool = False) -> str:
 
 
 def _worst_effect(forecasts: Sequence[Forecast], *, is_note: bool) -> str:
+    """It leaves out guesses, and images, because each new image has one holder."""
     found = [
         Forecast(nodes=each.nodes, effects=effects)
         for each in forecasts
-        if (effects := [effect for effect in each.effects if effect.type != "image"])  # each new image has one holder
+        if (effects := [effect for effect in each.effects if effect.type != "image" and not _is_guess(effect)])
     ]
     if not found:
         return ""
@@ -110,8 +111,13 @@ def _worst_effect(forecasts: Sequence[Forecast], *, is_note: bool) -> str:
     return f"{text}, and {alone.name} would no longer match {some_of(alone.ahead, 1)}" if alone else text
 
 
-def _urgency(effect: Effect) -> tuple[int, int, str]:
-    return rank(effect), _TYPES.index(effect.type), effect.name
+def _urgency(effect: Effect) -> tuple[int, int, bool, str]:
+    return rank(effect), _TYPES.index(effect.type), _is_guess(effect), effect.name
+
+
+def _is_guess(effect: Effect) -> bool:
+    """Whether a brief outage rests on a dependency that nobody has declared. Only then does it come with advice."""
+    return effect.outcome == RETURNS and bool(effect.advice)
 
 
 def _gone_back_alone(found: Forecast) -> Effect | None:

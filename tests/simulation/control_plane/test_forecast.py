@@ -244,22 +244,23 @@ def test_a_server_without_known_clients_may_be_needed_only_by_its_stack(stack, p
 
 def test_a_server_that_returns_leaves_no_outcome_in_its_stack_unknown() -> None:
     world = World(1, nodes=3)
-    specs = {"store": service_spec(1), "web": service_spec(3)}
+    specs = {"store": service_spec(1), "api": service_spec(3)}
     network = world.create_network("shop")
     for spec in specs.values():
         spec.task.networks.add(network=network)
         spec.labels[STACK_LABEL] = "shop"
     ids = {name: world.create_service(name, spec) for name, spec in specs.items()}
     world.run(60)
-    for task in map(copy_of, (*world.tasks(ids["store"]), *world.tasks(ids["web"]))):
+    for task in map(copy_of, (*world.tasks(ids["store"]), *world.tasks(ids["api"]))):
         task.status.open_ports[:] = [80]
         world.commit("dispatcher", [Update(task)])
     effects = predicted(world, without=[world.tasks(ids["store"])[0].node_id])
-    assert [(effects[name].outcome, effects[name].reason) for name in specs] == [
+    assert [(each.outcome, each.reason) for each in effects.values()] == [
         ("returns", "its tasks start on another node"),
         ("returns", "it keeps running, but may need the service store"),
     ]
-    assert effects["web"].seconds == effects["store"].seconds
+    assert effects["api"].seconds == effects["store"].seconds
+    assert summary([Forecast(nodes=["n1"], effects=effects.values())]) == "without n1, store would be down briefly"
 
 
 def test_a_backup_that_is_ahead_of_the_reported_copy_leaves_the_failover_open() -> None:
