@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping
 from swarm.basics.clock import seconds_of
 from swarm.specs.promql import check_expression
 from swarm.specs.syntax import wording
-from swarm.specs.syntax.checks import check_count, check_duration, check_line, check_name, check_text, in_field
+from swarm.specs.syntax.checks import check_count, check_duration, check_line, check_name, check_text, in_field, refuse
 from swarm.specs.syntax.setting import Setting, unique
 from swarm.v1.types_pb2 import Alert, ServiceSpec
 
@@ -43,3 +43,5 @@ def check_alert(alert: Alert) -> None:
     )
     check_text(f"{field}.summary", alert.summary, maximum=MAX_SUMMARY)
     check_line(f"{field}.summary", alert.summary)
+    if "{{" in alert.summary:
+        raise refuse(f"{field}.summary", "templates such as {{ $value }} are not filled in; write a plain sentence")

@@ -40,6 +40,7 @@ def test_autoscaling_takes_an_expression_and_a_target() -> None:
         ("x-alerts: {A: {expr: jobs, for: 20m, fails_release: true}}", "too long"),
         ("x-alerts: {'a b': jobs}", "must consist of"),
         ('x-alerts: {A: {expr: jobs, summary: "a\\eb"}}', "control characters"),
+        ('x-alerts: {A: {expr: jobs, summary: "{{ $$value }} jobs"}}', ":4.*templates .* are not filled in"),
         (f"x-alerts: {{{', '.join(f'A{number}: jobs' for number in range(21))}}}", "at most 20"),
         ("deploy:\n      x-autoscale:\n        max: 2\n        target: 1\n        expr: sum(", ":8.*not valid PromQL"),
         ("deploy: {x-autoscale: {max: 2, expr: jobs}}", "needs a target"),
