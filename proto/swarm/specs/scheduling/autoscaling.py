@@ -84,11 +84,18 @@ def check_autoscale(spec: ServiceSpec) -> None:
             field, f"the {lowest} replicas are the minimum of autoscaling, and exceed its maximum of {highest}"
         )
     if spec.autoscale.expr and not spec.autoscale.target:
-        raise refuse("autoscale.expr", "the expression needs a target for each task; set it with --autoscale-target")
+        raise refuse(
+            "autoscale.expr",
+            "the expression needs a target for each task; set --autoscale-target, or target in x-autoscale",
+        )
     if spec.autoscale.target and not spec.autoscale.expr:
-        raise refuse("autoscale.target", "the target needs an expression; set it with --autoscale-expr")
+        raise refuse("autoscale.target", "the target needs an expression; set --autoscale-expr, or expr in x-autoscale")
     if not (spec.autoscale.nano_cpus or spec.autoscale.requests or spec.autoscale.expr):
-        raise refuse(field, "autoscaling needs a target; set --autoscale-cpu, --autoscale-requests or --autoscale-expr")
+        raise refuse(
+            field,
+            "autoscaling needs a target; set --autoscale-cpu, --autoscale-requests or --autoscale-expr, "
+            "or cpus, requests or expr in x-autoscale",
+        )
 
 
 AUTOSCALE = Section("Autoscaling", (

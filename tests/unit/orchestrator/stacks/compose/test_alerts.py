@@ -43,8 +43,9 @@ def test_autoscaling_takes_an_expression_and_a_target() -> None:
         ('x-alerts: {A: {expr: jobs, summary: "{{ $$value }} jobs"}}', ":4.*templates .* are not filled in"),
         (f"x-alerts: {{{', '.join(f'A{number}: jobs' for number in range(21))}}}", "at most 20"),
         ("deploy:\n      x-autoscale:\n        max: 2\n        target: 1\n        expr: sum(", ":8.*not valid PromQL"),
-        ("deploy: {x-autoscale: {max: 2, expr: jobs}}", "needs a target"),
-        ("deploy: {x-autoscale: {max: 2, target: 1}}", "needs an expression"),
+        ("deploy: {x-autoscale: {max: 2, expr: jobs}}", "needs a target.* target in x-autoscale"),
+        ("deploy: {x-autoscale: {max: 2}}", "needs a target.* cpus, requests or expr in x-autoscale"),
+        ("deploy: {x-autoscale: {max: 2, target: 1}}", "needs an expression.* expr in x-autoscale"),
         ("deploy: {x-autoscale: {max: 2, expr: jobs, target: nan}}", "above 0"),
     ],
 )
