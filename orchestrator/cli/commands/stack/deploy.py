@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 from swarm.basics.errors import AlreadyExists, FailedPrecondition
-from swarm.basics.names import CLONE_LABEL, DATABASE_LABEL
+from swarm.basics.names import CLONE_LABEL, DATABASE_LABEL, MONITORING_STACK
 from swarm.specs.storage.writers import has_writable_mount
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
@@ -258,9 +258,9 @@ def _show_notes(
 ) -> None:
     """Prints the notes, the roles of services and their routes.
 
-    A service's role is news only if it had no writable mount so far."""
+    A service's role is news only if it had no writable mount so far, and is not part of the swarm's own monitoring."""
     writers = {name for name, service in current.by_name("service").items() if has_writable_mount(service.spec)}
-    news = {name: f"{name} is {role}" for name, role in roles if name not in writers}
+    news = {name: f"{name} is {role}" for name, role in roles if name not in writers and stack.name != MONITORING_STACK}
     labelled = {spec.name for spec in stack.services if DATABASE_LABEL in (*spec.labels, *spec.task.container.labels)}
     for note in (*news.values(), *([_ABOUT_ROLES] if news.keys() - labelled else []), *notes):
         output.long_note(note)

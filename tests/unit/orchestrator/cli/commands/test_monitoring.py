@@ -72,6 +72,10 @@ def test_enable_ends_with_the_way_to_each_program(swarm: Swarm) -> None:
     assert "Prometheus is at https://a.test" in said and "monitoring open --grafana" in said
 
 
+def test_enable_does_not_ask_whether_prometheus_is_a_database(swarm: Swarm) -> None:
+    assert "swarm.database" not in swarm.run("monitoring enable --detach")
+
+
 def test_config_prints_what_is_enabled(swarm: Swarm) -> None:
     defaults = swarm.run("monitoring config")
     swarm.run("console enable --domain console.test")
