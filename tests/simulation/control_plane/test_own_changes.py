@@ -355,8 +355,8 @@ def test_a_failed_rotation_has_its_own_advice_and_ends_with_a_rollback_of_the_st
     stack = files("B")
     stack.services[1].update.monitor.seconds = 60
     stack.services[1].update.failure_action = types.FAILURE_ACTION_ROLLBACK
-    for count in (2, 3):  # the rollback then leaves the tasks of web as they are
-        stack.services[3].mode.replicated.replicas = count
+    for owner in ("ann", "bob"):  # the rollback then leaves the tasks of web as they are
+        stack.services[3].labels["owner"] = owner
         world.submit(stack)
         world.finish()
     rotate(world, "web")
