@@ -16,7 +16,7 @@ from swarm.basics.clock import seconds_of
 from swarm.basics.names import STACK_LABEL
 from swarm.specs.scheduling.modes import MAX_REPLICAS, current_replicas, is_autoscaled, most_replicas
 from swarm.specs.storage.writers import keeps_data
-from swarm.v1.types_pb2 import Service, Task
+from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Service, Task
 
 from orchestrator.core.queries.pods import pod_of_task, sidecars_of
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused
@@ -59,9 +59,13 @@ class Wish(NamedTuple):
 def may_scale(snapshot: Snapshot, service: Service) -> bool:
     """Whether autoscaling may change the service now.
 
-    It waits for an update, which has its own pace, and whose extra tasks would distort the figures."""
+    It waits for an update, which has its own pace, and whose extra tasks would distort the figures. It does not wait for
+    the release conditions, because a backlog could then fail a good version."""
     if not is_autoscaled(service.spec) or service.removing or service.stopped:
         return False
+    status = service.update_status
+    if status.state == UPDATE_STATE_UPDATING and status.alert_watch.HasField("replaced_at"):
+        return True
     return not any(_is_updating(each) or is_paused(each) for each in (service, *sidecars_of(snapshot, service.id)))
 
 
