@@ -86,7 +86,7 @@ def check_duration(field: str, value: Duration, *, minimum: float = 0.0, maximum
     if seconds < minimum:
         raise refuse(field, f"{wording.duration(seconds)} is too short; give at least {wording.duration(minimum)}")
     if seconds > maximum:
-        raise refuse(field, f"{wording.duration(seconds)} is too long; at most {wording.duration(maximum)} are allowed")
+        raise refuse(field, f"{wording.duration(seconds)} is too long; at most {wording.duration(maximum)} is allowed")
 
 
 def check_range(field: str, value: float, minimum: float, maximum: float) -> None:
