@@ -1,6 +1,7 @@
 """Judges updates and canaries by the alerts of their stack that have `fails_release`. Pure. `manager.alert_judge` asks.
 
 1. An alert does not judge if it fired when the change began, or if its expression held then. So it never undoes a repair.
+   The very version that set the alert off and never served is no repair, so a retry of it is judged.
 2. The change fails if another one holds for its duration. That counts from the second scrape of the first new task, because
    the figures have gaps before. It does not count while the stack recovers from a lost host or a restart (`recovery`).
 3. The change passes when all new tasks have been scraped twice, the longest duration has passed since, and no expression holds.
@@ -29,6 +30,7 @@ from orchestrator.core.services.alert_watch import (
     watch_of,
 )
 from orchestrator.core.store import Snapshot, copy_of
+from orchestrator.core.store.states import is_wanted
 
 MAX_SAMPLED = 20  # new tasks whose scrapes are awaited
 
@@ -64,7 +66,8 @@ def judge_by_alerts(
     times = _scrape_times(snapshot, service, scraped)
     recovered = recovered_at(snapshot, services_beside(snapshot, service), began_at(service))
     counts_from = max(min(times), recovered, began_at(service))
-    judging = [each for each in evidence if not _why_excused(each)]
+    attempts = _earlier_attempts(snapshot, service)
+    judging = [each for each in evidence if not _why_excused(each, attempts)]
     for each in judging if _may_be_cause(snapshot, service) else ():
         counted = {at: holds for at, holds in each.lately.items() if at >= counts_from}
         if firing_since(counted, each.condition.duration) is not None:
@@ -72,7 +75,7 @@ def judge_by_alerts(
             return with_verdict(service, failure=f"{each.condition} fired" + (f": {summary}" if summary else ""))
     if replaced_at == inf:
         return None
-    reasons = [f"{each.condition} {why}" for each in evidence if (why := _why_excused(each) or each.problem)]
+    reasons = [f"{each.condition} {why}" for each in evidence if (why := _why_excused(each, attempts) or each.problem)]
     if judging and not _is_over(judging, max(*times, counts_from)):
         if (is_unscraped := max(times) == inf) and now < replaced_at + FIGURES_TIMEOUT:
             return None
@@ -99,11 +102,31 @@ def _scrape_times(snapshot: Snapshot, service: Service, scraped: Mapping[str, fl
     return [seconds_of(task.status.recorded_at) + 2 * STEP for task in tasks] or [inf]  # others export the figures
 
 
-def _why_excused(evidence: Evidence) -> str:
+def _earlier_attempts(snapshot: Snapshot, service: Service) -> list[Task]:
+    """The tasks with which an earlier change has tried the same version in vain."""
+    wanted = snapshot.revisions[service.canary.revision_id or service.revision_id].spec.task
+    revisions = (
+        each
+        for each in snapshot.revisions.of_service(service.id)
+        if each.spec.task == wanted and each.number not in service.served_revisions
+    )
+    return [task for each in revisions for task in snapshot.tasks.of_revision(each.id) if _ran_before(task, service)]
+
+
+def _ran_before(task: Task, service: Service) -> bool:
+    return seconds_of(task.meta.created_at) < began_at(service) and not is_wanted(task)
+
+
+def _why_excused(evidence: Evidence, attempts: Sequence[Task]) -> str:
+    """Why the condition does not judge. Empty if it does. `attempts` are the tasks of earlier attempts with this version."""
     if not evidence.before:
         return evidence.problem or "has no figures from before"
-    has_fired = holds_now(evidence.before) or firing_since(evidence.before, evidence.condition.duration) is not None
-    return "was active before" if has_fired else ""
+    since = firing_since(evidence.before, evidence.condition.duration)
+    if since is None:
+        return "was active before" if holds_now(evidence.before) else ""
+    has_seen_start = since > min(evidence.before)
+    ran_then = any(seconds_of(task.meta.created_at) <= since <= seconds_of(task.meta.updated_at) for task in attempts)
+    return "" if has_seen_start and ran_then else "was active before"
 
 
 def _is_over(judging: Sequence[Evidence], since: float) -> bool:

@@ -13,7 +13,9 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_ROLLED_BACK
 
 from orchestrator.core.controllers.progress import measure, measure_canary
-from orchestrator.core.store.states import is_ended
+from orchestrator.core.controllers.scaling import may_scale
+from orchestrator.core.store import Update, copy_of
+from orchestrator.core.store.states import is_ended, is_serving
 from orchestrator.stacks.model import Stack
 from tests.simulation.control_plane.stacks import OWN, StackWorld, version_of
 from tests.simulation.control_plane.test_scenarios import image
@@ -97,6 +99,46 @@ def test_a_version_that_fails_its_jobs_is_rolled_back(changes_leader: bool) -> N
     worker = world.service("worker")
     assert (version_of(worker.spec), worker.update_status.reason) == ("A", "alert JobsFail of shop_queue fired")
     assert worker.update_status.state == types.UPDATE_STATE_ROLLBACK_COMPLETED
+
+
+@pytest.mark.parametrize(("version", "is_served"), [("B", False), ("C", True)])
+def test_an_alert_that_still_fires_judges_only_the_version_that_set_it_off(version: str, is_served: bool) -> None:
+    world = Watched()
+    began = world.now
+    world.holds = lambda at: at > began + 20
+    world.released(shop("B"))
+    world.run(20)
+    assert version_of(world.service("worker").spec) == "A"
+    assert (world.released(shop(version)).state == stacks.RELEASE_STATE_SERVED) == is_served
+
+
+def test_a_repair_that_has_failed_for_another_reason_can_be_retried() -> None:
+    world = Watched()
+    world.holds = lambda at: True
+    world.deploy(shop("B"))
+    world.run(2)
+    worker = world.service("worker")
+    task = next(each for each in world.snapshot.tasks.of_revision(worker.revision_id) if each.node_id)
+    world.container_ends(world.agents[task.node_id], task.id)
+    world.finish()
+    assert version_of(world.service("worker").spec) == "A"
+    assert world.released(shop("B")).state == stacks.RELEASE_STATE_SERVED
+
+
+def test_a_service_can_grow_while_its_update_is_only_watched() -> None:
+    world, stack = Watched(), shop("B")
+    stack.services[1].autoscale.CopyFrom(types.Autoscale(max_replicas=5, expr="max(jobs)", target=10))
+    world.deploy(stack)
+    world.run(1)
+    assert not may_scale(world.snapshot, world.service("worker"))
+    world.run(SECOND_SCRAPE)
+    grown = copy_of(world.service("worker"))
+    assert may_scale(world.snapshot, grown)
+    grown.scaling.replicas = 4
+    world.commit("autoscaler", [Update(grown)])
+    world.finish()
+    assert world.releases[-1].state == stacks.RELEASE_STATE_SERVED and not world.releases[-1].warnings
+    assert sum(map(is_serving, world.snapshot.tasks.of_revision(grown.revision_id))) == 4
 
 
 @pytest.mark.parametrize(("start", "end"), [(0, SECOND_SCRAPE + 30), (90, 130)])
