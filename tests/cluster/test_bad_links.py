@@ -96,7 +96,7 @@ def test_only_a_new_address_survives_a_reboot(small_lab: TestLab) -> None:
     for fault in ("loss=100%", "thin-link"):
         lab.swarmctl("lab", "break", fault, "w1")
     lab.swarmctl("lab", "kill", "w1")
-    assert not shown(lab.layout.switch_namespace, "nft list tables")
+    assert shown(lab.layout.switch_namespace, "nft list tables") == "table bridge strays\n"  # the tests' own
     lab.swarmctl("lab", "start", "w1")
     eventually(lambda: both_ways(lab) == {1})
     assert faults(lab) == {"w1": ["new-address"]}

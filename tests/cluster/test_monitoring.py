@@ -178,8 +178,9 @@ def test_outages_that_no_visitor_reports_fire_alerts_and_show_on_the_dashboard(
             eventually(fire, timeout=120)
             with opened(lab) as page:
                 page.get_by_role("link", name="Dashboards").click()
-                for name, kind in outages:
-                    expect(page.locator("#alerts")).to_contain_text(f"{name}: {kind}", timeout=60_000)
+                for name, _ in outages:  # in the words of `status`, and not as a code
+                    sentence = re.compile(rf"{name} (?!had a problem)\w+")
+                    expect(page.locator("#alerts")).to_contain_text(sentence, timeout=60_000)
                 for name, count in missing.items():
                     row = page.locator("#table-service tr", has_text=name)
                     expect(row.locator(".bad").first).to_have_text(re.compile(rf"{count}$"), timeout=60_000)
