@@ -75,7 +75,7 @@ def test_a_member_hears_of_a_crash_and_finds_its_cause(tmp_path: Path) -> None:
         page.get_by_role("button", name="Log in").click()
         page.get_by_role("link", name="Dashboards").click()
         expect(page.locator("#problems")).to_contain_text("exit code 3: the queue is gone")
-        expect(page.locator("#alerts")).to_contain_text("shop-mail: crashing")
+        expect(page.locator("#alerts")).to_contain_text("Service shop-mail keeps failing")
         expect(page.locator(".chart", has_text="Failed tasks")).to_contain_text("shop-mail")
         assert "blog" not in page.content() + json.dumps(messages) and "Hosts" not in page.content()
         page.get_by_role("link", name="logs of shop-mail.1").click()
