@@ -112,7 +112,7 @@ def test_a_changed_stack_finds_everything_and_alerts_fire_and_clear(lab: TestLab
         eventually(lambda: ("web", "update-paused") in prometheus.problems(), timeout=120)
         with opened(lab) as page:
             page.get_by_role("link", name="Dashboards").click()
-            expect(page.locator("#alerts")).to_contain_text("web: update-paused", timeout=60_000)
+            expect(page.locator("#alerts")).to_contain_text("Service web has stopped changing", timeout=60_000)
             expect(page.locator("#charts")).to_contain_text("Dashed lines are releases: web", timeout=60_000)
             expect(page.locator("#table-node tbody")).to_have_count(len(lab.layout.hosts))
         lab.swarmctl("service", "rm", "web")
