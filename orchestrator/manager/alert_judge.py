@@ -21,7 +21,7 @@ from orchestrator.core.controllers.alert_judging import Evidence, began_at, judg
 from orchestrator.core.queries.expressions import scope_of
 from orchestrator.core.services.alert_watch import FIGURES_TIMEOUT, NO_ANSWER, Condition, awaited_conditions, watch_of
 from orchestrator.core.store import Snapshot, Store, Transactions, Update
-from orchestrator.prometheus.expressions import Evaluator
+from orchestrator.prometheus.expressions import Evaluator, missing_metrics
 
 log = logging.getLogger(__name__)
 
@@ -91,5 +91,5 @@ async def _read_evidence(evaluator: Evaluator, condition: Condition, began: floa
         if isinstance(error, QueryRefused) and error.is_timeout:
             raise  # Prometheus may only be busy, so the next look tries again
         return Evidence(condition, {}, {}, "has an expression that Prometheus refuses")
-    missing = sorted(metric for metric, services in exporters.items() if not services)
+    missing = missing_metrics(exporters)
     return Evidence(condition, before, lately, f"lacks the metric {some_of(missing)}" if missing else "")

@@ -27,7 +27,7 @@ from orchestrator.core.queries.scraping import labelled_services, scraped_tasks
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.features.findings.finding import Reading, ReadingKey, Trouble
 from orchestrator.features.findings.workloads.alerts import AUTOSCALING, SLOW, keys_of, kind_of, last_reading
-from orchestrator.prometheus.expressions import Evaluator
+from orchestrator.prometheus.expressions import Evaluator, missing_metrics
 
 MAX_AGE = 2.0 * STEP  # seconds for which a total counts
 _SWARM = Scope("job", "")  # the key of the swarm's own alert
@@ -95,7 +95,7 @@ class ExpressionWatch:
         last = last_reading(self.store.snapshot(), self.readings, service, kind)
         try:
             since = firing_since(await evaluator.read_history(alert.expr, duration, now), duration, last.firing_since)
-            missing = () if since else _missing(await evaluator.read_exporters(alert.expr, now))
+            missing = () if since else missing_metrics(await evaluator.read_exporters(alert.expr, now))
             found = Reading(since, Trouble.NO_METRIC if missing else None, missing)
         except (QueryRefused, InvalidArgument) as error:
             found = Reading(last.firing_since, _trouble_of(error))
@@ -116,7 +116,7 @@ class ExpressionWatch:
             self._note(service, AUTOSCALING, Reading())
             return
         self._totals.pop(service.id, None)
-        missing = _missing(exporters)
+        missing = missing_metrics(exporters)
         trouble = Trouble.SEVERAL_SERIES if len(values) > 1 else Trouble.NO_METRIC if missing else Trouble.NO_VALUE
         self._note(service, AUTOSCALING, Reading(None, trouble, missing))
 
@@ -124,10 +124,6 @@ class ExpressionWatch:
         last, now = self.readings.get((service.id, kind), Reading()), self.clock.wall()
         since = last.troubled_since if last.trouble and found.trouble else now
         self.readings[service.id, kind] = replace(found, troubled_since=since, seen_at=now)
-
-
-def _missing(exporters: Mapping[str, set[str]]) -> tuple[str, ...]:
-    return tuple(sorted(metric for metric, services in exporters.items() if not services))
 
 
 def _trouble_of(error: SwarmError) -> Trouble:
@@ -142,5 +138,5 @@ def _are_all_scraped(
     return all(
         targets.get(each.spec.name, 0) >= max(1, len(scraped_tasks(snapshot, each))) * len(scraping.ports)
         for each, scraping in labelled_services(snapshot)
-        if each.spec.name in names or (_missing(exporters) and scope_of(snapshot, each) == scope)
+        if each.spec.name in names or (missing_metrics(exporters) and scope_of(snapshot, each) == scope)
     )

@@ -89,6 +89,11 @@ class Evaluator:
         return [(each["metric"], {at: float(value) for at, value in each["values"]}) for each in data["result"]]
 
 
+def missing_metrics(exporters: Mapping[str, set[str]]) -> tuple[str, ...]:
+    """The metrics in a result of `read_exporters` that no service exports."""
+    return tuple(sorted(metric for metric, services in exporters.items() if not services))
+
+
 def _any_of(names: Collection[str]) -> str:
     """A regular expression for names of metrics or ids, which have no special characters."""
     return quoted("|".join(sorted(names)))
