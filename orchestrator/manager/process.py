@@ -118,7 +118,7 @@ from orchestrator.manager.migration.steps import Migration
 from orchestrator.manager.old_managers import OldManagerRuns, OldManagers, swarm_level
 from orchestrator.manager.options import RunOptions
 from orchestrator.manager.problems import publish_problems
-from orchestrator.manager.roles import RoleKeeper
+from orchestrator.manager.roles import RoleKeeper, why_unwanted
 from orchestrator.manager.serving import until_served
 from orchestrator.manager.upgrades import FeatureKeeper
 from orchestrator.prometheus.expression_watch import ExpressionWatch
@@ -308,6 +308,7 @@ class Manager:
             ),
             feature_level=SUPPORTED,
             required_level=lambda: levels.level_of(self.store.snapshot().cluster),
+            why_unwanted=lambda node_id: why_unwanted(self.store.snapshot(), node_id),
         )
         node = RaftNode(config, self.store)
         node.on_failure(self._fail)

@@ -3,6 +3,7 @@
 The leader compares members and nodes and takes one step at a time, the safest first:
 
 * A demoted node leaves the log before its role changes. So it never counts for the quorum without running a manager.
+  Its manager runs a moment longer and asks to join again, so the leader refuses that.
 * A node that was removed from the swarm also leaves the log.
 * No member is removed if fewer than a majority of the remaining members would be reachable.
 
@@ -59,9 +60,7 @@ def next_step(snapshot: Snapshot, status: ConsensusStatus, leader_id: str) -> St
     if snapshot.cluster is None:
         return None
     for member in status.members:
-        node = snapshot.nodes.get(member.member.node_id)
-        reason = _reason_to_leave(node)
-        if reason:
+        if reason := why_unwanted(snapshot, member.member.node_id):
             return _removal(status, member.member.node_id, leader_id, reason)
     members = {member.member.node_id: member.member for member in status.members}
     for node in sorted(snapshot.nodes.managers(), key=lambda node: node.number):
@@ -71,8 +70,11 @@ def next_step(snapshot: Snapshot, status: ConsensusStatus, leader_id: str) -> St
     return None
 
 
-def _reason_to_leave(node: types.Node | None) -> str:
-    if node is None:
+def why_unwanted(snapshot: Snapshot, node_id: str) -> str:
+    """Why the node must leave the log, and may not join it. Empty if it may be a member."""
+    if snapshot.cluster is None:
+        return ""
+    if (node := snapshot.nodes.get(node_id)) is None:
         return "it was removed from the swarm"
     if types.NODE_ROLE_WORKER in (node.role, node.spec.desired_role):
         return "it was demoted"

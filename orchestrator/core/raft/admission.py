@@ -158,7 +158,13 @@ class MembershipService(rpc.RaftMembershipServicer):
             )
         member = Member(_caller(context), request.address, request.log_id)
         self._node.heard_from(member)
-        return await self._on_leader(lambda: self._node.add_member(member, timeout=_CHANGE_TIMEOUT))
+
+        async def add() -> None:
+            if reason := self._node.config.why_unwanted(member.node_id):
+                raise FailedPrecondition(f"manager {member.node_id} may not join the log, because {reason}")
+            await self._node.add_member(member, timeout=_CHANGE_TIMEOUT)
+
+        return await self._on_leader(add)
 
     async def Leave(
         self, request: pb.RaftLeaveRequest, context: grpc.aio.ServicerContext[Any, Any]

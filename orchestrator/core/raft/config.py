@@ -99,5 +99,6 @@ class RaftConfig:
     ids: IdSource = field(default_factory=id_source)  # for a new log
     feature_level: int = 1  # the highest level that this member's binary supports
     required_level: Callable[[], int] = lambda: 1  # the level that a new member must support
+    why_unwanted: Callable[[str], str] = lambda _: ""  # why the node with this id may not be a member; empty if it may
     spare_bytes: int = 32 << 20  # that the log can still grow by if the disk is full: about 100,000 small entries
     queue_size: int = 20_000  # proposals waiting for the tick thread

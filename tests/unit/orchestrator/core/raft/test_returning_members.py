@@ -98,6 +98,16 @@ async def test_a_manager_that_is_too_old_learns_both_levels(lab: Lab) -> None:
         await join_cluster([first.address], second.tls, second.node.member, 3.0, feature_level=4)
 
 
+async def test_a_demoted_manager_cannot_join_again_before_it_stops(lab: Lab) -> None:
+    """It would get its vote back and then stop, which leaves the other one of two without a quorum."""
+    first, second = await lab.grow(2)
+    first.node.config = dataclasses.replace(first.node.config, why_unwanted={second.name: "it was demoted"}.get)
+    await first.node.remove_member(second.name, timeout=10)
+    with pytest.raises(FailedPrecondition, match="may not join the log, because it was demoted"):
+        await join_cluster([first.address], second.tls, second.node.member, 1.0)
+    assert voters(first) == {first.name}
+
+
 async def test_logs_of_an_older_version_keep_working_and_get_their_ids(lab: Lab) -> None:
     """An older manager stores no id with its log, and sends none when it joins."""
     managers = await lab.grow(3)
