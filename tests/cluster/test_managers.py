@@ -19,6 +19,7 @@ services:
     image: web
     environment: [DEAD=HOST]
     volumes: ["data:/data"]
+    labels: {swarm.database: "false"}
     deploy: {placement: {constraints: [node.role==worker]}, update_config: {monitor: 1s}, rollback_config: {monitor: 1s}}
 volumes: {data: {}}
 """
