@@ -1,7 +1,7 @@
 """Judges updates and canaries by the alerts of their stack that have `fails_release`. Pure. `manager.alert_judge` asks.
 
 1. An alert does not judge if it fired when the change began, or if its expression held then. So it never undoes a repair.
-   The very version that set the alert off and never served is no repair, so a retry of it is judged.
+   But it judges a retry of the version that set it off, if that version has never served.
 2. The change fails if another one holds for its duration. That counts from the second scrape of the first new task, because
    the figures have gaps before. It does not count while the stack recovers from a lost host or a restart (`recovery`).
 3. The change passes when all new tasks have been scraped twice, the longest duration has passed since, and no expression holds.
@@ -19,7 +19,7 @@ from swarm.v1.types_pb2 import Service, Task
 
 from orchestrator.core.controllers.firing import STEP, History, firing_since, holds_now
 from orchestrator.core.controllers.recovery import recovered_at
-from orchestrator.core.queries.roles import is_database
+from orchestrator.core.queries.roles import may_take_blame
 from orchestrator.core.queries.scraping import is_labelled, scraped_tasks
 from orchestrator.core.queries.stacks import services_beside
 from orchestrator.core.services.alert_watch import (
@@ -103,7 +103,7 @@ def _scrape_times(snapshot: Snapshot, service: Service, scraped: Mapping[str, fl
 
 
 def _earlier_attempts(snapshot: Snapshot, service: Service) -> list[Task]:
-    """The tasks with which an earlier change has tried the same version in vain."""
+    """The tasks of earlier attempts to deploy the same version, if it has never served."""
     wanted = snapshot.revisions[service.canary.revision_id or service.revision_id].spec.task
     revisions = (
         each
@@ -138,9 +138,8 @@ def _is_over(judging: Sequence[Evidence], since: float) -> bool:
 
 
 def _may_be_cause(snapshot: Snapshot, service: Service) -> bool:
-    """A database may be unable to go back, so other updates fail in its place."""
     watched = (each for each in services_beside(snapshot, service) if _is_watched_or_failed(snapshot, each, service))
-    return not is_database(snapshot, service) or all(is_database(snapshot, each) for each in watched)
+    return may_take_blame(snapshot, service, watched)
 
 
 def _is_watched_or_failed(snapshot: Snapshot, other: Service, service: Service) -> bool:

@@ -30,7 +30,7 @@ from orchestrator.core.controllers.error_rates import ENOUGH, MIN_ERRORS, MIN_IN
 from orchestrator.core.controllers.recovery import RECOVERY, recovered_at
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.queries.quorums import forms_quorum
-from orchestrator.core.queries.roles import is_database
+from orchestrator.core.queries.roles import may_take_blame
 from orchestrator.core.queries.stacks import services_beside
 from orchestrator.core.services.site_watch import MAX_EXTENSION, watch_ends_at, watch_of
 from orchestrator.core.store import Snapshot, copy_of
@@ -201,13 +201,13 @@ def _is_sustained(rates: Mapping[float, Rate], usual: Rate) -> bool:
 
 
 def _may_be_cause(snapshot: Snapshot, service: Service) -> bool:
-    """Whether the update has reached any caller. A database may be unable to go back, so other updates fail in its place."""
+    """Whether the update has reached any caller, and may take the blame."""
     began = seconds_of(service.update_status.started_at)
     tasks = snapshot.tasks.of_service(service.id)
     if not any(is_serving(task) and seconds_of(task.meta.created_at) >= began for task in tasks):
         return False
     others = (each for each in services_beside(snapshot, service) if watch_of(each) and not each.waiting)
-    return not is_database(snapshot, service) or all(is_database(snapshot, each) for each in others)
+    return may_take_blame(snapshot, service, others)
 
 
 # ------------------------------------------------------------------------------------------------------------ rollbacks

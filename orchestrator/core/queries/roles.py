@@ -3,6 +3,7 @@
 It reads only what the user has declared, and what nodes have seen. The manual's table of data says what follows from it.
 """
 
+from collections.abc import Iterable
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -129,3 +130,10 @@ def _original_of(snapshot: Snapshot, service: types.Service) -> types.Service:
     if (clone := clone_owning(snapshot, service.spec.name)) is None:
         return service
     return snapshot.services.by_name(clone.copy.source + service.spec.name.removeprefix(clone.spec.name)) or service
+
+
+def may_take_blame(snapshot: Snapshot, service: types.Service, changing: Iterable[types.Service]) -> bool:
+    """Whether a failure of the stack may fail the service's update, while the services in `changing` are updated too.
+
+    A database may be unable to go back, so other updates fail in its place."""
+    return not is_database(snapshot, service) or all(is_database(snapshot, each) for each in changing)
