@@ -1,7 +1,7 @@
 """Rotates a secret, as `secret update` does."""
 
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from swarm.basics.errors import InvalidArgument, SwarmError
 from swarm.basics.names import STACK_LABEL
@@ -19,6 +19,13 @@ if TYPE_CHECKING:
     from orchestrator.client.session import Session
 
 
+class _Effect(NamedTuple):
+    """What a rotation does to one service, as the confirmation and the report say it."""
+
+    planned: str
+    done: str
+
+
 def _read(session: Session, name: str) -> Subject[types.Secret]:
     secret = get_object(session.control(), "secret", name)
     facts = {"Version": str(secret.number or 1), "ID": words.short_id(secret.id)}
@@ -28,7 +35,7 @@ def _read(session: Session, name: str) -> Subject[types.Secret]:
 def _rotate(session: Session, secret: types.Secret, form: Form) -> Plan:
     managers, name = session.control(), secret.spec.name
     services = files.using(list_services(managers), secret)
-    lines = [_consequence(service, secret) for service in services] or ["No service uses it"]
+    lines = [_effect_on(service, secret).planned for service in services] or ["No service uses it"]
     if stack := secret.spec.labels.get(STACK_LABEL):
         lines.append(
             f"The next deployment of stack {stack} sets the content from its files again, so change it there too"
@@ -50,12 +57,19 @@ def _content(form: Form) -> bytes:
         raise InvalidArgument("the file arrived damaged; go back and choose it again") from None
 
 
-def _consequence(service: types.Service, secret: types.Secret) -> str:
+def _effect_on(service: types.Service, secret: types.Secret) -> _Effect:
+    name = service.spec.name
     if service.stopped:
-        return f"Leaves {service.spec.name} stopped. It gets the new content when it is started"
+        return _Effect(
+            f"Leaves {name} stopped. It gets the new content when it is started",
+            f"{name} is stopped, and gets the new content when it is started.",
+        )
     if files.replaces_tasks(service, secret):
-        return f"Replaces the tasks of {service.spec.name}, as its update settings say"
-    return f"Gives {service.spec.name} the new content, and leaves its tasks as they are"
+        return _Effect(f"Replaces the tasks of {name}, as its update settings say", f"{name} is being updated.")
+    return _Effect(
+        f"Gives {name} the new content, and leaves its tasks as they are",
+        f"{name} has the new content, and its tasks stay as they are.",
+    )
 
 
 def _store(managers: Caller[ControlStub], secret: types.Secret, content: bytes) -> types.Secret:
@@ -79,16 +93,8 @@ def _roll(managers: Caller[ControlStub], secret: types.Secret) -> Iterator[str]:
             again = f"`swarmctl secret update {secret.spec.name}` tries again"
             yield f"{service.spec.name} keeps the old content: {error}. {again}."
         else:
-            yield _outcome(service, secret)
+            yield _effect_on(service, secret).done
             yield from warnings
-
-
-def _outcome(service: types.Service, secret: types.Secret) -> str:
-    if service.stopped:
-        return f"{service.spec.name} is stopped, and gets the new content when it is started."
-    if files.replaces_tasks(service, secret):
-        return f"{service.spec.name} is being updated."
-    return f"{service.spec.name} has the new content, and its tasks stay as they are."
 
 
 CHANGES: Mapping[str, ConsoleChange[types.Secret]] = {"rotate": ConsoleChange(_read, _rotate)}
