@@ -5,13 +5,14 @@ Members of teams get only the panels whose queries have `$service`. So such a qu
 """
 
 import enum
-import json
 import math
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from string import Template
 from typing import NamedTuple
+
+from swarm.specs import promql
 
 WARNING, CRITICAL = "warning", "critical"
 ANY = ".+"
@@ -140,7 +141,7 @@ def one_of(names: Iterable[str]) -> str:
 
 def quoted(text: str) -> str:
     """A string in a query. No character can end it, or begin a variable."""
-    return json.dumps(text, ensure_ascii=False).replace("$", r"\u0024")  # PromQL knows all escapes that this writes
+    return promql.quoted(text).replace("$", r"\u0024")
 
 
 def grouping(*labels: str) -> str:

@@ -65,7 +65,7 @@ class Query(NamedTuple):
 
 def quoted(text: str) -> str:
     """The text as a string of PromQL."""
-    return json.dumps(text, ensure_ascii=False)
+    return json.dumps(text, ensure_ascii=False)  # PromQL knows all escapes that this writes
 
 
 def check_expression(text: str, *, allows_scalar: bool = False) -> None:
