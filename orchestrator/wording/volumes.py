@@ -1,4 +1,4 @@
-"""Says where the files of a volume are, and how large they are. Pure."""
+"""Describes which nodes have a volume, and its size. Pure."""
 
 from swarm.basics.clock import seconds_of
 from swarm.v1 import control_pb2 as control

@@ -18,7 +18,7 @@ from tests.support.waiting import eventually
 
 
 def send(lab: Lab, namespace: Path, address: str, number: int = 53) -> None:
-    """Sends a datagram. Only the switch judges where it goes."""
+    """Sends a datagram, and ignores errors. The switch fails the test if the datagram leaves the tunnels."""
     with lab.threads.inside(namespace), socket.socket(type=socket.SOCK_DGRAM) as sender, contextlib.suppress(OSError):
         sender.sendto(b"?", (address, number))
 

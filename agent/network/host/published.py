@@ -45,7 +45,7 @@ class PublishedPort:
 
 
 def joined(ports: Iterable[tuple[int, PublishedPort]]) -> tuple[PublishedPort, ...]:
-    """The fewest ranges for these port numbers. Each number comes with a range that says where it leads."""
+    """Joins port numbers into the fewest ranges. The range beside each number has its target and its backends."""
     alike: dict[tuple[object, ...], tuple[PublishedPort, set[int]]] = {}
     for number, port in ports:
         kind = port.protocol, port.target - port.number, port.backends, port.address, port.address6

@@ -182,7 +182,7 @@ def _bucket_widths(quantiles: Sequence[float], buckets: Sequence[Series], times:
 
 
 def _bounds(buckets: Iterable[tuple[Series, str]]) -> list[float]:
-    """The finite bounds of these buckets, each of which comes with the factor for its unit."""
+    """The finite bounds of these buckets, in ascending order. The factor beside each bucket converts its unit."""
     bounds = set()
     for series, factor in buckets:
         with suppress(ValueError):  # Prometheus also ignores a bucket whose bound is no number

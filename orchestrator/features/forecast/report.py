@@ -86,7 +86,7 @@ def summary(forecasts: Sequence[Forecast], *, is_note: bool = False) -> str:
 
 
 def _worst_effect(forecasts: Sequence[Forecast], *, is_note: bool) -> str:
-    """It leaves out guesses, and images, because each new image has one holder."""
+    """Describes the worst effect. It leaves out guesses, and also images, because each new image has only one holder."""
     found = [
         Forecast(nodes=each.nodes, effects=effects)
         for each in forecasts

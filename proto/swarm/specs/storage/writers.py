@@ -152,7 +152,7 @@ def source_of(spec: ServiceSpec, mount: Mount) -> str:
 
 
 def _is_written(mount: Mount) -> bool:
-    has_own_name = is_for_task(mount.source) or ".Service.ID" in mount.source  # no other service gets such a volume
+    has_own_name = is_for_task(mount.source) or ".Service.ID" in mount.source  # no other service mounts it
     return not mount.read_only and (has_storage_of_slot(mount) or not has_own_name)
 
 

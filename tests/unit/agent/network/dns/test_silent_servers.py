@@ -32,7 +32,7 @@ class Network:
         return query + server.encode()
 
     async def lookup(self, name: str, *, stream: bool = False) -> tuple[str | None, bool]:
-        """Who has answered, and whether the lookup waited for a timeout."""
+        """Returns the server that answered, and whether the lookup waited for a timeout."""
         query, began = bytes(DNSRecord.question(name).pack()), self.now()
         reply = await self.forwarder.forward(query, (INTERNAL, PUBLIC), stream=stream)
         return reply and reply.removeprefix(query).decode(), self.now() - began > 2 * (HEAD_START + ROUND_TRIP)
