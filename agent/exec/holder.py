@@ -7,9 +7,6 @@ orders (`Orders`) from standard input.
 The command is either a program on this host or the OCI runtime, which starts a process in a container. The holder is a
 child subreaper. So it becomes the parent of that process when the runtime exits, and it receives the exit code. Or it is the
 container's own command, which runs already (`attached`).
-
-Each command waits until its holder has started, and imports are most of that time. So this module imports little, and uses
-`select`: asyncio takes longer to import than all the rest.
 """
 
 import contextlib
@@ -25,13 +22,20 @@ import sys
 import termios
 import time
 from collections import deque
+from collections.abc import Sequence
+from pathlib import Path
 
 from swarm.host import linux
+from swarm.host.forks.child import run_as_main
+from swarm.host.python import agent_module
 from swarm.rpc import conversation as talk
 from swarm.rpc.conversation import MAX_CONTENT, BrokenConversation, Conversation, Frame
+lazy from swarm.basics.errors import CommandNotFound
 
 from agent.exec.attached import Attached, Owned
 from agent.exec.orders import LISTENER, MONITOR, Orders
+lazy from agent.host.processes import kill_descendants
+lazy from agent.runtime.monitor import explain
 
 RECONNECT_TIMEOUT = 60.0  # seconds without a connection after which the command gets SIGHUP
 START_TIMEOUT = 60.0  # seconds for the OCI runtime
@@ -338,6 +342,8 @@ def _spawn(command: list[str], descriptors: tuple[int, int, int], *, terminal: b
     """Starts a program in a new session and closes our copies of its descriptors. Raises CannotStart."""
     stdin, stdout, stderr = descriptors
     try:
+        if not terminal and (found := agent_module(command)):
+            return _fork(*found, descriptors)
         child = subprocess.Popen(
             command,
             stdin=stdin,
@@ -355,6 +361,18 @@ def _spawn(command: list[str], descriptors: tuple[int, int, int], *, terminal: b
     return child.pid
 
 
+def _fork(module: str, arguments: Sequence[str], descriptors: tuple[int, int, int]) -> int:
+    """Runs one of our modules, which the fork server has loaded with this one. Returns when it has its own session."""
+    reading, writing = os.pipe()
+    if (pid := os.fork()) == 0:
+        os.setsid()
+        run_as_main(module, arguments, dict(enumerate(descriptors)))
+    os.close(writing)
+    os.read(reading, 1)
+    os.close(reading)
+    return pid
+
+
 def _control_terminal() -> None:
     """Makes standard input the terminal of the new session, so that Ctrl-C reaches the command."""
     fcntl.ioctl(0, termios.TIOCSCTTY, 0)
@@ -368,16 +386,13 @@ def _await_runtime(runtime: int, orders: Orders, stderr: int) -> int:
     os.close(ended)
     _, status = os.waitpid(runtime, 0)
     with contextlib.suppress(OSError):
-        os.unlink(orders.process)  # noqa: PTH108 – it may have secret variables
+        Path(orders.process).unlink()  # it may have secret variables
     if status != 0:
-        from agent.host.processes import kill_descendants  # slow to import
-
         kill_descendants(os.getpid())  # a killed runtime may have started the command already
         said = os.read(stderr, MAX_ERROR_BYTES) if select.select([stderr], (), (), 0)[0] else b""
         silent = f"the OCI runtime ended with status {status}, or took more than {START_TIMEOUT:g} s"
         raise CannotStart(said.decode(errors="replace") or silent)
-    with open(orders.pid) as file:  # noqa: PTH123 – pathlib takes longer to import than all the rest
-        return int(file.read())
+    return int(Path(orders.pid).read_text())
 
 
 def report_failure(listener: socket.socket, error_text: str) -> socket.socket:
@@ -385,10 +400,6 @@ def report_failure(listener: socket.socket, error_text: str) -> socket.socket:
 
     The exit codes are those of Docker and of shells.
     """
-    from swarm.basics.errors import CommandNotFound  # imported here because it is slow and rarely needed
-
-    from agent.runtime.monitor import explain
-
     error = explain(error_text, "the command cannot be executed")
     conversation = Conversation()
     conversation.say(
@@ -409,11 +420,10 @@ def report_failure(listener: socket.socket, error_text: str) -> socket.socket:
 
 
 def main() -> None:
-    os.setsid()
     linux.become_subreaper()
-    signal.signal(signal.SIGPIPE, signal.SIG_IGN)
+    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):  # a command would inherit that the agent ignores them
+        signal.signal(number, signal.SIG_DFL)
     orders = Orders.unpacked(sys.stdin.buffer.read())
-    linux.close_from(MONITOR + 1 if orders.control else LISTENER + 1)
     listener = socket.socket(fileno=LISTENER)
     os.set_inheritable(LISTENER, False)
     try:
@@ -426,9 +436,7 @@ def main() -> None:
             holder = CommandHolder(listener, command)
             holder.run()
     finally:
-        for path in (orders.socket, orders.process, orders.pid, orders.console):
-            with contextlib.suppress(OSError):
-                os.unlink(path)  # noqa: PTH108 – as above
+        orders.remove_files()
 
 
 if __name__ == "__main__":

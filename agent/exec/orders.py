@@ -1,33 +1,35 @@
-"""The configuration that the agent passes to a `holder`. It uses neither `json` nor `typing`, which take long to import."""
+"""The configuration that the agent passes to a `holder`."""
 
-import marshal
+import json
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
 
 LISTENER = 3  # file descriptor of the socket
 MONITOR = 4  # that of the connection with a container's monitor
 
 
+@dataclass
 class Orders:
     """What to start. The paths of all files of this holder begin with `place`. The holder removes them when it exits."""
 
-    command: list[str]
-    in_container = False  # `command` is the OCI runtime, which starts the real command in a container
-    control = ""  # see `Attached`, which there is instead of a command if this is set
-    first_process = 0
-    owns_container = False  # see `Owned`
-
-    def __init__(self, place: str, *, terminal: bool, stdin: bool, rows: int, columns: int) -> None:
-        self.place, self.command = place, []
-        self.terminal, self.stdin, self.rows, self.columns = terminal, stdin, rows, columns
+    place: str
+    terminal: bool
+    stdin: bool
+    rows: int
+    columns: int
+    command: list[str] = field(default_factory=list)
+    in_container: bool = False  # `command` is the OCI runtime, which starts the real command in a container
+    control: str = ""  # see `Attached`, which there is instead of a command if this is set
+    first_process: int = 0
+    owns_container: bool = False  # see `Owned`
 
     def packed(self) -> bytes:
-        return marshal.dumps(vars(self))
+        return json.dumps(asdict(self)).encode()
 
     @classmethod
     def unpacked(cls, data: bytes) -> Orders:
-        """Reads what `packed` has returned in the agent. Never give it other data."""
-        orders = cls.__new__(cls)
-        vars(orders).update(marshal.loads(data))
-        return orders
+        return cls(**json.loads(data))
 
     @property
     def socket(self) -> str:
@@ -46,3 +48,8 @@ class Orders:
     def console(self) -> str:
         """The socket on which the OCI runtime sends the terminal's descriptor."""
         return f"{self.place}.tty"
+
+    def remove_files(self) -> None:
+        for path in (self.socket, self.process, self.pid, self.console):
+            with suppress(OSError):
+                Path(path).unlink()

@@ -11,24 +11,20 @@ import errno
 import json
 import os
 import re
-import signal
 import socket
+import subprocess
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-import swarm
 from swarm.basics.errors import InvalidArgument, NotFound, ResourceExhausted
-from swarm.host import linux
-from swarm.host.python import python
+from swarm.host.forks.client import FORKS
+from swarm.host.python import agent_module
 
 from agent.exec.orders import LISTENER, MONITOR, Orders
-from agent.host import processes
 from agent.runtime.interface import Program, Terminal
 
-_RESET = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT)  # a command would inherit that the agent ignores them
 _ID = re.compile(r"[0-9a-f]{16,32}")
-_ROOTS = (Path(__file__).parents[2], Path(swarm.__file__).parents[1])  # import path of a holder
 
 DIRECTORY = "x"  # below the run directory; short, because a socket's path is limited to 108 bytes
 
@@ -39,7 +35,6 @@ class ExecSessions:
     def __init__(self, run_directory: Path, place: Callable[[int], None]) -> None:
         self._directory = run_directory / DIRECTORY
         self._place = place
-        self._watching: set[asyncio.Task[None]] = set()
 
     async def connect(self, session_id: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter] | None:
         """Connects to a session. Returns None if it does not exist. Raises InvalidArgument if the id is malformed."""
@@ -97,47 +92,36 @@ class ExecSessions:
         session_id = Path(orders.place).name
         try:
             self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-            if process is not None:
-                _write_private(Path(orders.process), json.dumps(process))
-            with socket.socket(socket.AF_UNIX) as listener:
+            with socket.socket(socket.AF_UNIX) as listener, contextlib.ExitStack() as undo:
                 listener.bind(orders.socket)
+                undo.callback(orders.remove_files)
                 listener.listen(8)
-                self._start(listener, orders.packed(), monitor)
+                if process is not None:
+                    _write_private(Path(orders.process), json.dumps(process))
+                await self._start(listener, orders, monitor)
+                undo.pop_all()
             return await asyncio.open_unix_connection(orders.socket)
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
                 raise InvalidArgument(f"the session {session_id} exists already") from error
             raise ResourceExhausted(f"the command cannot be started: {error.strerror or error}") from error
 
-    def _start(self, listener: socket.socket, orders: bytes, monitor: socket.socket | None) -> None:
+    async def _start(self, listener: socket.socket, orders: Orders, monitor: socket.socket | None) -> None:
         """Starts the holder. It waits for its orders, which are sent only after `place` has moved it."""
-        reading, writing = os.pipe()
-        nothing = os.open(os.devnull, os.O_RDWR)
-        command = python("-S", "-m", "agent.exec.holder")
-        try:
-            pid = os.posix_spawn(
-                command[0],
-                command,
-                {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, dict.fromkeys(_ROOTS)))},
-                file_actions=[
-                    (os.POSIX_SPAWN_DUP2, reading, 0),
-                    (os.POSIX_SPAWN_DUP2, nothing, 1),
-                    (os.POSIX_SPAWN_DUP2, nothing, 2),
-                    (os.POSIX_SPAWN_DUP2, listener.fileno(), LISTENER),
-                    *([(os.POSIX_SPAWN_DUP2, monitor.fileno(), MONITOR)] if monitor is not None else []),
-                ],
-                setsigdef=_RESET,
-            )
-            self._place(pid)
-            with contextlib.suppress(BrokenPipeError), os.fdopen(os.dup(writing), "wb") as pipe:
-                pipe.write(orders)
-        finally:
-            for descriptor in (reading, writing, nothing):
-                os.close(descriptor)
-        handle = processes.Handle(pid, linux.pidfd_open(pid))
-        watching = asyncio.get_running_loop().create_task(_reap(handle))
-        self._watching.add(watching)
-        watching.add_done_callback(self._watching.discard)
+        own = agent_module(orders.command)
+        holder = await FORKS.start(
+            "agent.exec.holder",
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            descriptors={LISTENER: listener.fileno(), **({MONITOR: monitor.fileno()} if monitor else {})},
+            preload=own[:1] if own else (),
+        )
+        holder.disown()
+        assert holder.stdin is not None
+        with contextlib.closing(holder.stdin):
+            self._place(holder.pid)
+            holder.stdin.write(orders.packed())
 
     def _path(self, session_id: str) -> Path:
         if not _ID.fullmatch(session_id):
@@ -158,8 +142,3 @@ def _runtime_command(program: Program, orders: Orders) -> list[str]:
 def _write_private(path: Path, text: str) -> None:
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
         file.write(text)
-
-
-async def _reap(handle: processes.Handle) -> None:
-    with handle:
-        await handle.exited()

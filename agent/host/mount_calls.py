@@ -1,4 +1,4 @@
-"""mount(2) and its successors through the C library. Short-lived processes use this module, so it imports little."""
+"""mount(2) and its successors through the C library."""
 
 import contextlib
 import ctypes

@@ -1,7 +1,7 @@
 """Measures, links, changes the owner of, and removes directory trees: `python -m agent.host.trees ACTION ARGUMENT…`.
 
 Containers wrote these trees. So the walk follows no symbolic link, and its depth is limited neither by the length of a path
-nor by the number of descriptors. It runs as a process, which `disk` can kill at a deadline, and so it imports little.
+nor by the number of descriptors. It runs as a process, which `disk` can kill at a deadline.
 """
 
 import errno

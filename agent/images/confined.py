@@ -6,6 +6,9 @@ It returns its result as JSON.
 """
 
 import asyncio
+import bz2  # noqa: F401 – tarfile would import these on demand, which fails after the chroot
+import gzip  # noqa: F401
+import lzma  # noqa: F401
 import os
 import resource
 import signal
@@ -18,6 +21,10 @@ from swarm.basics.errors import DeadlineExceeded, InvalidArgument
 from swarm.builds.patterns import walk
 from swarm.host.operations import Operations, Values, call, main
 from swarm.host.process import CommandFailed
+
+from agent.host.disk import disk_error
+from agent.images.archives import decompress, images, repack_root
+from agent.images.contexts import unpack
 
 TIMEOUT = 1800.0  # seconds
 
@@ -125,8 +132,6 @@ def _confine(values: Values) -> None:
 
 
 def _unpack_context(values: Values) -> Values:
-    from agent.images.contexts import unpack
-
     with Path(values["archive"]).open("rb") as stream:
         # Unpack into a subdirectory. In the root directory, `..` leads nowhere, so paths out of the context would go
         # unnoticed.
@@ -140,17 +145,12 @@ def _unpack_context(values: Values) -> Values:
 
 
 def _list_images(values: Values) -> Values:
-    from agent.images.archives import decompress, images
-
     with Path(values["archive"]).open("rb") as stream, Path(values["directory"], _PLAIN).open("wb") as plain:
         _confine(values)
         return {"images": images(stream), "decompressed": decompress(stream, plain, Path("/"))}
 
 
 def _repack_root(values: Values) -> Values:
-    from agent.host.disk import disk_error
-    from agent.images.archives import repack_root
-
     try:
         with Path(values["archive"]).open("rb") as stream, Path(values["directory"], _LAYER).open("wb") as layer:
             _confine(values)
@@ -183,8 +183,4 @@ OPERATIONS: Operations = {
 
 
 if __name__ == "__main__":
-    import bz2  # noqa: F401 – tarfile would import these on demand, which fails after the chroot
-    import gzip  # noqa: F401
-    import lzma  # noqa: F401
-
     main(OPERATIONS)

@@ -17,6 +17,7 @@ from swarm.host.operations import Operations, Values, main
 
 from agent.host.mount_calls import enter_private_mounts, mount_layers
 from agent.images.changes import CAPABILITY, ChangedPath, ChangeKind, attribute
+from agent.images.commit_layer import pack
 
 # The OCI runtime creates these empty mount points.
 MOUNT_POINTS = frozenset(
@@ -115,8 +116,6 @@ def _changes(values: Values) -> list[ChangedPath]:
 
 
 def _layer(values: Values) -> Values:
-    from agent.images.commit_layer import pack  # slow to import, and `diff` does not need it
-
     changes = _changes(values)
     try:
         with open(values["archive"], "wb") as archive:  # noqa: PTH123

@@ -229,7 +229,6 @@ class OciRuntime(Observation):
     def move_out_of_agent(self, pid: int) -> None:
         """See `Runtime`."""
         _place_monitor(self._roots[ContainerOwner.TASK].cgroup, pid)
-        oom.unprotect(pid)
 
     async def start(self, container_id: str) -> ContainerState:
         """Executes the container's command. Does nothing if it already runs."""

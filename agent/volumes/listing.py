@@ -6,8 +6,7 @@ the file's type, as `find` prints them.
 
 A file that is not settled (`capture.settle`) can change even without a new ctime. It has a new random VERSION in each list.
 
-The work on each file runs in separate processes (`main`), so that several cores can share it. This module therefore imports
-little.
+The work on each file runs in separate processes (`main`), so that several cores can share it.
 
 inotify and fanotify would be quicker, but they miss writes to mapped files, which would silently damage a database's copy.
 """

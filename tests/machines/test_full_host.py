@@ -101,7 +101,7 @@ def test_commands_and_helpers_do_not_inherit_the_daemons_score(host: Machine) ->
     assert host.run(f"swarmctl run --rm box {score}").split() == ["0"]
     host.run("swarmctl exec shop_db sleep 4321 >/dev/null 2>&1 </dev/null &")
     host.wait("pgrep -f '^sleep 4321'")
-    assert of_process(host, "pgrep -nf '[a]gent.exec.holder'", "cat $p/oom_score_adj") == ["0"]
+    assert of_process(host, "pgrep -nx holder", "cat $p/oom_score_adj") == ["0"]
 
 
 def test_a_container_without_new_privileges_has_our_profile_alone(host: Machine) -> None:

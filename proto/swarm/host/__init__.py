@@ -1,4 +1,4 @@
-"""What both sides need of their host: subprocesses, durable files, logging, memory, cgroups, archives, restic, firewalls.
+"""What both sides need of their host: processes, durable files, logging, memory, cgroups, archives, restic, firewalls.
 
 It may import `basics`, `text` and `specs`, but not `identity`, `rpc` or `http`.
 """

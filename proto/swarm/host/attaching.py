@@ -3,8 +3,6 @@
 conmon, the container's monitor, serves a packet socket. The first byte of a packet names the stream that the rest came from.
 What clients send goes unchanged to the standard input. A FIFO takes the size of the terminal. While a client does not read,
 conmon blocks, and so does the container.
-
-This module imports little, because each attached client has a process of its own (`agent.exec.holder`).
 """
 
 import contextlib

@@ -11,7 +11,7 @@ P_PIDFD = 3  # waitid(2)
 F_ADD_SEALS, ALL_SEALS = 1033, 0b1111  # fcntl(2): no change of the content, the size or the seals
 
 _MFD_CLOEXEC, _MFD_ALLOW_SEALING = 1, 2
-_PIDFD_SEND_SIGNAL, _PIDFD_OPEN, _CLOSE_RANGE, _PIDFD_GETFD = 424, 434, 436, 438  # the same on amd64 and arm64
+_PIDFD_SEND_SIGNAL, _PIDFD_OPEN, _PIDFD_GETFD = 424, 434, 438  # the same on amd64 and arm64
 _PR_SET_DUMPABLE, _PR_SET_CHILD_SUBREAPER, _PR_SET_NO_NEW_PRIVS = 4, 36, 38  # prctl(2)
 
 libc = ctypes.CDLL(None, use_errno=True)
@@ -64,8 +64,3 @@ def pidfd_getfd(process: int, descriptor: int) -> int:
 def memfd_create(name: str, *, sealable: bool = False) -> int:
     """Returns the descriptor of a new file that exists only in memory."""
     return checked(libc.memfd_create(os.fsencode(name), _MFD_CLOEXEC | (_MFD_ALLOW_SEALING if sealable else 0)))
-
-
-def close_from(first: int) -> None:
-    """Closes this descriptor and all higher ones. Without this call, `os.closerange` tries each number."""
-    syscall(_CLOSE_RANGE, first, ctypes.c_uint(-1), 0)

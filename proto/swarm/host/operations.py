@@ -12,6 +12,7 @@ from typing import IO, Any
 
 from swarm.basics.errors import InternalError, SwarmError, kind_named
 from swarm.host.python import python
+lazy from swarm.host.process import run
 
 TIMEOUT = 120.0  # seconds for one call; a slow host can take long to start Python
 MAX_INPUT_BYTES = 1 << 20
@@ -22,8 +23,6 @@ type Operations = Mapping[str, Callable[[Values], Values]]
 
 async def call(module: str, operation: str, values: Values, *, timeout: float = TIMEOUT) -> Values:
     """Runs one operation. Raises its error, or InternalError or DeadlineExceeded if the process fails."""
-    from swarm.host.process import run  # imported here because the other process does not need asyncio
-
     completed = await run(
         python("-m", module, operation),
         stdin=json.dumps(values).encode(),

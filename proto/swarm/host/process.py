@@ -18,6 +18,8 @@ from typing import Any
 
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InternalError, ResourceExhausted, SwarmError
 from swarm.host import oom
+from swarm.host.forks.client import FORKS
+from swarm.host.python import agent_module
 
 DEFAULT_TIMEOUT = 60.0
 MAX_ERROR_OUTPUT = 600
@@ -62,7 +64,12 @@ def program_name(arguments: Sequence[str]) -> str:
 
 
 async def start_helper(*words: str | Path, **options: Any) -> asyncio.subprocess.Process:
-    """Starts a child that is no daemon, and so must not keep a daemon's OOM score."""
+    """Starts a child that is no daemon, and so must not keep a daemon's OOM score. It takes asyncio's options.
+
+    A module of the agent comes from the fork server, and always gets a new session."""
+    if found := agent_module([str(word) for word in words]):
+        options.pop("start_new_session", None)
+        return await FORKS.start(*found, descriptors={each: each for each in options.pop("pass_fds", ())}, **options)
     process = await asyncio.create_subprocess_exec(*words, **options)
     oom.unprotect(process.pid)
     return process

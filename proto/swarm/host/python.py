@@ -2,6 +2,7 @@
 
 import os
 import sys
+from collections.abc import Sequence
 
 
 def python(*arguments: str) -> tuple[str, ...]:
@@ -9,6 +10,13 @@ def python(*arguments: str) -> tuple[str, ...]:
 
     Without `-P`, Python would import from the current directory first, which other users may be able to write to."""
     return (sys.executable, "-P", *arguments)
+
+
+def agent_module(command: Sequence[str]) -> tuple[str, Sequence[str]] | None:
+    """The module and the arguments of a command that runs one of the agent's modules, and otherwise None."""
+    start = python("-m")
+    module, *arguments = command[len(start) :] or [""]
+    return (module, arguments) if tuple(command[: len(start)]) == start and module.startswith("agent.") else None
 
 
 def daemon_trial() -> tuple[str, ...]:

@@ -8,8 +8,7 @@ far.
 The confirmations also provide flow control: a side without `room` stops reading from its source. So a slow reader slows
 down only the command that writes to it.
 
-A frame is one byte for its kind, four bytes for the length of its content, and the content. This module does no I/O,
-and imports little because every open shell has its own process.
+A frame is one byte for its kind, four bytes for the length of its content, and the content. This module does no I/O.
 """
 
 import struct

@@ -1,27 +1,40 @@
-"""Users wait while these processes start, and imports are most of that time."""
+"""The agent's short Python processes come from the fork server."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-import swarm
+from swarm.host.process import kill_group, start_helper
+from swarm.host.python import python
 
 import agent
+from agent.host import processes
 
-SLOW = {"asyncio", "dataclasses", "hashlib", "tarfile"}
+# The entry points that the agent does not start as helpers.
+LONG_LIVED = {
+    *("agent.main", "agent.removal.__main__", "agent.host.unprivileged", "agent.node.stand_in"),
+    *("agent.network.resolver", "agent.network.ipv6.relay", "agent.volumes.guard"),
+}
 
 
-@pytest.mark.parametrize(
-    ("module", "unwanted"),
-    [
-        ("agent.exec.holder", SLOW | {"json", "pathlib", "re", "typing"}),
-        ("agent.host.trees", SLOW | {"json", "pathlib", "re", "typing"}),
-        ("agent.images.differences", SLOW),
-    ],
-)
-def test_it_imports_nothing_slow(module: str, unwanted: set[str]) -> None:
-    roots = [str(Path(each.__file__).parents[1]) for each in (agent, swarm)]
-    script = f"import sys; sys.path += {roots}; import {module}; print(*sys.modules)"
-    imported = subprocess.run([sys.executable, "-S", "-c", script], capture_output=True, text=True, check=True).stdout
-    assert not unwanted.intersection(imported.split())
+def short_programs() -> set[str]:
+    root = Path(agent.__file__).parents[1]
+    programs = [path for path in root.glob("agent/**/*.py") if re.search("^if __name__ ==", path.read_text(), re.M)]
+    return {".".join(path.relative_to(root).with_suffix("").parts) for path in programs} - LONG_LIVED
+
+
+@pytest.mark.slow
+def test_a_server_that_has_imported_them_all_can_still_fork() -> None:
+    modules = short_programs()
+    assert "agent.exec.holder" in modules
+    script = f"import os, sys, {', '.join(modules)}; print(len(os.listdir('/proc/self/task')), 'grpc' in sys.modules)"
+    assert subprocess.check_output([sys.executable, "-c", script], text=True, timeout=60) == "1 False\n"
+
+
+async def test_a_helper_of_the_agent_is_forked() -> None:
+    words = python("-m", "agent.images.differences", "changes")
+    helper = await start_helper(*words, stdin=subprocess.PIPE, start_new_session=True)
+    assert "swarm.host.forks.server" in processes.command_line(helper.pid)
+    await kill_group(helper)

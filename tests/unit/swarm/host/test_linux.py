@@ -2,7 +2,6 @@ import fcntl
 import os
 import signal
 import subprocess
-import sys
 
 import pytest
 from swarm.host import linux
@@ -24,15 +23,3 @@ def test_a_sealed_file_in_memory_cannot_be_changed() -> None:
         fcntl.fcntl(file, linux.F_ADD_SEALS, linux.ALL_SEALS)
         with pytest.raises(PermissionError):
             os.pwrite(file.fileno(), b"next", 0)
-
-
-def test_descriptors_are_closed_from_a_number_on() -> None:
-    program = """
-import os
-from swarm.host import linux
-for number in (7, 8, 900):
-    os.dup2(1, number)
-linux.close_from(8)
-print([number for number in (7, 8, 900) if os.path.lexists(f"/proc/self/fd/{number}")])
-"""
-    assert subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60) == "[7]\n"
