@@ -36,7 +36,8 @@ class Inventory:
         return found
 
 
-EXITS_WHEN_IDLE = "orchestrator.docker_api"
+FORK_SERVER = "swarm.host.forks.server"
+EXIT_WHEN_IDLE = ("orchestrator.docker_api", FORK_SERVER)
 # These stay on a host after its first standalone container.
 LOCAL_TABLE, LOCAL_BRIDGE, LOCAL_CGROUP = "table ip swarm_local", " swl", "/engine"
 
@@ -59,7 +60,7 @@ def take(lab: str) -> Inventory:
     volumes: list[str] = []
     for host in _hosts(lab):
         found = processes(LabHost(lab, host, "", ""))
-        running += [f"{host} {name}" for name in map(_program, found.all) if name != EXITS_WHEN_IDLE]
+        running += [f"{host} {name}" for name in map(_program, found.all) if name not in EXIT_WHEN_IDLE]
         volumes += [f"{host} {path.name}" for path in (STATE_ROOT / lab / host / "volumes").glob("[!.]*")]
     running += ["forwarder"] if process_with_argument(RUN_ROOT / lab / "forwarder.cfg") else []
     rules = [rule for rule in rules if not rule.endswith(LOCAL_TABLE)]
@@ -97,6 +98,9 @@ def _program(pid: int) -> str:
     """A name that stays the same after a restart: the module of a Python daemon, else the binary."""
     try:
         words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
+        name = Path(f"/proc/{pid}/comm").read_text().strip()
     except OSError:
         return "(ended)"
+    if FORK_SERVER in words and not name.startswith("python"):  # one of its children
+        return name
     return words[words.index("-m") + 1] if "-m" in words else Path(words[0]).name

@@ -36,7 +36,7 @@ ls /sys/class/net | list interface
 sysctl net.ipv4.ip_forward net.ipv4.conf.all | list setting
 systemctl list-units --no-legend --plain --type=service,socket --state=running,listening | cut -d' ' -f1 |
     grep -v '^dbus\|^user@\|^systemd-\|^ssh' | list unit
-pgrep -af 'orchestrator[.]|agent[.]|haproxy[ ]' | list process
+pgrep -af 'orchestrator[.]|agent[.]|host[.]forks|haproxy[ ]' | list process
 """
 SWARMCTL = "/home/ann/swarmctl/.venv/bin/swarmctl"
 

@@ -197,7 +197,7 @@ class ForkServer:
         with theirs:
             server = subprocess.Popen(
                 python("-m", "swarm.host.forks.server", str(self._idle_seconds)),
-                stdin=theirs,
+                stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
                 start_new_session=True,
             )
