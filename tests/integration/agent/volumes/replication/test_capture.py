@@ -20,7 +20,8 @@ from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host.process import run
 from swarm.v1.copies_pb2 import CopyTransfer
 
-from agent.host import disk, processes
+from agent.host import processes
+from agent.host.disk import text_or_empty
 from agent.volumes import file_lists, listing
 from agent.volumes.listing import Settled
 from agent.volumes.replication import capture, rounds
@@ -345,7 +346,7 @@ async def test_several_processes_share_the_comparison(copying: Copying) -> None:
 
 def kill_the_comparison(*_: object) -> None:
     for pid in processes.descendants(os.getpid()):
-        if disk.text_or_empty(Path(f"/proc/{pid}/comm")) == "listing\n":
+        if text_or_empty(Path(f"/proc/{pid}/comm")) == "listing\n":
             os.kill(pid, signal.SIGKILL)
 
 
