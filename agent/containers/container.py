@@ -98,6 +98,7 @@ class Container:
         self._forget = forget
         self._placeholders = placeholders
         self._changed = Pulse()
+        self._image: tuple[str, bytes] | None = None  # the id and the configuration, if the view lacks them
         self._shipping: asyncio.Task[None] | None = None
 
     def __str__(self) -> str:
@@ -185,8 +186,10 @@ class Container:
                 mount.driver = self._backends.volumes.plugin_of(mount.name) or mount.driver
         with suppress(NotFound):  # the root filesystem of a task is removed when it exits
             if not found.image_id:
-                details = await images.image_of(self.id)
-                found.image_id, found.image_config = details.image.id, json.dumps(details.config).encode()
+                if self._image is None:
+                    details = await images.image_of(self.id)
+                    self._image = details.image.id, json.dumps(details.config).encode()
+                found.image_id, found.image_config = self._image
                 with suppress(SwarmError):  # it has no command, and did not start
                     found.command[:] = settings.arguments_of(found.spec.task.container, settings.image_config(found))
         return found

@@ -350,12 +350,23 @@ class LogFile:
     def _lines_in(self, data: bytes) -> list[LogLine]:
         *complete, last = (self._rest + data).split(b"\n")
         self._rest = last if len(last) < 4 * PIECE_BYTES else b""  # the monitor never writes records this long
+        if self._may_skip(complete):
+            complete = []
         lines = [line for record in complete if (line := self._joiner.feed(record)) is not None]
         if self._skip_before_ns and (lines := list(dropwhile(lambda line: line.at_ns < self._skip_before_ns, lines))):
             self._skip_before_ns = 0
         if self._joiner.idle:
             self._advance()
         return lines
+
+    def _may_skip(self, records: list[bytes]) -> bool:
+        """Whether these records are whole lines that are all too early. To find that out is much quicker than to parse them."""
+        if not (self._skip_before_ns and records and self._joiner.idle):
+            return False
+        if b"stdout P" in (text := b"".join(records)) or b"stderr P" in text:
+            return False
+        latest = records[-1], max(records)  # they differ if the clock was set back
+        return all((at := _time_of(record)) is not None and at < self._skip_before_ns for record in latest)
 
     def resume(self, position: Position, saved_ns: int) -> None:
         """Continues at a `position` behind a line of the time `saved_ns`. If rotation has replaced its file, at that time."""
@@ -372,10 +383,10 @@ class LogFile:
                 return
         if files and files[0].number:  # a log without rotation has only later lines
             self.skip_to_time(saved_ns)
-            self._skip_before_ns = saved_ns
 
     def skip_to_time(self, since_ns: int) -> None:
-        """Skips most lines before a time, by binary search."""
+        """Skips the lines before a time, most of them by binary search."""
+        self._skip_before_ns = since_ns
         files = files_with_output(self._path)
         starts = [0, *accumulate(file.size for file in files)]
 

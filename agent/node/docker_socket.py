@@ -1,8 +1,8 @@
 """Docker's socket on this host.
 
 `swarmd` opens the socket, and starts the process that serves it (`python -m orchestrator.docker_api`) at the first
-connection. The process exits when it is idle, so hosts without Docker's clients pay nothing. Clients that connect meanwhile
-wait in the kernel's queue.
+connection, so hosts without Docker's clients pay nothing. The process then stays, because its start takes as long as thirty
+commands. While it starts or is replaced, clients wait in the kernel's queue.
 
 Containers such as Traefik mount the socket's file. If a new `swarmd` made a new file, they would lose the API. So a process
 that only sleeps keeps the socket open, and the next `swarmd` takes it from there.
@@ -57,9 +57,13 @@ class DockerSocket:
     async def run(self) -> None:
         path = self._options.docker_socket
         if path is None:
+            self._dismiss_server()
             return
         try:
-            listening = self._inherit(path) or self._inherit_from_server(path) or self._open(path)
+            listening = self._inherit(path) or self._inherit_from_server(path)
+            if listening is None:
+                listening = self._open(path)
+                self._dismiss_server()
         except (SwarmError, OSError) as error:
             if self._was_on:  # the kept socket still takes clients, which would wait forever
                 raise
@@ -147,9 +151,15 @@ class DockerSocket:
                     return theirs
                 if theirs is not None:
                     theirs.close()
-            process.send(signal.SIGTERM)
-        (self._options.run / SERVER).unlink(missing_ok=True)
+        self._dismiss_server()
         return opened
+
+    def _dismiss_server(self) -> None:
+        """Lets the process of an earlier `swarmd` finish its requests and exit, because it listens at the wrong place."""
+        if (process := self.server()) is not None:
+            with process:
+                process.send(signal.SIGTERM)
+            (self._options.run / SERVER).unlink(missing_ok=True)
 
     def server(self) -> processes.Handle | None:
         """The process that an earlier `swarmd` started."""

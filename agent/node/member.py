@@ -342,6 +342,7 @@ class JoinedNode:
         before, self.record = self.record, record
         if record == before:
             return
+        self._parts.summary.withdraw()
         self._parts.use_registry(record.default_registry)
         self.firewall.changed()
         if (record.address, record.data_path_address) != (before.address, before.data_path_address):

@@ -21,6 +21,7 @@ from swarm.basics.errors import (
 from swarm.basics.names import ENROLMENT_PORT
 from swarm.concurrency.cancellation import cancel_and_wait, run_shielded
 from swarm.concurrency.retry import keep_trying
+from swarm.host.summary import NodeSummary
 from swarm.identity.peers import Role, TlsFiles
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import node_pb2 as node
@@ -78,6 +79,7 @@ class Membership:
 
     async def close(self) -> None:
         """Stops all work because the daemon stops. The node stays a member."""
+        self._parts.summary.withdraw()
         if self._running is not None:
             self._running.cancel()
             await asyncio.gather(self._running, return_exceptions=True)
@@ -95,6 +97,7 @@ class Membership:
         """Starts a membership whose identity is already on disk."""
         self.member = JoinedNode(self._parts, self._file, record, self._add_services)
         self.problem = ""
+        self._parts.summary.withdraw()
         self._running = asyncio.create_task(self._watch(self.member))
         return self.member
 
@@ -113,6 +116,8 @@ class Membership:
             self.problem = f"the node daemon failed unexpectedly: {first_error(errors)!r}; its log says more"
             log.exception("the node stopped working in the swarm")
             self._failed.set()
+        finally:
+            self._parts.summary.withdraw()
 
     async def _clean_up_after_removal(self) -> None:
         """Stops all tasks and forgets the swarm, because the managers removed this node. Nothing else would stop its
@@ -140,6 +145,13 @@ class Membership:
         if self._running is not None and self._running.done():
             return "error"
         return "active" if self.member.assigned.ready.is_set() or self.member.record.boot_counter > 1 else "pending"
+
+    def published_state(self) -> node.LocalState:
+        """`local_state`, whose summary readers then find without a call. States that end by themselves are not published."""
+        state = self.local_state()
+        if state.state in ("active", "inactive"):
+            self._parts.summary.publish(NodeSummary.of(state))
+        return state
 
     def local_state(self) -> node.LocalState:
         state = node.LocalState(state=self.state, message=self.problem or self._pending, version=VERSION)
@@ -181,6 +193,7 @@ class Membership:
             raise FailedPrecondition("this node is just joining or leaving a swarm; wait until that has finished")
         async with self._changing:
             self._pending = what
+            self._parts.summary.withdraw()
             try:
                 yield
             finally:

@@ -4,11 +4,13 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from swarm.basics.clock import Clock
 from swarm.concurrency.supervision import Supervisor
 from swarm.concurrency.timers import sleep_about
 from swarm.host.python import python
+from swarm.host.summary import SummaryFile
 
 from agent.containers.engine import Engine
 from agent.images.interface import ImageStore
@@ -66,6 +68,10 @@ class NodeParts:
     leave_timeouts: LeaveTimeouts = LeaveTimeouts()
     new_session: type[SessionClient] = SessionClient
     sleep: Callable[[float], Awaitable[None]] = sleep_about  # waits between two attempts or checks
+
+    @cached_property
+    def summary(self) -> SummaryFile:
+        return SummaryFile(self.options.run)
 
     def new_rng(self) -> random.Random:
         return random.Random(self.rng.getrandbits(64))

@@ -59,13 +59,13 @@ class NodeRole:
     def current(self) -> Role:
         """The role in the certificate. A locked manager counts as a manager, although its agent has a worker's
         certificate. Raises SwarmError if the certificate is unreadable."""
-        return Role.MANAGER if exists(self._tls.locked_manager) else self._tls.read().peer.role
+        return Role.MANAGER if exists(self._tls.locked_manager) else self._tls.peer().role
 
     @property
     def has_expired(self) -> bool:
         """Whether this node's certificate has expired. False if it is unreadable, which the renewal reports."""
         try:
-            return self._tls.read().peer.expires_at <= self._parts.clock.wall()
+            return self._tls.peer().expires_at <= self._parts.clock.wall()
         except SwarmError:
             return False
 
@@ -177,7 +177,8 @@ class NodeRole:
             await self._changed.wait()
 
     async def _run_manager(self) -> None:
-        self.manager = manager = self._new_manager()
+        manager = self._new_manager()
+        self._set_manager(manager)
         running = asyncio.create_task(self._parts.supervisor.supervise("manager process", manager.run))
         try:
             while await self._is_manager():
@@ -189,7 +190,11 @@ class NodeRole:
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)
-        self.manager = None
+        self._set_manager(None)
+
+    def _set_manager(self, manager: ManagerProcess | None) -> None:
+        self.manager = manager
+        self._parts.summary.withdraw()
 
     async def _is_manager(self) -> bool:
         """Retries while the certificate is unreadable. Everything else continues."""

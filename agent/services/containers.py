@@ -42,7 +42,8 @@ class NodeContainersService(NodeContainersServicer):
         return found
 
     async def List(self, request: containers.ListContainersRequest, context: Any) -> containers.ListContainersResponse:
-        found = await self._inspected(self._engine.listed(tasks=request.tasks), request.sizes)
+        chosen = self._engine.listed(tasks=request.tasks)
+        found = [_brief(one.view) for one in chosen] if request.brief else await self._inspected(chosen, request.sizes)
         return containers.ListContainersResponse(containers=found)
 
     async def _inspected(self, chosen: list[Container], with_sizes: bool) -> list[LocalContainer]:
@@ -223,6 +224,13 @@ class NodeContainersService(NodeContainersServicer):
 
     async def CreateVolume(self, request: types.VolumeSpec, context: Any) -> containers.LocalVolume:
         return await self._standalone.create_volume(request)
+
+
+def _brief(view: LocalContainer) -> LocalContainer:
+    found = LocalContainer(id=view.id, task_id=view.task_id, name=view.name, state=view.state, endpoints=view.endpoints)
+    found.spec.network_mode = view.spec.network_mode
+    found.spec.endpoints.extend(view.spec.endpoints)
+    return found
 
 
 def _timeout_and_signal(request: containers.StopContainerRequest) -> tuple[float | None, int | None]:

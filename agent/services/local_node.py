@@ -16,7 +16,7 @@ class LocalNodeService(LocalNodeServicer):
         self._membership = membership
 
     async def GetState(self, request: node.GetStateRequest, context: Any) -> node.LocalState:
-        return self._membership.local_state()
+        return self._membership.published_state()
 
     async def Init(self, request: node.InitRequest, context: Any) -> node.InitResponse:
         return await joining.init(self._membership, request)

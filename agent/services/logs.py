@@ -174,8 +174,7 @@ class NodeAgentService(NodeAgentServicer):
             await context.send_initial_metadata(())  # otherwise a quiet log would look like a node that does not answer
         logs = self._access_lines(request)
         containers = {task_id: self._engine.get(task_id) for task_id in request.task_ids}
-        all_run = all(container is not None and container.is_running for container in containers.values())
-        archived = {} if all_run else await self._archived()
+        archived = await self._archived() if any(map(_may_be_archived, containers.values())) else {}
         for task_id, container in containers.items():
             if task_id in archived:
                 logs.append(archived[task_id])
@@ -208,6 +207,10 @@ class NodeAgentService(NodeAgentServicer):
                         yield record
         if request.follow:  # clients take the end of the stream for the exit
             await _exits_shown(containers.values())
+
+
+def _may_be_archived(container: Container | None) -> bool:
+    return container is None or (container.owner is ContainerOwner.TASK and not container.is_running)
 
 
 async def _exits_shown(containers: Iterable[Container | None]) -> None:

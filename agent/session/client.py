@@ -143,6 +143,7 @@ class SessionClient:
         self._interest: dispatcher.Interest | None = None
         self._volume_report = self._sent_volume_report = dispatcher.VolumeReport()
         self._unknown_to: set[str] = set()  # managers that do not know this node; emptied when a session starts
+        self._channel: grpc.aio.Channel | None = None  # of the session
         self.connected_to = ""
         self.clocks: ClockComparison | None = None
         self.problem = ""  # why there is no session
@@ -215,13 +216,15 @@ class SessionClient:
 
     @asynccontextmanager
     async def _manager(self) -> AsyncIterator[grpc.aio.Channel]:
-        """Another connection to the manager of the session. Turns the errors of calls into SwarmErrors."""
-        address = self.connected_to
-        if not address:
+        """The connection of the session, for another call. Turns the errors of calls into SwarmErrors."""
+        address, channel = self.connected_to, self._channel
+        if not address or channel is None:
             raise Unavailable("this node has no session with a manager")
         try:
-            async with self.connect(address, self.tls(), MANAGER_TLS_NAME, PING) as channel:
-                yield channel
+            yield channel
+        except asyncio.CancelledError:  # gRPC cancels the calls of a channel that closes
+            raise_if_cancelled()
+            raise Unavailable(f"the session with manager {address} has ended; try again") from None
         except grpc.aio.AioRpcError as error:
             raise_if_cancelled()
             raise from_rpc(error, f"manager {address}") from error
@@ -302,6 +305,7 @@ class SessionClient:
         ping = max(PING, self.swarm_size() / PINGS_PER_SECOND)
         async with self.connect(address, tls, MANAGER_TLS_NAME, ping) as channel:
             call: Any = DispatcherStub(channel).Session(wait_for_ready=True)
+            self._channel = channel
             try:
                 await self._open(channel, call, address)
                 async with asyncio.TaskGroup() as group:
@@ -318,6 +322,7 @@ class SessionClient:
             except BaseExceptionGroup as errors:
                 raise _main_error(errors, address) from errors
             finally:
+                self._channel = None
                 call.cancel()
 
     async def _open(self, channel: grpc.aio.Channel, call: Any, address: str) -> None:

@@ -1,7 +1,7 @@
 """`python -m orchestrator.docker_api`: Docker's API of this host.
 
-`swarmd` holds the socket and starts this process at the first connection. The process exits after a while without connections.
-Clients that connect then wait in the kernel's queue of the socket, until `swarmd` has started the next process.
+`swarmd` holds the socket and starts this process at the first connection. It runs until SIGTERM, and sleeps while it has no
+clients. Those that connect after SIGTERM wait in the kernel's queue of the socket, until `swarmd` has started the next process.
 
 Only `swarmd` starts it, with pairs of an option and its value:
 
@@ -22,17 +22,19 @@ import socket
 import sys
 from pathlib import Path
 
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host import footprint, logs
 from swarm.host.readiness import announce_ready
+lazy from swarm.http.server import HttpServer
 
 OPTIONS = dict(zip(sys.argv[1::2], sys.argv[2::2], strict=False))
-IDLE = 300.0  # seconds without clients until the process exits
+TIDY_DELAY = 1.0  # seconds from the first client until memory is freed
+IDLE = 10.0  # seconds without clients until the process sleeps
 LAST_ACCEPTED = 0.1  # seconds in which a connection that was accepted at the last moment shows up
 
 
 async def serve() -> None:
     from swarm.basics.names import CONTROL_SOCKET, NODE_SOCKET
-    from swarm.http.server import HttpServer
 
     from orchestrator.client.target import THIS_HOST, Endpoint
     from orchestrator.docker_api.apis import LIMITS, api_of_node
@@ -53,17 +55,28 @@ async def serve() -> None:
         await over_tls.start(_socket("--tls-fd"))
     announce_ready(ready)
     logging.getLogger(__package__).info("Docker's API runs as process %d", os.getpid())
-    waiting = asyncio.create_task(server.unused(IDLE))
+    waiting = asyncio.create_task(_keep_small_while_used(server))
     signal.signal(signal.SIGTERM, lambda *_: waiting.get_loop().call_soon_threadsafe(waiting.cancel))
     gc.freeze()
-    tidying = asyncio.create_task(footprint.keep_small())
     await asyncio.wait([waiting])
-    tidying.cancel()
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # the handler needs the loop, which stops soon
     if over_tls is not None:
         over_tls.stop()
     await server.stop()
     await server.unused(LAST_ACCEPTED)
+
+
+async def _keep_small_while_used(server: HttpServer) -> None:
+    """Frees memory while there are clients, and for a moment after the last one. Never returns."""
+    while True:
+        await asyncio.sleep(TIDY_DELAY)
+        tidying = asyncio.create_task(footprint.keep_small())
+        try:
+            await server.unused(IDLE)
+        finally:
+            await cancel_and_wait(tidying)
+        if not server.connections:
+            await server.used()
 
 
 def _socket(option: str) -> socket.socket:

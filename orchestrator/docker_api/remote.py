@@ -17,11 +17,12 @@ import grpc
 from google.protobuf import descriptor_pool
 from google.protobuf.message import Message
 from swarm.basics.errors import InvalidArgument, NotManager
+from swarm.host.summary import SUMMARY_FILE, NodeSummary, read_summary
 from swarm.identity.authorization import ActionTarget, authorize
 from swarm.identity.peers import LOCAL_PEER, Peer
 from swarm.identity.redaction import redacted
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
-from swarm.rules.feature_levels import OLDEST, check_managers, needed_level
+from swarm.rules.feature_levels import OLDEST, SUPPORTED, check_managers, needed_level
 from swarm.rules.upgrade_routes import check_swarm
 from swarm.v1.control_pb2 import GetClusterRequest
 from swarm.v1.node_pb2 import GetStateRequest
@@ -113,13 +114,18 @@ class LocalDaemon:
 
     def __init__(self, endpoint: Endpoint) -> None:
         self.caller = AsyncCaller(lambda: [endpoint], Policy("node daemon", at_most_once=True))
+        self._summary_file = Path(endpoint.address).with_name(SUMMARY_FILE)
+
+    async def summary(self) -> NodeSummary:
+        """Whether this host is a member of a swarm, and in which role. It costs a call only after a change."""
+        return read_summary(self._summary_file) or NodeSummary.of(await state_of(self))
 
     def _service(self, make_stub: Callable[[grpc.aio.Channel], Any]) -> Any:
         return Service(self.caller, make_stub)
 
 
 async def state_of(node: LocalDaemon) -> LocalState:
-    """Whether this host is a member of a swarm, and in which role."""
+    """Asks for the node's whole state. For most requests, `LocalDaemon.summary` is enough."""
     return await node.membership.GetState(GetStateRequest())
 
 
@@ -144,7 +150,7 @@ class RemoteManagers:
     async def check(self, request: Any) -> None:
         """Raises FailedPrecondition if some managers of the swarm would drop a field of the request, or if it writes
         to a swarm that is too old."""
-        if not isinstance(request, Message):
+        if self._level >= SUPPORTED or not isinstance(request, Message):
             return
         floor = OLDEST if has_field(request, "request_id") else 0
         if max(floor, needed_level(request).level) > self._level:
@@ -164,7 +170,7 @@ class ManagersHere(RemoteManagers):
 
     async def check(self, request: Any) -> None:
         if not self._socket.exists():
-            state = await state_of(self._node)
+            state = await self._node.summary()
             raise NotManager(_WORKER if state.state == "active" else _NO_SWARM)
         await super().check(request)
 

@@ -18,7 +18,7 @@ from orchestrator.docker.info import engine, of_host
 from orchestrator.docker.parts import Json
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node import dropped_warnings, host_info
-from orchestrator.docker_api.node.lookup import all_containers
+from orchestrator.docker_api.node.lookup import brief_containers
 from orchestrator.docker_api.remote import state_of
 from orchestrator.docker_api.router import HttpRoutes
 from orchestrator.docker_api.swarm import lookup
@@ -32,7 +32,7 @@ routes = HttpRoutes()
 async def ping(call: Call) -> Document:
     membership = "active/manager"
     if call.host is not None:
-        state = await state_of(call.host)
+        state = await call.host.summary()
         role = "manager" if state.control_socket else "worker"
         membership = f"active/{role}" if state.state == "active" else state.state
     headers = {"Swarm": membership, "Builder-Version": "1", "Cache-Control": "no-cache, no-store, must-revalidate"}
@@ -68,7 +68,7 @@ async def _counts(call: Call) -> Json:
     If images or containers cannot be listed, `docker info` still shows the rest."""
     try:
         images = (await call.node.images.List(ListImagesRequest(nameless=True))).images
-        containers = await all_containers(call)
+        containers = await brief_containers(call)
     except SwarmError as error:
         return {**counted(()), "Images": 0, "Warnings": [str(error)]}
     return {**counted(containers), "Images": len(images), "Warnings": dropped_warnings.of_endpoints(containers)}

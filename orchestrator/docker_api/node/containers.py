@@ -19,6 +19,7 @@ from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.exec import ExecInstance, exec_routes
 from orchestrator.docker_api.node import dropped_warnings, host_info, lookup
 from orchestrator.docker_api.node.images import check_platform
+from orchestrator.docker_api.node.lookup import on_container
 from orchestrator.docker_api.router import HttpRoutes, error_response, streamed
 
 routes = HttpRoutes()
@@ -81,14 +82,10 @@ async def inspect(call: Call) -> Json:
 # ------------------------------------------------------------------------------------------------------------ changes
 
 
-async def _request(call: Call) -> containers.ContainerRequest:
-    return containers.ContainerRequest(reference=await lookup.reference(call))
-
-
 @routes.add("POST", "/containers/{name}/start", status=204)
 async def start(call: Call) -> Document | None:
     began = time.time()
-    found = await call.node.containers.Start(await _request(call), timeout=CREATE_TIMEOUT)
+    found = await on_container(call, call.node.containers.Start, containers.ContainerRequest(), timeout=CREATE_TIMEOUT)
     if state_of(found) == "paused":
         raise FailedPrecondition("cannot start a paused container, try unpause instead")
     return error_response(304, "") if seconds_of(found.started_at) < began else None
@@ -98,19 +95,17 @@ async def start(call: Call) -> Document | None:
 async def stop(call: Call) -> Document | None:
     """A container that is being started is stopped when it runs."""
     began = time.time()
-    found = await call.node.containers.Stop(await _stop_request(call), timeout=STOP_TIMEOUT)
+    found = await on_container(call, call.node.containers.Stop, _stop_request(call), timeout=STOP_TIMEOUT)
     return error_response(304, "") if seconds_of(found.finished_at) < began else None
 
 
 @routes.add("POST", "/containers/{name}/restart", status=204)
 async def restart(call: Call) -> None:
-    await call.node.containers.Restart(await _stop_request(call), timeout=STOP_TIMEOUT)
+    await on_container(call, call.node.containers.Restart, _stop_request(call), timeout=STOP_TIMEOUT)
 
 
-async def _stop_request(call: Call) -> containers.StopContainerRequest:
-    request = containers.StopContainerRequest(
-        reference=await lookup.reference(call), signal=call.query.get("signal", "")
-    )
+def _stop_request(call: Call) -> containers.StopContainerRequest:
+    request = containers.StopContainerRequest(signal=call.query.get("signal", ""))
     if call.query.get("t"):
         request.timeout.seconds = call.number("t")
     return request
@@ -118,20 +113,18 @@ async def _stop_request(call: Call) -> containers.StopContainerRequest:
 
 @routes.add("POST", "/containers/{name}/kill", status=204)
 async def kill(call: Call) -> None:
-    request = containers.SignalContainerRequest(
-        reference=await lookup.reference(call), signal=call.query.get("signal", "")
-    )
-    await call.node.containers.Signal(request)
+    request = containers.SignalContainerRequest(signal=call.query.get("signal", ""))
+    await on_container(call, call.node.containers.Signal, request)
 
 
 @routes.add("POST", "/containers/{name}/pause", status=204)
 async def pause(call: Call) -> None:
-    await call.node.containers.Pause(await _request(call))
+    await on_container(call, call.node.containers.Pause, containers.ContainerRequest())
 
 
 @routes.add("POST", "/containers/{name}/unpause", status=204)
 async def unpause(call: Call) -> None:
-    await call.node.containers.Unpause(await _request(call))
+    await on_container(call, call.node.containers.Unpause, containers.ContainerRequest())
 
 
 @routes.add("POST", "/containers/{name}/rename", status=204)
@@ -139,9 +132,7 @@ async def rename(call: Call) -> None:
     name = call.query.get("name", "")
     if not name.strip("/"):
         raise InvalidArgument("Neither old nor new names may be empty")
-    await call.node.containers.Rename(
-        containers.RenameContainerRequest(reference=await lookup.reference(call), name=name)
-    )
+    await on_container(call, call.node.containers.Rename, containers.RenameContainerRequest(name=name))
 
 
 @routes.add("POST", "/containers/{name}/update")
@@ -156,11 +147,10 @@ async def update(call: Call) -> Json:
 
 @routes.add("DELETE", "/containers/{image}", status=204)  # names of links have slashes, too
 async def remove(call: Call) -> None:
-    reference = call.name if call.flag("link") else await lookup.reference(call)
     request = containers.RemoveContainerRequest(
-        reference=reference, force=call.flag("force"), volumes=call.flag("v"), link=call.flag("link")
+        force=call.flag("force"), volumes=call.flag("v"), link=call.flag("link")
     )
-    await call.node.containers.Remove(request, timeout=CREATE_TIMEOUT)
+    await on_container(call, call.node.containers.Remove, request, timeout=CREATE_TIMEOUT)
 
 
 @routes.add("POST", "/containers/prune")
@@ -189,9 +179,8 @@ async def wait(call: Call) -> Document:
     condition = call.query.get("condition", "")
     if condition not in _CONDITIONS:
         raise InvalidArgument(f"invalid condition: {condition[:80]!r}")
-    request = containers.WaitContainerRequest(reference=await lookup.reference(call), condition=_CONDITIONS[condition])
-
-    return await streamed(_waited(call, request))
+    request = containers.WaitContainerRequest(condition=_CONDITIONS[condition])
+    return await on_container(call, lambda named: streamed(_waited(call, named)), request)
 
 
 async def _waited(call: Call, request: containers.WaitContainerRequest) -> AsyncGenerator[bytes]:

@@ -11,7 +11,6 @@ from swarm.v1 import containers_pb2 as containers
 from orchestrator.docker.events import FILTERS, is_wanted, shown_event
 from orchestrator.docker.images import line_of
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.remote import state_of
 from orchestrator.docker_api.router import HttpRoutes, streamed
 from orchestrator.docker_api.swarm.events import swarm_events
 
@@ -30,7 +29,7 @@ async def events(call: Call) -> Document:
     if not scopes or "local" in scopes:
         sources.append(_own(call, filters))
     wants_swarm = (not scopes or "swarm" in scopes) and not (types and types <= LOCAL_TYPES)
-    if wants_swarm and not filters.keys() & LOCAL_FILTERS and (await state_of(call.node)).control_socket:
+    if wants_swarm and not filters.keys() & LOCAL_FILTERS and (await call.node.summary()).control_socket:
         sources.append(swarm_events(call))
     return await streamed(merged(sources))
 

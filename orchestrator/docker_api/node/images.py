@@ -1,6 +1,5 @@
 """The endpoints of images."""
 
-import asyncio
 import base64
 import os
 import time
@@ -34,7 +33,6 @@ from orchestrator.docker.images import (
 from orchestrator.docker.parts import Json
 from orchestrator.docker.times import moment
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.remote import state_of
 from orchestrator.docker_api.router import HttpRoutes, streamed
 
 routes = HttpRoutes()
@@ -55,7 +53,7 @@ def known(name: str) -> Iterator[None]:
 
 async def default_registry(call: Call) -> str:
     """The registry that short image names refer to. Empty for Docker Hub."""
-    return (await state_of(call.node)).default_registry
+    return (await call.node.summary()).default_registry
 
 
 def _registry_auth(call: Call, image: str) -> str:
@@ -179,7 +177,7 @@ async def push(call: Call) -> Document:
     if not wanted:
         raise NotFound(f"An image does not exist locally with the tag: {name}")
     # Users cannot push a name of one word to Docker Hub, so it can only mean the swarm.
-    if "/" not in name and not registry and (await state_of(call.node)).node_id:
+    if "/" not in name and not registry and (await call.node.summary()).node_id:
         return await streamed(_published(call, name, wanted))
     return await streamed(_pushed(call, name, wanted))
 
@@ -321,10 +319,9 @@ async def tag(call: Call) -> None:
 @routes.add("DELETE", "/images/{image}")
 async def remove(call: Call) -> list[Json]:
     request = node.RemoveImageRequest(reference=as_typed(call.name), force=call.flag("force"))
+    registry = await default_registry(call)
     with known(call.name):
-        removed, registry = await asyncio.gather(
-            call.node.images.Remove(request, timeout=CHANGE_TIMEOUT), default_registry(call)
-        )
+        removed = await call.node.images.Remove(request, timeout=CHANGE_TIMEOUT)
     gone = [{"Untagged": short_name(name, registry)} for name in removed.untagged]
     return [*gone, *([{"Deleted": removed.image_id}] if removed.is_deleted else [])]
 

@@ -26,7 +26,7 @@ from orchestrator.docker.loose import Loose, read_body
 from orchestrator.docker.networks import FILTERS, is_wanted, members, network_warnings, read_network, shown_network
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.node.lookup import all_containers
+from orchestrator.docker_api.node.lookup import brief_containers
 from orchestrator.docker_api.router import HttpRoutes
 from orchestrator.docker_api.swarm import lookup, networks
 
@@ -58,7 +58,7 @@ async def inspect(call: Call) -> Json:
     found = await _found(call)
     if call.query.get("scope", found["Scope"]) != found["Scope"]:
         raise NotFound(f"network {call.name} not found")
-    return {**found, "Containers": members(found["Id"], await all_containers(call))}
+    return {**found, "Containers": members(found["Id"], await brief_containers(call))}
 
 
 async def _found(call: Call) -> Json:
@@ -154,7 +154,7 @@ async def prune(call: Call) -> Json:
     found = (await call.node.containers.ListNetworks(containers.ListLocalNetworksRequest())).networks
     used = {
         name
-        for each in await all_containers(call)
+        for each in await brief_containers(call)
         if is_up(each) or not each.task_id  # an exited task never starts again
         for name in (each.spec.network_mode, *(one.network for one in each.endpoints))
     }

@@ -23,7 +23,6 @@ from orchestrator.docker.parts import CONTAINER_SPEC, Json, mount_warnings
 from orchestrator.docker.service_spec import ignored_settings, read_spec, with_defaults, with_policies
 from orchestrator.docker.service_updates import updated_spec
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.remote import state_of
 from orchestrator.docker_api.router import HttpRoutes
 from orchestrator.docker_api.swarm import lookup
 from orchestrator.docker_api.swarm.changes import RESOLVE_TIMEOUT, in_sequence, index, retry_while_removing
@@ -172,7 +171,7 @@ async def distribution(call: Call) -> Json:
     try:
         response = await call.managers.control.CheckImages(request, timeout=RESOLVE_TIMEOUT)
     except Unavailable:
-        if call.host is None or (await state_of(call.host)).control_socket:
+        if call.host is None or (await call.host.summary()).control_socket:
             raise  # the host alone does not know the swarm's own images
         return images.distribution(await call.host.images.Resolve(node.ImageRequest(reference=as_typed(call.name))))
     if response.missing:

@@ -5,12 +5,12 @@ import errno
 import logging
 import os
 import socket
-import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from swarm.basics.errors import SwarmError
+from swarm.concurrency.pulse import Pulse
 from swarm.http.messages import DEFAULT, PIECE, Document, HttpError, Limits, Request
 
 if TYPE_CHECKING:
@@ -22,7 +22,6 @@ log = logging.getLogger(__name__)
 
 type Handler = Callable[[Request], Awaitable[Document]]
 
-POLL_PERIOD = 5.0  # seconds between checks whether all connections are closed
 BACKLOG = 1024  # clients that may wait until they are accepted
 
 
@@ -34,7 +33,7 @@ class HttpServer:
         self._limits = limits
         self._server: asyncio.Server | None = None
         self.connections = 0  # that are being served
-        self._used_at = 0.0  # monotonic time at which the last connection ended
+        self._used = Pulse()  # beats when a connection begins or ends
         # Python frees a task that waits if only the loop knows it.
         self._tasks: dict[asyncio.Task[None] | None, Connection] = {}
 
@@ -80,11 +79,18 @@ class HttpServer:
             if connection.is_idle and task is not None:
                 task.cancel()
 
+    async def used(self) -> None:
+        """Waits until a connection begins or ends."""
+        await self._used.wait()
+
     async def unused(self, seconds: float) -> None:
         """Waits until there has been no connection for so long."""
-        self._used_at = time.monotonic()
-        while (left := self._used_at + seconds - time.monotonic()) > 0 or self.connections:  # noqa: ASYNC110
-            await asyncio.sleep(max(left, min(seconds, POLL_PERIOD)))
+        while True:
+            await self._used.wait_until(lambda: not self.connections)
+            ended = self._used.upcoming
+            await asyncio.sleep(seconds)
+            if not (self.connections or ended.is_set()):
+                return
 
     async def serve(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, handler: Handler | None = None
@@ -99,11 +105,12 @@ class HttpServer:
                 await connection.refuse(HttpError("503 Service Unavailable", "too many connections"))
                 return
             self.connections += 1
+            self._used.beat()
             try:
                 await connection.serve()
             finally:
                 self.connections -= 1
-                self._used_at = time.monotonic()
+                self._used.beat()
         except TimeoutError, OSError:
             pass  # the client is too slow, or gone
         except asyncio.CancelledError:

@@ -276,9 +276,26 @@ class TlsFiles:
                 *((place / name).read_bytes() for name in (self.key.name, self.certificate.name, self.ca.name))
             )
         except OSError as error:
-            raise FailedPrecondition(
-                f"the certificate cannot be read: {error.filename or place}: {error.strerror}"
-            ) from error
+            raise _unreadable(place, error) from error
+
+    def peer(self) -> Peer:
+        """The peer that the certificate identifies. Reads that file only after it has changed, and never the key.
+
+        Raises FailedPrecondition if it is not readable, and Unauthenticated if it is not one of ours."""
+        place = self._generation()
+        try:
+            return _peer_in(path := place / self.certificate.name, path.stat().st_ctime_ns)
+        except OSError as error:
+            raise _unreadable(place, error) from error
+
+
+@lru_cache(maxsize=4)
+def _peer_in(certificate: Path, _changed_at: int) -> Peer:
+    return peer_from_certificate(certificate.read_bytes())
+
+
+def _unreadable(place: Path, error: OSError) -> FailedPrecondition:
+    return FailedPrecondition(f"the certificate cannot be read: {error.filename or place}: {error.strerror}")
 
 
 @dataclass(frozen=True)

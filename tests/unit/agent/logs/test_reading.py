@@ -15,6 +15,7 @@ from swarm.rules.long_lines import PIECE_BYTES
 from agent.host import inotify
 from agent.logs import reading
 from agent.logs.reading import Joiner, LogLine
+from tests.support.effort import at_most_lines
 from tests.support.waiting import idle
 
 SECOND = 1_000_000_000
@@ -237,3 +238,19 @@ async def test_without_inotify_a_follower_polls(tmp_path: Path, monkeypatch: pyt
     (tmp_path / "log").write_text(record(1, "one") + record(2, "two"))
     assert (await waiting).line == b"two"
     await lines.aclose()
+
+
+async def test_lines_before_since_are_not_parsed(tmp_path: Path) -> None:
+    (path := tmp_path / "log").write_text(record(1, "early") * 10_000)
+    with at_most_lines(5000):
+        assert await collect(path, since_ns=BASE + 2 * SECOND) == []
+
+
+async def test_since_keeps_the_early_pieces_of_a_line_and_lines_before_the_clock_went_back(tmp_path: Path) -> None:
+    early = record(1, "early") * 2000
+    (path := tmp_path / "log").write_text(
+        record(1, "in ", tag="P") + record(1, "other", stream="stderr") * 2000 + record(3, "pieces")
+    )
+    assert await collect(path, since_ns=BASE + 2 * SECOND) == ["in pieces"]
+    path.write_text(record(1, "early") + record(3, "late") + early)
+    assert await collect(path, since_ns=BASE + 2 * SECOND) == ["late"]

@@ -154,3 +154,15 @@ async def test_the_next_daemon_serves_the_address_that_it_is_given(options: Opti
     with_address = replace(options, docker_address=f"127.0.0.1:{port}")
     first, second, third, fourth = [await served(each) for each in (options, with_address, with_address, options)]
     assert first != second == third != fourth
+
+
+@pytest.mark.parametrize("path", ["other.sock", None])
+async def test_the_process_exits_if_the_next_daemon_gives_up_its_socket(options: Options, path: str | None) -> None:
+    async with serving(options, LASTING):
+        first = await answer(options)
+        await until((options.run / SERVER).exists)
+    changed = replace(options, docker_socket=path and options.run / path)
+    with DockerSocket(options).server() as process:
+        async with serving(changed, LASTING):
+            await process.exited()
+            assert path is None or await answer(changed) not in (first, b"")

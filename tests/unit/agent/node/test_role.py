@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from swarm.basics.errors import FailedPrecondition, NodeRemoved, Unavailable
 from swarm.enrolment.renewal import Renewal
-from swarm.identity.peers import Role, TlsFiles, TlsMaterial
+from swarm.identity.peers import Peer, Role, TlsFiles
 
 from agent.node.manager_process import ManagerProcess
 from agent.node.member import JoinedNode
@@ -108,14 +108,14 @@ async def test_a_manager_keeps_running_while_its_certificate_cannot_be_read(
     node.certify(MANAGER)
     member, _ = node.begin()
     manager = await manager_of(member)
-    pid, read, failures = manager.pid, TlsFiles.read, [FailedPrecondition("Too many open files")] * 3
+    pid, read, failures = manager.pid, TlsFiles.peer, [FailedPrecondition("Too many open files")] * 3
 
-    def refused(files: TlsFiles) -> TlsMaterial:
+    def refused(files: TlsFiles) -> Peer:
         if failures:
             raise failures.pop()
         return read(files)
 
-    monkeypatch.setattr(TlsFiles, "read", refused)
+    monkeypatch.setattr(TlsFiles, "peer", refused)
     member.role.hold_manager(False)  # it looks at the certificate again
     await until(lambda: not failures)
     await asyncio.sleep(0.01)

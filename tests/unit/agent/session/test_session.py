@@ -61,12 +61,19 @@ class Manager(DispatcherServicer):
         add_DispatcherServicer_to_server(self, self.server)
         self.server.add_insecure_port(f"unix:{path}")
         self.done: asyncio.Queue[None] = asyncio.Queue()
+        self.is_asked = asyncio.Event()
 
     async def Session(self, request_iterator: Any, context: Any) -> None:
         # First, as a real manager does: an agent cannot write to a stream that has ended.
         hello = (await context.read()).hello
         await self.scripts.pop(0)(Conversation(context, hello))
         self.done.put_nowait(None)
+
+    async def ListVolumeUsers(self, request: dispatcher.VolumeUsersRequest, context: Any) -> dispatcher.VolumeUsers:
+        if "slow" in request.volumes:
+            self.is_asked.set()
+            await asyncio.Event().wait()
+        return dispatcher.VolumeUsers(newest=request.volumes)
 
 
 class Handler:
@@ -234,6 +241,19 @@ async def test_statuses_are_sent_again_with_the_next_session_until_acknowledged(
         await finished(manager)
         await finished(manager)
         assert connected.unacknowledged == 0
+
+
+async def test_other_calls_use_the_connection_of_the_session_and_end_with_it(tmp_path: Path) -> None:
+    async def script(talk: Conversation) -> None:
+        await talk.start()
+        await manager.is_asked.wait()
+
+    async with session(tmp_path, [script]) as (connected, _, (manager,)):
+        await until(lambda: connected.connected_to)
+        manager.path.unlink()  # so no second connection is possible
+        assert (await connected.volume_users(["data"])).newest == ["data"]
+        with pytest.raises(Unavailable):
+            await connected.volume_users(["slow"])
 
 
 async def test_the_applied_index_is_sent_to_each_new_manager(tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock
 import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import AlreadyExists, Conflict, FailedPrecondition, NotFound, Unavailable
+from swarm.host.summary import NodeSummary
 from swarm.identity.peers import Peer, Role
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
@@ -144,7 +145,12 @@ class Membership:
 @pytest.fixture
 def host() -> Any:
     return SimpleNamespace(
-        containers=Containers(), images=Images(), volumes=Volumes(), inside=Inside(), membership=Membership()
+        containers=Containers(),
+        images=Images(),
+        volumes=Volumes(),
+        inside=Inside(),
+        membership=Membership(),
+        summary=AsyncMock(return_value=NodeSummary("inactive", "", "", "")),
     )
 
 

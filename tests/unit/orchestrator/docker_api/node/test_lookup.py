@@ -5,7 +5,7 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
-from swarm.basics.errors import NotFound
+from swarm.basics.errors import NoSuchContainer
 from swarm.basics.ids import container_id
 from swarm.v1 import containers_pb2 as containers
 
@@ -38,9 +38,11 @@ class Engine:
         for each in self._known(request):
             if each.name == request.reference:
                 return each
-        raise NotFound(f"No such container: {request.reference}")
+        raise NoSuchContainer(f"No such container: {request.reference}")
 
     async def _change(self, request: Any, timeout: float = 0) -> containers.LocalContainer:
+        if request.reference not in (TASK, "mine"):
+            raise NoSuchContainer(f"No such container: {request.reference}")
         self.references.append(request.reference)
         return containers.LocalContainer()
 
