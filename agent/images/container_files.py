@@ -23,7 +23,8 @@ from agent.images.storage.importing import ImageParts, add_image, takes_unpacked
 from agent.images.storage.placing import UnpackedLayer
 from agent.images.storage.rootfs import archive_of
 from agent.images.storage.spans import Span
-from agent.images.storage.unpacking import Unusual, unpack
+from agent.images.storage.unpacker import Unusual
+from agent.images.storage.unpacking import unpack
 
 COMPARISON_TIMEOUT = 600.0
 _JOINED = ("ExposedPorts", "Labels", "Volumes")  # merged from both configurations

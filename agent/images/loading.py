@@ -28,7 +28,8 @@ from agent.images.storage.importing import ImageParts, store_image
 from agent.images.storage.layers import ImageRecord
 from agent.images.storage.placing import Unpacked, place_images
 from agent.images.storage.spans import Span
-from agent.images.storage.unpacking import Unusual, unpack
+from agent.images.storage.unpacker import Unusual
+from agent.images.storage.unpacking import unpack
 
 STEP = 25  # images that share one change of the store's lists
 type _Layer = tuple[str, Span]  # with its diff id

@@ -14,6 +14,7 @@ from swarm.basics.errors import (
 )
 
 from agent.host.disk import MAKE_ROOM
+from agent.images.reference import Reference
 
 # buildah prints these lines after the registry has sent an image's manifest.
 PULLED = ("Getting image source signatures", "Copying ", "Writing manifest", "Storing signatures")
@@ -23,6 +24,10 @@ _LONGEST = 500  # characters of buildah's output in an error message
 
 class NoVariant(FailedPrecondition):
     """The image does not exist for the requested architecture."""
+
+
+class UnknownFormat(FailedPrecondition):
+    """The image has a format that only buildah reads."""
 
 
 class ImageNotFound(NotFound):
@@ -81,6 +86,15 @@ def rate_limited(subject: str, registry: str) -> RateLimited:
     )
 
 
+def skipped_blob(digest: str) -> str:
+    """The line of progress for a layer that need not be transferred, in buildah's words."""
+    return f"Copying blob {digest} skipped: already exists"
+
+
+def unusable(subject: str, reason: str, kind: type[FailedPrecondition] = FailedPrecondition) -> FailedPrecondition:
+    return kind(f"{subject} cannot be used, because {reason}; build and push it again")
+
+
 def untrusted(registry: str) -> str:
     return (
         "the registry's certificate is not trusted; put that of its CA into "
@@ -126,8 +140,15 @@ def _about_image(subject: str, text: str, short: str) -> SwarmError:
     return InternalError(f"{subject}: {short}")
 
 
-def explain_login(registry: str, stderr: str) -> SwarmError:
+def explain_login(target: Reference, stderr: str) -> SwarmError:
     """Like `explain`, for a login that was tried."""
-    if "invalid username/password" in stderr or any(marker in stderr.lower() for marker in _DENIED):
-        return PermissionDenied(f"the registry {registry} refuses this login: wrong user name or password")
-    return FailedPrecondition(str(explain(f"the login for {registry} cannot be checked", stderr)))
+    is_wrong = "invalid username/password" in stderr
+    return login_error(target, PermissionDenied(stderr) if is_wrong else explain(f"image {target}", stderr))
+
+
+def login_error(target: Reference, error: SwarmError) -> SwarmError:
+    """Turns the error about an image into one about the login for its registry."""
+    if isinstance(error, PermissionDenied):
+        return PermissionDenied(f"the registry {target.registry} refuses this login: wrong user name or password")
+    reason = str(error).removeprefix(f"image {target}: ")
+    return FailedPrecondition(f"the login for {target.registry} cannot be checked: {reason}")

@@ -1,5 +1,6 @@
 """Sends images out of the swarm: to a registry, or as an archive. Neither gets patches (`flattening`)."""
 
+import json
 import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
@@ -11,6 +12,9 @@ from swarm.images.documents import digest_of
 
 from agent.host import disk
 from agent.images.interface import PushResult
+from agent.images.messages import skipped_blob
+from agent.images.registry.manifests import layer_digests
+from agent.images.registry_access import RegistryAccess
 from agent.images.storage.buildah import PULL_TIMEOUT, RETRY_OPTIONS
 from agent.images.storage.directory import Storage
 from agent.images.storage.importing import ImageParts, add_image
@@ -23,15 +27,24 @@ class Outgoing:
     def __init__(
         self,
         storage: Storage,
+        access: RegistryAccess,
         reserve: Callable[[str, str], Awaitable[bool]],
         discard: Callable[[str], Coroutine[Any, Any, None]],
     ) -> None:
-        self._storage, self._buildah = storage, storage.buildah
+        self._storage, self._buildah, self._access = storage, storage.buildah, access
         self._reserve, self._discard = reserve, discard
 
     async def push(self, stored_id: str, reference: str, auth: str) -> AsyncGenerator[str]:
-        """Yields progress, and last a `PushResult`. `stored_id` is hexadecimal."""
+        """Yields progress, and last a `PushResult`. `stored_id` is hexadecimal.
+
+        If the repository has the image already, only the tag is set."""
         wanted = self._storage.reference(reference)
+        layers = await self._storage.intact_layers()
+        if manifest := await self._access.tag(wanted, auth, layers.registry_digests(stored_id)):
+            for blob in layer_digests(json.loads(manifest)):
+                yield skipped_blob(blob)
+            yield PushResult(digest_of(manifest))
+            return
         digest_file = self._buildah.temporary / f"digest-{secrets.token_hex(16)}"
         try:
             async with self._without_patches(stored_id) as image_id:
@@ -41,9 +54,9 @@ class Outgoing:
                     words.append(f"docker://{wanted.pullable}")
                     async for line in self._storage.stream(words, f"image {wanted}", PULL_TIMEOUT):
                         yield line
-            yield PushResult(digest_file.read_text().strip())
+            layers.note_push(stored_id, digest := digest_file.read_text().strip())
+            yield PushResult(digest)
         except InternalError:  # neither the registry nor the disk's room is at fault
-            layers, _ = await self._storage.open()
             layers.suspects.update(one.id for one in layers.of_images(filter(None, [layers.by_id(stored_id)])))
             raise
         finally:

@@ -2,7 +2,7 @@
 
 If several tasks need the same image, it is pulled only once.
 
-If a registry does not respond, buildah retries for minutes without any output. So `watched` reports the problem after a
+If a registry does not respond, a pull waits for minutes without any output. So `watched` reports the problem after a
 few seconds and tries to connect to the registry itself. If that fails too, it aborts the pull, unless a mirror or proxy
 could serve the image. It never aborts a pull because a registry is slow.
 """
@@ -27,6 +27,7 @@ CONNECT_TIMEOUT = 5.0  # seconds; TCP resends a lost packet after 1 and 3 second
 LONG_PULL = 3.0  # seconds; a node counts as down after so long a silence
 LINGER = 15.0  # seconds for which a long pull continues without a caller
 _RETRYING = re.compile(r"\bretrying in\b", re.IGNORECASE)
+_BARE_ID = re.compile(r"[0-9a-f]{64}")  # the last line of buildah's output
 
 type OnStall = Callable[[str], None]  # called with the problem of a pull, and with "" when it is solved
 type Probe = Callable[[], Awaitable[str]]  # returns why the registry accepts no connection; "" if it does
@@ -34,10 +35,17 @@ type Probe = Callable[[], Awaitable[str]]  # returns why the registry accepts no
 
 @dataclass(frozen=True)
 class PullStep:
-    """A line of buildah's output, or a problem of the pull. An empty `problem` means that the problem is solved."""
+    """A line of progress, or a problem of the pull. An empty `problem` means that the registry answers."""
 
     line: str = ""
     problem: str | None = None
+
+    @classmethod
+    def retrying(cls, error: Exception) -> PullStep:
+        return cls(problem=f"{error}; trying again")
+
+
+ANSWERED = PullStep(problem="")
 
 
 @dataclass
@@ -109,15 +117,27 @@ class Pulls:
             del self._running[key]
 
 
+async def steps_of(lines: AsyncGenerator[str], wanted: Reference) -> AsyncGenerator[PullStep]:
+    """Turns the output of `buildah pull` into steps."""
+    async with aclosing(lines):
+        async for line in lines:
+            if not _BARE_ID.fullmatch(line):
+                yield PullStep(line)
+            if _RETRYING.search(line):
+                yield PullStep.retrying(explain(f"image {wanted}", line))
+            elif line.startswith(PULLED):
+                yield ANSWERED
+
+
 async def watched(
-    lines: AsyncGenerator[str], wanted: Reference, probe: Probe, *, stall_timeout: float = STALL_TIMEOUT
+    steps: AsyncGenerator[PullStep], wanted: Reference, probe: Probe, *, stall_timeout: float = STALL_TIMEOUT
 ) -> AsyncGenerator[PullStep]:
-    """Yields the output of a pull and its problems. Raises Unavailable if `probe` cannot reach the registry."""
+    """Yields the lines of a pull, and each change of its problem. Raises Unavailable if `probe` cannot reach the registry."""
     subject = f"image {wanted}"
     answered, problem = False, ""
-    async with aclosing(lines):
+    async with aclosing(steps):
         while True:
-            upcoming = asyncio.ensure_future(_next(lines))
+            upcoming = asyncio.ensure_future(_next(steps))
             try:
                 if not answered:
                     await asyncio.wait({upcoming}, timeout=stall_timeout)
@@ -127,29 +147,24 @@ async def watched(
                     reason = await _unless(upcoming, probe())
                     if reason:
                         raise Unavailable(f"{subject}: the registry cannot be reached: {reason}")
-                line = await upcoming
+                step = await upcoming
             finally:
                 upcoming.cancel()
                 await asyncio.gather(upcoming, return_exceptions=True)
-            if line is None:
+            if step is None:
                 return
-            yield PullStep(line=line)
-            if _RETRYING.search(line):
-                problem = f"{explain(subject, line)}; trying again"
-                yield PullStep(problem=problem)
-            elif line.startswith(PULLED):
-                answered = True
-                if problem:
-                    problem = ""
-                    yield PullStep(problem="")
+            if step.problem != problem:
+                yield step
+            answered |= step == ANSWERED
+            problem = problem if step.problem is None else step.problem
 
 
-async def _next(lines: AsyncGenerator[str]) -> str | None:
-    return await anext(lines, None)
+async def _next(steps: AsyncGenerator[PullStep]) -> PullStep | None:
+    return await anext(steps, None)
 
 
-async def _unless(first: asyncio.Future[str | None], probe: Awaitable[str]) -> str:
-    """Returns the result of the probe, or "" if buildah prints something first."""
+async def _unless(first: asyncio.Future[PullStep | None], probe: Awaitable[str]) -> str:
+    """Returns the result of the probe, or "" if the pull makes a step first."""
     probing = asyncio.ensure_future(probe)
     try:
         waits: set[asyncio.Future[Any]] = {first, probing}
@@ -201,4 +216,4 @@ def uses_proxy_or_mirror(
     try:
         return any(source.reference.registry != wanted.registry for source in sources_of(wanted, registries_files))
     except FailedPrecondition:
-        return True  # buildah says what is wrong with the files
+        return True  # the pull says what is wrong with the files

@@ -21,7 +21,8 @@ from agent.images.storage.directory import Storage, disk_error
 from agent.images.storage.importing import ImageParts, add_image, takes_unpacked
 from agent.images.storage.placing import UnpackedLayer
 from agent.images.storage.spans import Span
-from agent.images.storage.unpacking import Unusual, unpack
+from agent.images.storage.unpacker import Unusual
+from agent.images.storage.unpacking import unpack
 
 
 async def import_root(

@@ -1,8 +1,8 @@
 """The image store of a node.
 
-buildah pulls and pushes images. Everything else works without it, because starting buildah is slow.
-`layers` reads the store's files, `rootfs` mounts the root filesystems of containers, `build` builds images, and `registry`
-queries registries.
+buildah uploads images, and reads unusual ones. Everything else works without it, because starting buildah is slow.
+`layers` reads the store's files, `rootfs` mounts the root filesystems of containers, `build` builds images, and `incoming`
+pulls them.
 
 Two rules always hold:
 
@@ -11,26 +11,21 @@ Two rules always hold:
 """
 
 import asyncio
-import os
-import re
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
-from functools import cache, cached_property, partial
+from functools import cache, partial
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, Any
 
 from swarm.basics.errors import (
     FailedPrecondition,
     InvalidArgument,
     NotFound,
-    PermissionDenied,
     SwarmError,
 )
 from swarm.concurrency.cancellation import run_shielded
-from swarm.host.process import run
 from swarm.identity.peers import TlsFiles
-from swarm.specs.images.platforms import also_runs
 from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec
 
@@ -39,6 +34,7 @@ from agent.host.layout import ContainerOwner
 from agent.images.build.builder import Builder
 from agent.images.changes import ChangedPath
 from agent.images.container_files import ContainerFiles
+from agent.images.incoming.puller import Puller
 from agent.images.interface import (
     Image,
     ImageDetails,
@@ -49,32 +45,25 @@ from agent.images.interface import (
     RootSize,
     StoredImage,
 )
-from agent.images.messages import NoVariant, explain_login
 from agent.images.outgoing import Outgoing
-from agent.images.peers.documents import leads_to
 from agent.images.peers.peers import ImageOrigin, Peers
-from agent.images.peers.progress import OnProgress, progress_lines
-from agent.images.pulls import OnStall, Pulls, PullStep, unreachable, uses_proxy_or_mirror, watched
+from agent.images.peers.progress import OnProgress, with_progress
+from agent.images.pulls import OnStall, Pulls
 from agent.images.reference import Reference
-from agent.images.registry.credentials import OwnLogins, auth_of, check_auth, no_logins
-from agent.images.registry.sources import PullSource, restricts_images, sources_of
+from agent.images.registry.credentials import OwnLogins, auth_of, no_logins
+from agent.images.registry.sources import restricts_images
+from agent.images.registry_access import RegistryAccess
 from agent.images.removal import Removal
 from agent.images.signatures.finding import Signature
 from agent.images.signatures.verifier import Verifier
 from agent.images.storage import lookup, pruning
-from agent.images.storage.buildah import LOGIN_TIMEOUT, PULL_TIMEOUT, RETRY_OPTIONS
 from agent.images.storage.directory import Storage
 from agent.images.storage.importing import ImageParts, add_image
 from agent.images.storage.indexes import push_index
-from agent.images.storage.layer_archives import configuration, documents
+from agent.images.storage.layer_archives import configuration
 from agent.images.storage.layers import ImageRecord, Layers
 from agent.images.storage.usage import disk_usage
 from agent.images.teams.access import TeamAccess
-
-if TYPE_CHECKING:
-    from agent.images.registry.client import FindLogin, Registries
-
-_BARE_ID = re.compile(r"[0-9a-f]{64}")  # the last line of buildah's output
 
 
 class BuildahImages:
@@ -113,9 +102,11 @@ class BuildahImages:
         self.verifier = Verifier(state_dir, self._signatures, lambda: self.storage.reference("any").registry)
         self._files = ContainerFiles(self.storage, self.mount)
         self._removal = Removal(self.storage, self.builder)
-        self._outgoing = Outgoing(self.storage, self.reserve, self.discard)
+        self._access = RegistryAccess(self.storage, self._tls)
+        self._outgoing = Outgoing(self.storage, self._access, self.reserve, self.discard)
         self.peers = Peers(self.storage, self._tls)
         self.teams = TeamAccess(self.storage)
+        self._puller = Puller(self.storage, self._access, self.teams)
         self._pulls_of = cache(lambda team: Pulls(partial(self._get_outside, team=team)))
         self._fetches = Pulls(lambda wanted, _auth, on_stall: self.peers.obtain(wanted, None, on_stall))
         self._in_use_lock = self.storage.in_use_lock
@@ -187,7 +178,7 @@ class BuildahImages:
                 await self.peers.obtain(wanted, origin, on_stall)
 
     async def _pull(self, wanted: Reference, auth: str, on_stall: OnStall, *, team: str) -> None:
-        async for step in self._pull_steps(wanted, auth, team=team):
+        async for step in self._puller.steps(wanted, auth, team=team):
             if step.problem is not None:
                 on_stall(step.problem)
 
@@ -196,11 +187,11 @@ class BuildahImages:
 
         It may not if this host blocks the registry, or if that refuses the credentials with which this node would pull."""
         try:
-            (*_, source), find_login, _ = self._registry_access(wanted, auth)
-            login = await find_login(source.reference.registry)
+            (*_, source), find_login, _ = self._access.to(wanted, auth)
+            login = await find_login(source.reference)
         except SwarmError:
             return False
-        return not await self._registries.refuses(source, login)
+        return not await self._access.registries.refuses(source, login)
 
     @asynccontextmanager
     async def holding(self) -> AsyncIterator[None]:
@@ -290,48 +281,22 @@ class BuildahImages:
     async def resolve(self, reference: str, auth: str = "", *, with_config: bool = False) -> ResolvedImage:
         """See `ImageStore`. For an image with several platforms, the digest is that of the list of manifests."""
         wanted = self.storage.reference(reference)
-        found = await self._ask(partial(self._registries.look_up, with_config=with_config), wanted, auth)
+        found = await self._access.ask(partial(self._access.registries.look_up, with_config=with_config), wanted, auth)
         return ResolvedImage(str(wanted), found.digest, found.platforms, found.config, found.variants)
 
     async def _signatures(self, reference: str, auth: str) -> tuple[str, list[Signature]]:
-        return await self._ask(self._registries.signatures, self.storage.reference(reference), auth)
-
-    async def _ask[T](self, question: Callable[..., Awaitable[T]], wanted: Reference, auth: str) -> T:
-        """Calls a method of `Registries`, and again with other credentials if the registry refuses these."""
-        try:
-            return await question(*self._registry_access(wanted, auth))
-        except PermissionDenied:
-            if other := await self.logins.fallback(wanted.registry, auth):
-                return await question(*self._registry_access(wanted, other))
-            raise
+        return await self._access.ask(self._access.registries.signatures, self.storage.reference(reference), auth)
 
     async def variants(self, reference: str, auth: str = "") -> list[tuple[str, dict[str, Any]]]:
         """Asks the swarm, or else the registry, for the digest and the platform of each variant of an image."""
         wanted = self.storage.reference(reference)
         if (own := await self.peers.own_image(reference)) is not None:
             return [(id_, {"os": "linux", "architecture": architecture}) for architecture, id_ in own.image_ids.items()]
-        return await self._registries.variants(*self._registry_access(wanted, auth))
-
-    def _registry_access(self, wanted: Reference, auth: str) -> tuple[Sequence[PullSource], FindLogin, TlsFiles | None]:
-        tls = self._tls if wanted.registry == self._buildah.default_registry and self._tls.are_stored() else None
-
-        async def find_login(registry: str) -> LoginSpec | None:
-            if auth and registry == wanted.registry:
-                username, password = check_auth(auth)
-                return LoginSpec(username=username, password=password)
-            return await self.logins.find(registry)
-
-        return sources_of(wanted, self._buildah.host_registries()), find_login, tls
+        return await self._access.registries.variants(*self._access.to(wanted, auth))
 
     async def check_login(self, login: LoginSpec) -> None:
         """See `ImageStore`."""
-        target = self.storage.reference(f"{login.name}/any")
-        with self._buildah.auth_file({}) as file:
-            words = ["buildah", "login", *file, *self._buildah.registry_options(target)]
-            words += ["--username", login.username, "--password-stdin", login.name]
-            done = await run(words, stdin=login.password.encode(), timeout=LOGIN_TIMEOUT, check=False)
-        if done.exit_code:
-            raise explain_login(login.name, done.complaint)
+        await self._access.check_login(login)
 
     # ------------------------------------------------------------------------------------------------------- for users
 
@@ -344,13 +309,13 @@ class BuildahImages:
         integrity, earlier = await self.storage.integrity(), set(layers.complete() if verify else ())
         for may_repeat in (True, False):
             if own := await self.peers.own_image(reference, for_team=bool(team)):
-                async with aclosing(progress_lines(partial(self._fetch_by_name, reference, own.digest))) as lines:
+                async with aclosing(with_progress(partial(self._fetch_by_name, reference, own.digest))) as lines:
                     async for line in lines:
                         yield line
                 yield f"Got {wanted.familiar} from the swarm"
-            elif team or not await self._is_current(layers, wanted, auth):
-                async for step in self._pull_steps(wanted, auth, team=team):
-                    if (step.line or step.problem) and not _BARE_ID.fullmatch(step.line):
+            elif team or not await self._puller.is_current(wanted, auth):
+                async for step in self._puller.steps(wanted, auth, team=team):
+                    if step.line or step.problem:
                         yield step.line or str(step.problem)
             record = lookup.by_reference(layers, wanted)
             if record is None:
@@ -365,72 +330,6 @@ class BuildahImages:
                 return
             yield _damage_notice(wanted, layers, before)
 
-    async def _is_current(self, layers: Layers, wanted: Reference, auth: str) -> bool:
-        """Whether the registry has just confirmed the image that has this name here. Only a pull applies a policy."""
-        if layers.by_name(wanted.pullable) is None or restricts_images():
-            return False
-        digest = await self._registries.current_digest(*self._registry_access(wanted, auth))
-        record = layers.by_name(wanted.pullable)
-        return record is not None and leads_to(
-            digest, record.id, documents(layers, record).values(), os.uname().machine
-        )
-
-    async def _pull_steps(self, wanted: Reference, auth: str, *, team: str) -> AsyncIterator[PullStep]:
-        """Pulls an image, and yields its progress.
-
-        May try again with the host's login, and for the 32-bit architecture that this host also runs."""
-        architecture, tried_host = "", False
-        while True:
-            attempt = self._pull_for_team(wanted, auth, team) if team else self._pull_once(wanted, auth, architecture)
-            try:
-                async with aclosing(attempt) as steps:
-                    async for step in steps:
-                        yield step
-                return
-            except PermissionDenied:
-                if tried_host or not (auth := await self.logins.fallback(wanted.registry, auth)):
-                    raise
-                tried_host = True
-            except NoVariant:
-                if architecture or not (architecture := also_runs(os.uname().machine)):
-                    raise
-
-    async def _pull_once(self, wanted: Reference, auth: str, architecture: str) -> AsyncGenerator[PullStep]:
-        with self._buildah.auth_file(await self.logins.file(wanted.registry, auth)) as credentials:
-            words = ["pull", "--policy", "always", *RETRY_OPTIONS, *self._buildah.policy_options()]
-            words += ["--arch", architecture] if architecture else []
-            words += [*self._buildah.registry_options(wanted), *credentials, wanted.pullable]
-            output = self.storage.stream(words, f"image {wanted}", PULL_TIMEOUT)
-            async with aclosing(watched(output, wanted, partial(self._unreachable, wanted))) as steps:
-                async for step in steps:
-                    yield step
-        await self.storage.sync()
-
-    async def _pull_for_team(self, wanted: Reference, auth: str, team: str) -> AsyncGenerator[PullStep]:
-        from agent.images.teams.pulling import TeamPull  # loads zstd
-
-        async def pull(on_progress: OnProgress) -> None:
-            async with (
-                self._registries.opened(*self._registry_access(wanted, auth)) as (client, digest),
-                self.teams.getting(wanted, auth, team),
-            ):
-                await TeamPull(self.storage, wanted, auth, client, wanted.digest or digest, on_progress).run()
-
-        async with aclosing(progress_lines(pull)) as lines:
-            async for line in lines:
-                yield PullStep(line)
-
-    @cached_property
-    def _registries(self) -> Registries:
-        from agent.images.registry.client import Registries  # not all nodes need it
-
-        return Registries()
-
-    async def _unreachable(self, wanted: Reference) -> str:
-        if uses_proxy_or_mirror(wanted, self._buildah.host_registries()):
-            return ""
-        return await unreachable(wanted.registry)
-
     async def push(self, reference: str, auth: str = "") -> AsyncIterator[str]:
         """Pushes an image. The `Result` is its digest in the registry, `sha256:…`."""
         image = await self.require(reference)
@@ -442,7 +341,7 @@ class BuildahImages:
         """See `ImageStore`."""
         wanted = self.storage.reference(reference).with_digest(digest)
         with suppress(FailedPrecondition):  # this host pulls nothing from there
-            return await self._registries.manifest_size(*self._registry_access(wanted, auth))
+            return await self._access.registries.manifest_size(*self._access.to(wanted, auth))
         return 0
 
     async def push_index(self, reference: str, digests: Sequence[str], auth: str = "") -> str:
@@ -552,8 +451,8 @@ class BuildahImages:
 
         wanted = self.storage.reference(reference).with_digest(digest)
         with self.storage.scratch() as scratch:
-            download = partial(self._registries.download_plugin, scratch)
-            archives = await disk.within_room(scratch, self._ask(download, wanted, ""))
+            download = partial(self._access.registries.download_plugin, scratch)
+            archives = await disk.within_room(scratch, self._access.ask(download, wanted, ""))
             return await import_root(self.storage, archives, "", changes)
 
     async def import_archive(self, archive: Path, reference: str, changes: list[str], comment: str = "") -> str:

@@ -79,8 +79,8 @@ class Registry:
         return self.requests.read_text().count(text)
 
 
-def start(directory: Path, tls: TlsFiles | None, *, password_file: Path | None = None) -> Registry:
-    """Starts a docker-registry with its data in `directory`, and waits until it answers."""
+def start(directory: Path, tls: TlsFiles | None, *, password_file: Path | None = None, settings: str = "") -> Registry:
+    """Starts a docker-registry with its data in `directory`, and waits until it answers. `settings` are further YAML."""
     program = shutil.which("docker-registry")
     assert program is not None
     address = f"127.0.0.1:{free_port()}"
@@ -97,7 +97,7 @@ def start(directory: Path, tls: TlsFiles | None, *, password_file: Path | None =
         lines.append(f"auth: {{htpasswd: {{realm: test, path: {password_file}}}}}")
     directory.mkdir(parents=True, exist_ok=True)
     configuration = directory / "registry.yml"
-    configuration.write_text("\n".join(lines) + "\n")
+    configuration.write_text("\n".join([*lines, settings, ""]))
     requests = directory / "registry.log"
     with requests.open("wb") as output:
         process = subprocess.Popen(

@@ -197,7 +197,7 @@ async def test_a_build_says_each_thing_once(base: Path, authority: Authority, re
     built = await build_with(images, context(base), tags=["web:2"])
     assert built.output.splitlines() == [f"writing image {image_id} done", f"naming to {registry.address}/web:2 done"]
     await lines(images.push("web:1"))
-    assert [line for line in await lines(images.pull("web:1")) if image_id[7:] in line][1:] == [image_id]
+    assert [line for line in await lines(images.pull("web:1")) if image_id[7:] in line] == [image_id]
 
 
 async def test_base_images_are_pulled_when_needed_with_the_clients_login(
@@ -600,10 +600,11 @@ async def test_five_hosts_on_one_machine_pull_at_once(base: Path, authority: Aut
 
 
 async def test_a_missing_buildah_is_named(base: Path, authority: Authority, monkeypatch: pytest.MonkeyPatch) -> None:
-    images = store(base, "a", authority)
+    images, name = store(base, "a", authority), f"127.0.0.1:{free_port()}/x"
+    await build(images, context(base, "FROM scratch\nCOPY Dockerfile /\n"), name)
     monkeypatch.setenv("PATH", str(base))
     with pytest.raises(FailedPrecondition, match=r"buildah.*not installed"):
-        await images.ensure("localhost/x")
+        await lines(images.push(name))
 
 
 async def test_a_step_with_a_bind_mount_sees_changed_sources(base: Path, authority: Authority) -> None:

@@ -14,7 +14,7 @@ from swarm.host.mount_table import mount_points
 from agent.host.layout import ContainerOwner
 from agent.images import container_files
 from agent.images.changes import ChangeKind
-from agent.images.storage.unpacking import Unusual
+from agent.images.storage.unpacker import Unusual
 from agent.images.store import BuildahImages
 from tests.cluster.registry import Authority, Registry
 from tests.cluster.test_images import authority, build, context, lines, registry, store

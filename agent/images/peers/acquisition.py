@@ -29,7 +29,7 @@ PERIOD = 2.0  # seconds between two reports, until the leader says otherwise
 LEADER_TIMEOUT = 10.0  # seconds without advice after which a waiting node helps itself
 RETRY_DELAY = 0.5
 MAX_FAILED_PEERS = 24  # then the node pulls on its own, and after twice as many it gives up
-TIMEOUT = 3600.0  # for everything
+TIMEOUT = 3600.0  # for everything except a pull, which has its own timeouts
 DELIVERY_TIMEOUT = DEFAULT_START_TIMEOUT  # seconds after the first failure in which a task tries again
 
 
@@ -120,8 +120,8 @@ class Acquisition:
         """Returns the source of the image: `registry`, `peer` or `store`. Raises SwarmError."""
         outcome = Request.OUTCOME_ABANDONED
         try:
-            async with asyncio.timeout(TIMEOUT):
-                source = await self._follow_advice()
+            async with asyncio.timeout(TIMEOUT) as timeout:
+                source = await self._follow_advice(timeout)
             outcome = Request.OUTCOME_STORED
             return source
         except TimeoutError:
@@ -134,9 +134,11 @@ class Acquisition:
     def _work(self) -> list[asyncio.Task[Any]]:
         return [task for task in (self._pulling, self._fetching) if task is not None]
 
-    async def _follow_advice(self) -> str:
+    async def _follow_advice(self, timeout: asyncio.Timeout) -> str:
         delay = 0.0
         while True:
+            if self._pulling is not None:
+                timeout.reschedule(asyncio.get_running_loop().time() + TIMEOUT)
             asking = asyncio.create_task(self._ask(delay))
             try:
                 await asyncio.wait([asking, *self._work()], return_when=asyncio.FIRST_COMPLETED)

@@ -86,4 +86,7 @@ def _entry_for(machine: str, entries: list[Any]) -> Any:
                 found = (platform.get("os"), platform.get("architecture"), platform.get("variant") or "")
                 if found == ("linux", architecture, variant):
                     return entry
+    for entry in entries:
+        if not entry.get("platform") and not entry.get("artifactType"):  # such an image is for all platforms
+            return entry
     raise NoVariant(f"it does not exist for linux/{architecture_of(machine)}")

@@ -33,14 +33,14 @@ class FetchProgress:
             self._emit(f"{done} of {total}, {transferred} transferred")
 
 
-async def progress_lines(work: Callable[[OnProgress], Coroutine[Any, Any, None]]) -> AsyncGenerator[str]:
+async def with_progress[T](work: Callable[[Callable[[T], None]], Coroutine[Any, Any, None]]) -> AsyncGenerator[T]:
     """Runs `work`, and yields its progress."""
-    lines = asyncio.Queue[str]()
-    task = asyncio.create_task(work(lines.put_nowait))
-    task.add_done_callback(lambda _: lines.put_nowait(""))
+    steps = asyncio.Queue[T | None]()
+    task = asyncio.create_task(work(steps.put_nowait))
+    task.add_done_callback(lambda _: steps.put_nowait(None))
     try:
-        while line := await lines.get():
-            yield line
+        while (step := await steps.get()) is not None:
+            yield step
         task.result()
     finally:
         await cancel_and_wait(task)

@@ -1,5 +1,5 @@
-"""Everything about registries except pulling and pushing, which buildah does.
+"""The HTTP client for registries.
 
-`client` looks up digests and platforms over HTTP. `sources`, `proxies` and `credentials` make it use the same servers, routes
-and credentials as buildah. Of `agent.images`, it imports only `reference` and `messages`.
+`lookups` chooses a server, and `client` talks to it. `sources`, `proxies` and `credentials` make them use the same servers,
+routes and credentials as buildah. It knows nothing of the store.
 """

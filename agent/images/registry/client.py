@@ -1,11 +1,7 @@
-"""Asks registries for the digest and the platforms of an image, through their HTTP API (OCI distribution, version 2).
+"""Talks to one repository of a registry, through its HTTP API (OCI distribution, version 2).
 
-For an image with several platforms, the digest is that of the list of manifests. So each node can pull the variant for its
-own platform. `sources` says which servers to ask, so that mirrors are used as for pulls.
-
-A HEAD request gives the digest. Unlike a GET of the manifest, Docker Hub does not count it as a pull. The documents of a
-digest never change, so they are cached. The requests of one lookup share a token, and lookups in quick succession
-share their connections (`links`).
+A HEAD request gives an image's digest. Unlike a GET of the manifest, Docker Hub does not count it as a pull. The documents
+of a digest never change, so lookups cache them. The requests of one client share a token, and may run at the same time.
 """
 
 import asyncio
@@ -17,8 +13,8 @@ import os
 import re
 import ssl
 import urllib.parse
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -27,199 +23,35 @@ from swarm.host.docker_logins import IDENTITY_TOKEN
 from swarm.host.tls import client_context
 from swarm.http import client as http
 from swarm.identity.peers import TlsFiles
-from swarm.specs.images.platforms import architecture_of
-from swarm.v1.types_pb2 import LoginSpec, Platform
+from swarm.images.documents import MANIFEST, digest_of
+from swarm.v1.types_pb2 import LoginSpec
 
 from agent.images.messages import ImageNotFound, RegistryDenied, Unsupported, rate_limited, untrusted
 from agent.images.reference import PUBLIC_HOST, PUBLIC_REGISTRY, Reference
+from agent.images.registry.blobs import BlobFile
 from agent.images.registry.challenges import Challenge, parse_challenges
-from agent.images.registry.links import Link, Links
-from agent.images.registry.manifests import MANIFESTS, config_digest, layer_digests, platforms_of, variants_of
+from agent.images.registry.links import Link
+from agent.images.registry.manifests import MANIFESTS, SHA256, config_digest, require_known_format, variants_of
 from agent.images.registry.proxies import proxy_for
 from agent.images.registry.sources import PullSource, certificates_of
-from agent.images.signatures.finding import Signature, find_signatures
 
 MAX_BODY = 4 << 20  # bytes; registries have the same limit for manifests
 MAX_REDIRECTS = 5
-MAX_CONCURRENT = 8  # requests; each may hold a body and the host's CAs in memory
 MAX_CACHED = 2 << 20  # bytes of manifests and configurations; about a hundred images
 DOWNLOAD_IDLE_TIMEOUT = 120.0  # seconds; a caching registry may first fetch the whole layer itself
 PLUGIN_CONFIG = "application/vnd.docker.plugin.v1+json"
-_DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
-
-type FindLogin = Callable[[str], Awaitable[LoginSpec | None]]  # takes a registry as in image names
 
 
 @dataclass(frozen=True)
-class Timeouts:
-    """How many seconds each kind of request to a registry may take."""
-
-    idle: float = 10.0  # for each read from the connection
-    digest: float = 60.0
-    mirror: float = 2.0  # then the next server is asked
-    access: float = 3.0  # then the registry counts as down, and peers may send the image
-    signatures: float = 12.0  # for each server
-    platforms: float = 2.5  # then the image is used without them
+class _Request:
+    method: str
+    path: str  # below the repository; empty for the root of the API
+    headers: Mapping[str, str] = field(default_factory=lambda: {"Accept": MANIFESTS})
+    body: bytes | None = None
+    blob: BlobFile | None = None  # takes the body of the response
 
 
-@dataclass(frozen=True)
-class Found:
-    digest: str  # sha256:…
-    platforms: Sequence[Platform]  # empty if they are unknown
-    config: Any = None  # the settings for containers, if they were asked for
-    variants: Sequence[tuple[str, str]] = ()  # the digest and the architecture of each manifest
-
-
-class Registries:
-    """Looks up images."""
-
-    def __init__(self, timeouts: Timeouts | None = None) -> None:
-        self._timeouts = timeouts or Timeouts()
-        self._slots = asyncio.Semaphore(MAX_CONCURRENT)
-        self._documents = _Documents()
-        self._links = Links()
-
-    async def look_up(
-        self,
-        sources: Sequence[PullSource],
-        find_login: FindLogin,
-        tls: TlsFiles | None = None,
-        *,
-        with_config: bool = False,
-    ) -> Found:
-        """Asks one source after the other until one has the image. If none has it, raises the last one's error.
-
-        `tls` is the node's certificate, for a registry that uses the cluster's CA. Raises NotFound, PermissionDenied,
-        Unavailable and other SwarmErrors.
-        """
-        async with self.opened(sources, find_login, tls) as (client, digest):
-            config = None
-            if with_config:
-                async with self._within(self._timeouts.digest, sources[-1]):
-                    config = await client.config(digest)
-            with contextlib.suppress(SwarmError):
-                async with self._within(self._timeouts.platforms, sources[-1]):
-                    documents = await client.documents(digest)
-                    variants = [(own, str(each.get("architecture"))) for own, each in variants_of(digest, *documents)]
-                    return Found(digest, platforms_of(*documents), config, variants)
-            return Found(digest, (), config)
-
-    async def variants(
-        self, sources: Sequence[PullSource], find_login: FindLogin, tls: TlsFiles | None = None
-    ) -> list[tuple[str, dict[str, Any]]]:
-        """Like `look_up`, but returns the manifest's digest and the platform of each variant of the image."""
-        async with (
-            self.opened(sources, find_login, tls) as (client, digest),
-            self._within(self._timeouts.digest, sources[-1]),
-        ):
-            return variants_of(digest, *await client.documents(digest))
-
-    async def signatures(
-        self, sources: Sequence[PullSource], find_login: FindLogin, tls: TlsFiles | None = None
-    ) -> tuple[str, list[Signature]]:
-        """Returns the image's digest, and the signatures of the first source that has any: a mirror may lack them."""
-
-        async def ask(source: PullSource) -> tuple[str, list[Signature]]:
-            login = await find_login(source.reference.registry)
-            async with self._client(source, login, tls) as client, self._within(self._timeouts.signatures, source):
-                digest = source.reference.digest or await client.digest()
-                return digest, await find_signatures(client.read, digest)
-
-        *mirrors, registry = sources
-        for mirror in mirrors:
-            with contextlib.suppress(SwarmError):
-                digest, found = await ask(mirror)
-                if found:
-                    return digest, found
-        return await ask(registry)
-
-    @contextlib.asynccontextmanager
-    async def opened(
-        self, sources: Sequence[PullSource], find_login: FindLogin, tls: TlsFiles | None = None
-    ) -> AsyncIterator[tuple[Client, str]]:
-        """Yields a client for the first source that has the image, and the image's digest."""
-        async with contextlib.AsyncExitStack() as clients:
-            yield await self._first(sources, find_login, tls, clients)
-
-    async def download_plugin(
-        self, directory: Path, sources: Sequence[PullSource], find_login: FindLogin, tls: TlsFiles | None = None
-    ) -> list[Path]:
-        """Writes the layers of a plugin into `directory`, and returns their files. The sources name it by its digest."""
-        wanted, architecture = sources[-1].reference, architecture_of(os.uname().machine)
-        async with self.opened(sources, find_login, tls) as (client, _):
-            manifest, _ = await client.documents(wanted.digest)
-            for own, platform in variants_of(wanted.digest, manifest, None):
-                if platform.get("architecture") == architecture and _DIGEST.fullmatch(own):
-                    manifest, _ = await client.documents(own)
-            layers = layer_digests(manifest)
-            if not layers or not all(map(_DIGEST.fullmatch, layers)):
-                raise FailedPrecondition(f"image {wanted} is not a plugin for {architecture}")
-            for layer in dict.fromkeys(layers):
-                await client.download(layer, directory / layer)
-            return [directory / layer for layer in layers]
-
-    async def refuses(self, source: PullSource, login: LoginSpec | None) -> bool:
-        """Whether the registry denies these credentials the image. False if it does not answer quickly."""
-        try:
-            async with self._client(source, login, None) as client, self._within(self._timeouts.access, source):
-                await client.digest()
-        except SwarmError as error:
-            return isinstance(error, PermissionDenied)
-        return False
-
-    async def current_digest(self, sources: Sequence[PullSource], find_login: FindLogin, tls: TlsFiles | None) -> str:
-        """What the image's name means at this moment. Empty unless a source tells quickly."""
-        with contextlib.suppress(SwarmError, TimeoutError):
-            async with asyncio.timeout(self._timeouts.access), self.opened(sources, find_login, tls) as (_, digest):
-                return digest
-        return ""
-
-    async def manifest_size(self, sources: Sequence[PullSource], find_login: FindLogin, tls: TlsFiles | None) -> int:
-        """The size of the image's manifest in bytes, or 0 unless the registry itself tells quickly."""
-        with contextlib.suppress(SwarmError, TimeoutError):
-            async with (
-                asyncio.timeout(self._timeouts.access),
-                self.opened(sources[-1:], find_login, tls) as (client, _),
-            ):
-                return client.manifest_size
-        return 0
-
-    async def _first(
-        self,
-        sources: Sequence[PullSource],
-        find_login: FindLogin,
-        tls: TlsFiles | None,
-        clients: contextlib.AsyncExitStack,
-    ) -> tuple[Client, str]:
-        """Returns a client for the first source that has the image, and the image's digest."""
-
-        async def ask(source: PullSource, timeout: float) -> tuple[Client, str]:
-            login = await find_login(source.reference.registry)
-            client = await clients.enter_async_context(self._client(source, login, tls))
-            async with self._within(timeout, source):
-                return client, await client.digest()
-
-        *mirrors, registry = sources
-        for mirror in mirrors:
-            with contextlib.suppress(SwarmError):
-                return await ask(mirror, self._timeouts.mirror)
-        return await ask(registry, self._timeouts.digest)
-
-    @contextlib.asynccontextmanager
-    async def _client(self, source: PullSource, login: LoginSpec | None, tls: TlsFiles | None) -> AsyncIterator[Client]:
-        async with self._links.to(source, tls) as link:
-            yield Client(source, login, tls, self._timeouts.idle, self._documents, link=link)
-
-    @contextlib.asynccontextmanager
-    async def _within(self, timeout: float, source: PullSource) -> AsyncIterator[None]:
-        try:
-            async with asyncio.timeout(timeout), self._slots:
-                yield
-        except TimeoutError:
-            raise Unavailable(f"image {source.reference}: the registry did not answer within {timeout:g} s") from None
-
-
-class _Documents:
+class Documents:
     """The newest documents by their URLs, so that no registry can answer for another."""
 
     def __init__(self) -> None:
@@ -243,7 +75,7 @@ class Client:
         login: LoginSpec | None,
         tls: TlsFiles | None,
         idle_timeout: float,
-        documents: _Documents,
+        documents: Documents,
         *,
         link: Link,
     ) -> None:
@@ -253,23 +85,41 @@ class Client:
         self._subject = f"image {source.reference}"
         self._login = login
         self._tls = tls
-        host = PUBLIC_HOST if self._reference.registry == PUBLIC_REGISTRY else self._reference.registry
-        self._path = f"{host}/v2/{self._reference.path}"
-        self._file: Path | None = None  # takes the registry's response during a download
+        self._host = PUBLIC_HOST if self._reference.registry == PUBLIC_REGISTRY else self._reference.registry
+        self._manifest_path = f"manifests/{self._reference.digest or self._reference.tag}"
         self.manifest_size = 0  # in bytes, once `digest` has asked
+        self.allows_plain_blobs = False  # whether blobs may come from a server without TLS; their digests protect them
         self._authorization = ""  # what the registry accepted
+        self._is_marked_insecure = source.insecure
         # A registry on this host may work without TLS.
         self._insecure = source.insecure or (tls is None and self._reference.is_loopback)
 
     async def digest(self) -> str:
-        wanted = self._reference.digest or self._reference.tag
-        head = await self._request("HEAD", f"manifests/{wanted}")
+        head = await self._request(_Request("HEAD", self._manifest_path))
         found, length = head.get("Docker-Content-Digest"), head.get("Content-Length")
         self.manifest_size = int(length) if re.fullmatch(r"[0-9]{1,9}", length) else 0
-        if not _DIGEST.fullmatch(found):
-            manifest = await self._request("GET", f"manifests/{wanted}")
-            found = f"sha256:{hashlib.sha256(manifest.body).hexdigest()}"
+        if not SHA256.fullmatch(found):
+            found = digest_of((await self._request(_Request("GET", self._manifest_path))).body)
         return found
+
+    async def manifest(self) -> bytes:
+        """The image's index or manifest, for a pull. Also raises UnknownFormat.
+
+        It logs in first if it can, because some registries tell strangers that a private image does not exist."""
+        challenges = await self._challenges() if self._login is not None else []
+        body = (await self._request(_Request("GET", self._manifest_path), challenges)).body
+        require_known_format(body, self._subject)  # the digest of the oldest format does not cover all its bytes
+        return self._verified(self._manifest_path, body)
+
+    async def put_manifest(self, manifest: bytes) -> None:
+        """Stores a manifest under the image's tag. The repository must have its blobs."""
+        headers = {"Content-Type": json.loads(manifest).get("mediaType") or MANIFEST}
+        challenges = await self._challenges() if self._authorization else []  # a token for reading is not enough
+        await self._request(_Request("PUT", f"manifests/{self._reference.tag}", headers, manifest), challenges)
+
+    async def check_login(self) -> None:
+        """Raises PermissionDenied if the registry refuses the login."""
+        await self._request(_Request("GET", ""), await self._challenges())
 
     async def documents(self, digest: str) -> tuple[Any, Any]:
         """Returns the manifest, and the configuration unless the manifest is an index."""
@@ -282,7 +132,7 @@ class Client:
         its whole configuration is under the key `Plugin`."""
         manifest, document = await self.documents(digest)
         own = [own for own, platform in variants_of(digest, manifest, None) if platform.get("os") == "linux"]
-        if own and _DIGEST.fullmatch(own[0]):
+        if own and SHA256.fullmatch(own[0]):
             manifest, document = await self.documents(own[0])
         if config_digest(manifest) and manifest["config"].get("mediaType") == PLUGIN_CONFIG:
             return {"Plugin": document}
@@ -290,27 +140,27 @@ class Client:
 
     async def read(self, path: str) -> bytes:
         """A document of the repository. One that `path` names by its digest must have that digest."""
-        body, (kind, _, name) = (await self._request("GET", path)).body, path.partition("/")
+        return self._verified(path, (await self._request(_Request("GET", path))).body)
+
+    def _verified(self, path: str, body: bytes) -> bytes:
+        kind, _, name = path.partition("/")
         algorithm, is_digest, expected = name.partition(":")
         hashed = hashlib.sha512 if algorithm == "sha512" else hashlib.sha256
         if is_digest and kind != "referrers" and hashed(body).hexdigest() != expected:
             raise Unavailable(f"{self._subject}: the registry sent other content than {name[:19]}")
         return body
 
-    async def download(self, digest: str, file: Path) -> None:
-        """Like `read`, for a blob of any size."""
-        self._file = file
-        try:
-            await self._request("GET", f"blobs/{digest}")
-        finally:
-            self._file = None
-        with file.open("rb") as stream:
-            if f"sha256:{(await asyncio.to_thread(hashlib.file_digest, stream, 'sha256')).hexdigest()}" != digest:
-                raise Unavailable(f"{self._subject}: the registry sent other content than {digest[:19]}")
+    async def download(self, blob: BlobFile) -> None:
+        """Like `read`, for a blob of any size. After an error, another call continues where this one stopped."""
+        rest = {"Range": f"bytes={blob.size}-"} if blob.size else {}
+        await self._request(_Request("GET", f"blobs/{blob.digest}", rest, blob=blob))
+        if not blob.is_complete():
+            blob.start_again()
+            raise Unavailable(f"{self._subject}: the registry sent other content than {blob.digest[:19]}")
 
     async def _json(self, path: str) -> Any:
         """Reads a JSON document, from the cache if possible. `path` ends with a digest."""
-        url = f"{self._path}/{path}"
+        url = self._url("https", path)
         body = self._documents.get(url) or await self.read(path)
         try:
             document = json.loads(body)
@@ -321,14 +171,15 @@ class Client:
 
     # ------------------------------------------------------------------------------------------------------- requests
 
-    async def _request(self, method: str, path: str) -> http.Response:
-        """Sends a request to the registry. Logs in if the registry requires it. Raises SwarmErrors."""
-        response = await self._send(method, path, self._authorization)
-        if response.status == 401:
-            response = await self._log_in(method, path, parse_challenges(response.all("WWW-Authenticate")))
-        if response.status == 200:
+    async def _request(self, request: _Request, challenges: Sequence[Challenge] = ()) -> http.Response:
+        """Sends a request, and logs in if the registry requires it or has sent `challenges`. Raises SwarmErrors."""
+        if challenges:
+            response = await self._log_in(request, challenges)
+        elif (response := await self._send(request, self._authorization)).status == 401:
+            response = await self._log_in(request, parse_challenges(response.all("WWW-Authenticate")))
+        if 200 <= response.status < 300:
             return response
-        if response.status == 404:
+        if response.status == 404 and request.path:
             raise ImageNotFound(f"{self._subject} was not found; push it to that registry first, or check its name")
         if response.status in (401, 403):
             raise self._refused()
@@ -337,13 +188,19 @@ class Client:
         kind = Unsupported if response.status in (400, 405, 406, 415, 501) else Unavailable
         raise kind(f"{self._subject}: the registry answered with status {response.status}; try again later")
 
-    async def _log_in(self, method: str, path: str, challenges: Sequence[Challenge]) -> http.Response:
+    async def _challenges(self) -> list[Challenge]:
+        """How the registry wants clients to log in. A scope in this answer is only an example."""
+        response = await self._send(_Request("GET", ""), "")
+        found = parse_challenges(response.all("WWW-Authenticate")) if response.status == 401 else []
+        return [replace(each, parameters={**each.parameters, "scope": ""}) for each in found]
+
+    async def _log_in(self, request: _Request, challenges: Sequence[Challenge]) -> http.Response:
         """Repeats a request with each authentication scheme that the registry offers. If none works, raises the first error."""
         problem: SwarmError | None = None
         for challenge in challenges:
             try:
-                authorization = await self._authorization_for(challenge)
-                response = await self._send(method, path, authorization)
+                authorization = await self._authorization_for(challenge, request)
+                response = await self._send(request, authorization)
                 if response.status != 401:
                     self._authorization = authorization
                     return response
@@ -352,11 +209,11 @@ class Client:
                 problem = problem or error
         raise problem or self._refused()
 
-    async def _send(self, method: str, path: str, authorization: str) -> http.Response:
+    async def _send(self, request: _Request, authorization: str) -> http.Response:
         """Sends a request to the registry. The first one finds out whether an insecure registry speaks TLS."""
         if self._link.scheme != "http":
             try:
-                response = await self._follow(method, f"https://{self._path}/{path}", authorization)
+                response = await self._follow(request, self._url("https", request.path), authorization)
             except (http.NotTls, Unavailable) as error:
                 if self._link.scheme or not self._insecure:
                     if isinstance(error, http.NotTls):
@@ -366,16 +223,19 @@ class Client:
             else:
                 self._link.scheme = "https"
                 return response
-        response = await self._follow(method, f"http://{self._path}/{path}", authorization)
+        response = await self._follow(request, self._url("http", request.path), authorization)
         self._link.scheme = "http"
         return response
 
-    async def _follow(self, method: str, url: str, authorization: str) -> http.Response:
+    def _url(self, scheme: str, path: str) -> str:
+        return f"{scheme}://{self._host}/v2/{self._reference.path}/{path}" if path else f"{scheme}://{self._host}/v2/"
+
+    async def _follow(self, request: _Request, url: str, authorization: str) -> http.Response:
         """Sends a request and follows redirects. Another server gets no authorization, and cannot ask for any."""
         elsewhere = False
+        allows_plain = self._insecure or (self.allows_plain_blobs and request.path.startswith("blobs/"))
         for _ in range(MAX_REDIRECTS + 1):
-            headers = {"Accept": MANIFESTS, **({"Authorization": authorization} if authorization else {})}
-            response = await self._fetch(method, url, headers, file=self._file)
+            response = await self._fetch(request, url, authorization)
             if response.status == 401 and elsewhere:
                 raise PermissionDenied(
                     f"{self._subject}: {_server(url)[1]}, where the registry redirects to, refused access"
@@ -386,17 +246,16 @@ class Client:
                 target = urllib.parse.urljoin(url, response.get("Location"))
             except ValueError:
                 raise Unavailable(f"{self._subject}: the registry redirects to an invalid URL") from None
-            if not target.startswith("https://") and not (self._insecure and target.startswith("http://")):
+            if not target.startswith("https://") and not (allows_plain and target.startswith("http://")):
                 raise Unavailable(f"{self._subject}: the registry redirects to an address without TLS: {target}")
             if _server(target) != _server(url):
                 authorization, elsewhere = "", True
             url = target
         raise Unavailable(f"{self._subject}: the registry redirects more than {MAX_REDIRECTS} times")
 
-    async def _fetch(
-        self, method: str, url: str, headers: dict[str, str], body: bytes | None = None, *, file: Path | None = None
-    ) -> http.Response:
+    async def _fetch(self, request: _Request, url: str, authorization: str = "") -> http.Response:
         """Sends one HTTP request. Raises `http.NotTls` and SwarmErrors."""
+        only_cluster = self._link.only_cluster
         try:
             unverified = self._is_insecure(url)
             tls = self._link.contexts.get(unverified) or await asyncio.to_thread(
@@ -404,13 +263,13 @@ class Client:
             )
             proxy = proxy_for(url, os.environ)
             return await http.fetch(
-                method,
+                request.method,
                 url,
-                headers,
-                body,
+                {**request.headers, **({"Authorization": authorization} if authorization else {})},
+                request.body,
                 max_body=MAX_BODY,
-                file=file,
-                idle_timeout=DOWNLOAD_IDLE_TIMEOUT if file else self._idle_timeout,
+                receive=request.blob.receive if request.blob else None,
+                idle_timeout=DOWNLOAD_IDLE_TIMEOUT if request.blob else self._idle_timeout,
                 tls=tls,
                 proxy=proxy,
                 connections=self._link.connections,
@@ -420,9 +279,9 @@ class Client:
         except http.TooLarge:
             raise Unavailable(f"{self._subject}: the registry's response has more than {MAX_BODY >> 20} MiB") from None
         except (http.HttpError, OSError, ValueError) as error:  # ValueError: a malformed URL
-            if isinstance(error, http.BadCertificate) and self._link.only_cluster:
+            if isinstance(error, http.BadCertificate) and only_cluster:
                 self._link.only_cluster, self._link.contexts = False, {}
-                return await self._fetch(method, url, headers, body, file=file)
+                return await self._fetch(request, url, authorization)
             if isinstance(error, http.UnknownAuthority):
                 raise Unavailable(f"{self._subject}: {untrusted(self._reference.registry)}") from error
             raise Unavailable(f"{self._subject}: the registry cannot be reached: {error}") from error
@@ -430,18 +289,14 @@ class Client:
     # ----------------------------------------------------------------------------------------------------------- TLS
 
     def _is_insecure(self, url: str) -> bool:
-        """Whether a URL is on the host of an insecure registry, so that TLS is optional.
+        """Whether TLS is optional for a URL: the host's configuration says so, or both it and the registry are on this host.
 
-        The registry may use a token service on another host. That service gets the password and must use TLS.
+        A registry on this host may use a token service on another. That service gets the password and must use TLS.
         """
-        try:
-            host, registry = urllib.parse.urlsplit(url), urllib.parse.urlsplit(f"//{self._path}")
-            same = host.hostname == registry.hostname
-        except ValueError:  # an invalid URL; the request will fail
-            return self._insecure
-        return self._insecure and (
-            same or (self._reference.is_loopback and Reference(host.netloc, "", "", "").is_loopback)
-        )
+        with contextlib.suppress(ValueError):  # an invalid URL; the request will fail
+            is_local = Reference(urllib.parse.urlsplit(url).netloc, "", "", "").is_loopback
+            return self._is_marked_insecure or (self._insecure and is_local)
+        return self._insecure
 
     def _ssl_context(self, *, unverified: bool) -> ssl.SSLContext:
         """Returns the TLS settings. With `unverified`, any server certificate is accepted.
@@ -466,10 +321,10 @@ class Client:
 
     # ------------------------------------------------------------------------------------------------ authentication
 
-    async def _authorization_for(self, challenge: Challenge) -> str:
+    async def _authorization_for(self, challenge: Challenge, request: _Request) -> str:
         """Returns the Authorization header for a challenge. Raises PermissionDenied if there are no credentials for it."""
         if challenge.scheme == "bearer" and "realm" in challenge.parameters:
-            return f"Bearer {await self._token(challenge.parameters)}"
+            return f"Bearer {await self._token(challenge.parameters, request)}"
         if challenge.scheme == "basic" and self._basic():
             return self._basic()
         raise self._refused()
@@ -485,21 +340,24 @@ class Client:
             return ""
         return "Basic " + base64.b64encode(f"{self._login.username}:{self._login.password}".encode()).decode()
 
-    async def _token(self, parameters: dict[str, str]) -> str:
+    async def _token(self, parameters: dict[str, str], request: _Request) -> str:
         """Asks the registry's token service, which gets the credentials."""
         realm = parameters["realm"]
         if not realm.startswith("https://") and not (self._is_insecure(realm) and realm.startswith("http://")):
             raise Unavailable(f"{self._subject}: the registry names a token service without TLS: {realm}")
         query = {"service": parameters.get("service", "")}
-        query["scope"] = parameters.get("scope", f"repository:{self._reference.path}:pull")
+        if request.path:
+            actions = "pull,push" if request.method == "PUT" else "pull"
+            query["scope"] = parameters.get("scope") or f"repository:{self._reference.path}:{actions}"
         try:
             if self._login is not None and self._login.username == IDENTITY_TOKEN:
                 query |= {"grant_type": "refresh_token", "refresh_token": self._login.password, "client_id": "swarmctl"}
                 form = {"Content-Type": "application/x-www-form-urlencoded"}
-                response = await self._fetch("POST", realm, form, urllib.parse.urlencode(query).encode())
+                response = await self._fetch(_Request("POST", "", form, urllib.parse.urlencode(query).encode()), realm)
             else:
+                query |= {"account": self._login.username} if self._login is not None else {}
                 url = f"{realm}{'&' if '?' in realm else '?'}{urllib.parse.urlencode(query)}"
-                response = await self._fetch("GET", url, {"Authorization": self._basic()} if self._basic() else {})
+                response = await self._follow(_Request("GET", "", {}), url, self._basic())
         except http.NotTls:
             raise Unavailable(f"{self._subject}: the registry's token service does not speak TLS: {realm}") from None
         if response.status in (401, 403):

@@ -16,7 +16,7 @@ import base64
 import logging
 import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Any
 
 from swarm.basics.errors import InvalidArgument, SwarmError
@@ -60,19 +60,20 @@ class Logins:
             log.warning("no manager has sent the registry credentials yet; continuing without them")
         return self._swarm
 
-    async def find(self, registry: str) -> LoginSpec | None:
-        """The swarm's credentials for a registry, or else this host's. Raises SwarmError if a credential helper fails."""
-        name = registry_name(registry)
-        found = (await self.of_swarm()).get(name)
-        return found or await login_from(await _of_host(name), name)
+    async def find(self, registry: str, path: str = "") -> LoginSpec | None:
+        """The swarm's credentials for a registry, or else this host's for the repository `path` in it.
 
-    async def fallback(self, registry: str, auth: str) -> str:
+        Raises SwarmError if a credential helper fails."""
+        name = registry_name(registry)
+        return (await self.of_swarm()).get(name) or await _host_login(name, path)
+
+    async def fallback(self, registry: str, auth: str, path: str = "") -> str:
         """The host's credentials as an `auth`, after the registry has refused `auth` or the swarm's. Empty if it has no
         other."""
         name = registry_name(registry)
         refused = auth or auth_of((await self.of_swarm()).values(), name)
         try:
-            login = await login_from(await _of_host(name), name) if refused else None
+            login = await _host_login(name, path) if refused else None
         except SwarmError as error:
             log.warning("%s", error)
             return ""
@@ -127,6 +128,14 @@ def host_files() -> list[Path]:
         Path(os.environ.get("XDG_CONFIG_HOME") or home / ".config", "containers/auth.json"),
         docker_config(home),
     ]
+
+
+async def _host_login(registry: str, path: str) -> LoginSpec | None:
+    """The host's credentials for a repository. Those for the longest part of its name count, such as `HOST/team`."""
+    config = await _of_host(registry)
+    parts = [f"{registry}/{part}" for part in (PurePosixPath(path), *PurePosixPath(path).parents)]
+    entry = next(filter(None, map(config["auths"].get, (*parts, server_of(registry)))), None)
+    return await login_from({**config, "auths": {server_of(registry): entry}}, registry)
 
 
 async def _of_host(registry: str) -> dict[str, Any]:

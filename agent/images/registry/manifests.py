@@ -1,10 +1,14 @@
-"""Reads the platforms of an image from its manifest, in the formats of OCI and Docker."""
+"""Reads the platforms and the layers of an image from its manifest, in the formats of OCI and Docker."""
 
+import json
 import re
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Any
 
 from swarm.v1.types_pb2 import Platform
+
+from agent.images.messages import UnknownFormat, unusable
 
 MAX_PLATFORMS = 64
 MANIFESTS = ", ".join(
@@ -15,7 +19,21 @@ MANIFESTS = ", ".join(
         "application/vnd.docker.distribution.manifest.v2+json",
     )
 )
+SHA256 = re.compile(r"sha256:[0-9a-f]{64}")
 _WORD = re.compile(r"[A-Za-z0-9_.\-]{0,32}")
+
+
+def require_known_format(document: bytes, subject: str) -> None:
+    """Raises UnknownFormat if an index or manifest is valid, but has a form that only buildah reads."""
+    with suppress(ValueError, TypeError, AttributeError, RecursionError):  # the caller reports a malformed one
+        found = json.loads(document)
+        parts = [*(found.get("manifests") or ()), found.get("config") or {}, *(found.get("layers") or ())]
+        if found.get("schemaVersion") == 1:
+            raise unusable(subject, "its manifest has the obsolete schema 1", UnknownFormat)
+        if any(part.get("urls") for part in parts):
+            raise unusable(subject, "it has layers outside its registry", UnknownFormat)
+        if any(part.get("digest", "").startswith("sha512:") for part in parts):
+            raise unusable(subject, "it has SHA-512 digests", UnknownFormat)
 
 
 def config_digest(manifest: Any) -> str:

@@ -1,6 +1,6 @@
 """Chooses the proxy for a registry request. Pure.
 
-Lookups must take the same route as buildah's pulls, so the rules follow Go's: NO_PROXY may hold domains, wildcards and
+Our requests must take the same route as buildah's, so the rules follow Go's: NO_PROXY may hold domains, wildcards and
 subnets, and loopback never uses a proxy.
 """
 

@@ -1,12 +1,13 @@
 """Finds out where an image comes from: from its registry, or from the mirrors that the host's configuration names.
 
-buildah reads the same files for pulls, and `containers-registries.conf(5)` and `containers-certs.d(5)` describe them. So the
-lookup of a digest and a pull ask the same servers in the same way.
+`containers-registries.conf(5)` and `containers-certs.d(5)` describe the files. buildah and podman read them too.
 """
 
 import json
+import os
 import tomllib
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
@@ -21,6 +22,8 @@ USER_CONFIGURATION = Path(".config/containers")
 DROP_INS = "registries.conf.d"
 HOST_CONFIGURATION = Path("/etc/containers")
 _CERTIFICATES = "certs.d"
+_BUILDAH_KEYS = ("credential-helpers", "registries")  # of a registries.conf; the latter begins its first format
+_OTHER_FILES = ("CONTAINERS_REGISTRIES_CONF", "REGISTRIES_CONFIG_PATH")  # variables that name a registries.conf
 
 
 @dataclass(frozen=True)
@@ -62,7 +65,7 @@ def sources_of(wanted: Reference, texts: Iterable[str]) -> list[PullSource]:
     try:
         registries: dict[str, Any] = {}
         for text in texts:  # within one file, the first entry for a prefix counts
-            registries |= {_prefix(entry): entry for entry in reversed(_registries_in(text))}
+            registries |= {_prefix(entry): entry for entry in reversed(_parsed(text).get("registry", []))}
         name = wanted.pullable
         fitting = [prefix for prefix in registries if _rest(name, prefix) is not None]
         if not fitting:
@@ -79,11 +82,11 @@ def sources_of(wanted: Reference, texts: Iterable[str]) -> list[PullSource]:
 
 
 @lru_cache(maxsize=32)
-def _registries_in(text: str) -> Any:
-    """The registry entries in the text of a registries.conf.
+def _parsed(text: str) -> dict[str, Any]:
+    """The content of a registries.conf.
 
     Callers must not change the result. Debian's long list of short names would slow each lookup."""
-    return tomllib.loads(text).get("registry", [])
+    return tomllib.loads(text)
 
 
 def _prefix(registry: dict[str, Any]) -> str:
@@ -127,6 +130,16 @@ def restricts_images(host: Path = HOST_CONFIGURATION, *, transport: str = "docke
         return any(rule["type"] != "insecureAcceptAnything" for each in rules for rule in each)
     except OSError, ValueError, KeyError, TypeError, AttributeError:
         return True  # buildah says what is wrong with the file
+
+
+def needs_buildah(texts: Iterable[str]) -> bool:
+    """Whether this host has settings that only buildah applies. `texts` are those of the registries.conf files."""
+    proxies = (value for name, value in os.environ.items() if name.lower() in ("http_proxy", "https_proxy"))
+    if restricts_images() or any(map(os.environ.get, _OTHER_FILES)) or any(one.startswith("socks") for one in proxies):
+        return True
+    with suppress(tomllib.TOMLDecodeError):  # `sources_of` reports it
+        return any(_parsed(text).get(key) for text in texts for key in _BUILDAH_KEYS)
+    return False
 
 
 def certificates_of(registry: str, host: Path = HOST_CONFIGURATION) -> Path | None:

@@ -36,7 +36,6 @@ from agent.images.registry.sources import HOST_CONFIGURATION, certificates_of, c
 
 RETRY_OPTIONS = ("--retry", "2", "--retry-delay", "500ms")  # few and quick, because callers retry as well
 PULL_TIMEOUT = 1800.0  # seconds for one image
-LOGIN_TIMEOUT = 20.0  # to ask a registry whether it accepts a login
 LOCAL_TIMEOUT = 120.0  # for commands that need no registry
 WRITING = ("pull",)  # commands that add images; `load` pulls from an archive
 DISK_CHECK_INTERVAL = 0.1  # seconds between two checks of the disk; a hostile archive can unpack to a GiB in a second

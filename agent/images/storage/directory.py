@@ -3,7 +3,7 @@
 import asyncio
 import shutil
 import tempfile
-from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterator, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import aclosing, contextmanager, suppress
 from pathlib import Path
 from weakref import WeakValueDictionary
@@ -132,6 +132,9 @@ class Storage:
     async def add_names(self, owners: Mapping[str, str]) -> None:
         """Gives fully qualified names to the images with these ids. Raises NotFound."""
         await self._change(lambda layers: placing.add_names(layers, owners))
+
+    async def add_manifests(self, image_id: str, manifests: Sequence[bytes], *, replace: bool) -> None:
+        await self._change(lambda layers: placing.add_manifests(layers, image_id, manifests, replace=replace))
 
     async def remove_names(self, names: Collection[str]) -> None:
         await self._change(lambda layers: placing.remove_names(layers, names))

@@ -58,6 +58,15 @@ async def add_image(
     return f"sha256:{image.id}"
 
 
+async def add_pulled_image(storage: Storage, image: ImageParts, name: Reference, manifests: Sequence[bytes]) -> None:
+    """Like `add_image`, but leaves the same record as a pull by buildah: one name, and the digests of the `manifests`."""
+    async with storage.image_lock(image.id):
+        is_new = await store_image(storage, image, str(name))
+        await storage.sync()
+        await storage.add_manifests(image.id, manifests, replace=is_new)
+        await storage.add_names({name.pullable: image.id})
+
+
 async def takes_unpacked(storage: Storage) -> bool:
     """Whether new layers may go around buildah, which has the other drivers and applies the host's policy.json."""
     layers, _ = await storage.open()

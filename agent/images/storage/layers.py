@@ -25,6 +25,7 @@ from typing import Any
 from swarm.basics.errors import InternalError
 from swarm.concurrency.cancellation import run_shielded
 from swarm.host.paths import exists
+from swarm.images.documents import digest_of
 
 from agent.images.interface import Image, ImageConfig, ImageDetails, StoredImage
 from agent.images.storage import pins
@@ -174,6 +175,21 @@ class Layers:
 
     def is_pulled(self, image_id: str) -> bool:
         return exists(self._images_directory / image_id / "pulled")
+
+    def note_push(self, image_id: str, digest: str) -> None:
+        """Records the digest of the manifest that a push of the image has made."""
+        with suppress(OSError):
+            (self._images_directory / image_id / "pushed").write_text(digest)
+
+    def registry_digests(self, image_id: str) -> list[str]:
+        """Returns the digests of the manifests with which the image was last pushed and pulled."""
+        directory, found = self._images_directory / image_id, list[str]()
+        with suppress(OSError, ValueError):
+            found += (directory / "pushed").read_text().split()
+        with suppress(OSError):
+            if not self._is_uncompressed(image_id):
+                found.append(digest_of((directory / "manifest").read_bytes()))
+        return list(dict.fromkeys(found))
 
     def mark_superseded(self, image_id: str) -> None:
         """Records that a build has just taken a tag from the image."""

@@ -76,6 +76,24 @@ def add_names(layers: Layers, owners: Mapping[str, str]) -> None:
         layers.images.write(entries.values())
 
 
+def add_manifests(layers: Layers, image_id: str, manifests: Sequence[bytes], *, replace: bool) -> None:
+    """Records an image's index and manifest from a registry, like `buildah pull`. Blocks. Raises OSError.
+
+    The first one becomes the image's digest if it is new. With `replace`, the image loses its other digests."""
+    documents = {f"manifest-{digest_of(each)}": each for each in manifests} | {"manifest": manifests[-1]}
+    with lists.locked(layers):
+        if (record := layers.by_id(image_id)) is None:
+            return  # naming it reports that
+        for key, data in documents.items():
+            durable.write_atomically(layers.big_data(image_id, key), data)
+        entry = layers.images.entry(image_id)
+        kept = [key for key in entry.get("big-data-names") or () if not (replace and key.startswith("manifest"))]
+        earlier = {key: path.read_bytes() for key in kept if exists(path := layers.big_data(image_id, key))}
+        if digest_of(manifests[0]) not in record.digests:
+            entry["digest"] = digest_of(manifests[0])
+        layers.images.write([entry | _big_data_fields(earlier | documents)])
+
+
 def remove_names(layers: Layers, names: Collection[str]) -> None:
     """Removes these names, and keeps their images. Blocks. Raises OSError."""
     with lists.locked(layers):
@@ -197,10 +215,16 @@ def _new_record(layers: Layers, config: bytes, top_layer: str) -> Entry:
         "names": [f"localhost/{NAMELESS}/placed:{image_id}"],
         "layer": top_layer,
         "metadata": "{}",
+        **_big_data_fields(documents),
+        "created": _created(config).isoformat(),
+    }
+
+
+def _big_data_fields(documents: Mapping[str, bytes]) -> Entry:
+    return {
         "big-data-names": list(documents),
         "big-data-sizes": {key: len(data) for key, data in documents.items()},
         "big-data-digests": {key: digest_of(data) for key, data in documents.items()},
-        "created": _created(config).isoformat(),
     }
 
 

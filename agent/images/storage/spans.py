@@ -12,7 +12,8 @@ from swarm.concurrency.cancellation import run_shielded
 from swarm.images.compression import BOUNDED, uncompressed
 
 from agent.host.disk import check_room
-from agent.images.storage.layer_archives import PIECE_BYTES
+
+READ_BYTES = 1 << 20
 
 
 class Span(NamedTuple):
@@ -30,7 +31,7 @@ class Span(NamedTuple):
     def opened(self) -> Iterator[IO[bytes]]:
         """Yields the uncompressed bytes."""
         with io.FileIO(self.file) as file:
-            yield uncompressed(io.BufferedReader(_Part(file, self), PIECE_BYTES), BOUNDED)
+            yield uncompressed(io.BufferedReader(_Part(file, self), READ_BYTES), BOUNDED)
 
     async def write_to(self, archive: Path) -> str:
         """Writes the uncompressed bytes, and returns their digest. Also raises ResourceExhausted."""
@@ -38,7 +39,7 @@ class Span(NamedTuple):
         with self.opened() as source, archive.open("wb") as target:
 
             def copy_piece() -> int:  # in pieces, so that it can be cancelled
-                checksum.update(piece := source.read(4 * PIECE_BYTES))
+                checksum.update(piece := source.read(4 * READ_BYTES))
                 check_room(archive.parent, len(piece))
                 return target.write(piece)
 

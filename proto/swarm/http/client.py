@@ -19,7 +19,6 @@ from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextman
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain, zip_longest
-from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
@@ -101,7 +100,7 @@ async def fetch(
     body: bytes | None = None,
     *,
     max_body: int,
-    file: Path | None = None,
+    receive: Callable[[Response, AsyncIterator[bytes]], Awaitable[None]] | None = None,
     idle_timeout: float | None = None,
     tls: ssl.SSLContext | None = None,
     tls_name: str = "",
@@ -111,7 +110,7 @@ async def fetch(
 ) -> Response:
     """Like `stream`, but reads the whole body. With a `max_body` of 0, it reads none.
 
-    With `file`, a body with the status 200 goes there, whatever its size. That can raise OSError."""
+    With `receive`, the body of a successful response goes there, whatever its size."""
     async with stream(
         method,
         url,
@@ -124,10 +123,8 @@ async def fetch(
         unix_socket=unix_socket,
         connections=connections,
     ) as (response, chunks):
-        if file is not None and response.status == 200:
-            with file.open("wb") as target:
-                async for chunk in chunks:
-                    await asyncio.to_thread(target.write, chunk)
+        if receive is not None and 200 <= response.status < 300:
+            await receive(response, chunks)
             return response
         return replace(response, body=await _read(chunks, max_body)) if max_body else response
 

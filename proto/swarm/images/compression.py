@@ -12,7 +12,8 @@ DAMAGED = (EOFError, gzip.BadGzipFile, zlib.error, lzma.LZMAError, zstd.ZstdErro
 type Formats = Mapping[bytes, Callable[[IO[bytes]], Any]]  # by their first bytes
 # These need little memory, whatever the file says. A file in xz can demand gigabytes, so no daemon reads one.
 BOUNDED: Formats = {b"\x1f\x8b\x08": gzip.open, b"\x28\xb5\x2f\xfd": zstd.open, b"BZh91AY&SY": bz2.open}
-EVERY: Formats = {**BOUNDED, b"\xfd7zXZ\x00": lzma.open}
+XZ = b"\xfd7zXZ\x00"
+EVERY: Formats = {**BOUNDED, XZ: lzma.open}
 
 
 def uncompressed(stream: IO[bytes], formats: Formats) -> IO[bytes]:

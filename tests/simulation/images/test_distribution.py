@@ -6,6 +6,7 @@ import pytest
 from swarm.v1.image_peers_pb2 import LocateImageRequest as Request
 from swarm.v1.types_pb2 import TASK_STATE_RUNNING
 
+from agent.images.peers import acquisition
 from orchestrator.core.images.tracker import MAX_PULLS, MAX_UPLOADS, OVERDUE
 from tests.simulation.images.swarm import DIGEST, PULL, TRANSFER, Swarm
 
@@ -21,6 +22,13 @@ def test_a_few_hosts_download_and_the_holders_multiply(seed):
     assert swarm.downloads == MAX_PULLS
     assert swarm.most_uploads == MAX_UPLOADS
     assert max(swarm.took.values()) < PULL + 6 * TRANSFER
+
+
+def test_a_slow_pull_has_no_deadline(monkeypatch):
+    monkeypatch.setattr(acquisition, "TIMEOUT", PULL / 2)
+    swarm = Swarm(1)
+    swarm.run(swarm.names)
+    assert swarm.stored == set(swarm.names)
 
 
 def test_each_platform_has_its_own_downloads():

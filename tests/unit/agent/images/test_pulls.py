@@ -7,7 +7,17 @@ from collections.abc import AsyncGenerator, AsyncIterator
 import pytest
 from swarm.basics.errors import NotFound, SwarmError, Unavailable
 
-from agent.images.pulls import LINGER, OnStall, Pulls, PullStep, address_of, unreachable, uses_proxy_or_mirror, watched
+from agent.images.pulls import (
+    LINGER,
+    OnStall,
+    Pulls,
+    PullStep,
+    address_of,
+    steps_of,
+    unreachable,
+    uses_proxy_or_mirror,
+    watched,
+)
 from agent.images.reference import parse
 from tests.support.waiting import idle
 
@@ -60,7 +70,7 @@ async def steps(output: AsyncIterator[PullStep], buildah: Buildah, *, until: str
 
 async def test_a_registry_that_answers_is_neither_tried_nor_complained_about() -> None:
     buildah, registry = Buildah("Trying to pull", "Getting image source signatures", None, "Copying blob"), Registry()
-    heard = steps(watched(buildah.lines(), WANTED, registry, stall_timeout=0), buildah)
+    heard = steps(watched(steps_of(buildah.lines(), WANTED), WANTED, registry, stall_timeout=0), buildah)
     listening = asyncio.ensure_future(heard)
     buildah.resume.set()
     assert await listening == ["Trying to pull", "Getting image source signatures", "Copying blob"]
@@ -69,20 +79,22 @@ async def test_a_registry_that_answers_is_neither_tried_nor_complained_about() -
 
 async def test_a_stall_is_reported_until_the_registry_responds() -> None:
     buildah, registry = Buildah("Trying to pull", None, "Getting image source signatures"), Registry()
-    heard = await steps(watched(buildah.lines(), WANTED, registry, stall_timeout=0.01), buildah, until="!")
+    heard = await steps(
+        watched(steps_of(buildah.lines(), WANTED), WANTED, registry, stall_timeout=0.01), buildah, until="!"
+    )
     assert heard == ["Trying to pull", f"!{NOT_YET}", "Getting image source signatures", "!"]
 
 
 async def test_a_registry_that_cannot_be_reached_either_way_is_given_up_and_buildah_ended() -> None:
     buildah, registry = Buildah("Trying to pull", None), Registry("no route to host")
     with pytest.raises(Unavailable, match=r"registry\.test:5000/web:1: the registry cannot be reached: no route"):
-        await steps(watched(buildah.lines(), WANTED, registry, stall_timeout=0.01), buildah)
+        await steps(watched(steps_of(buildah.lines(), WANTED), WANTED, registry, stall_timeout=0.01), buildah)
     assert registry.tried == 1 and buildah.ended
 
 
 async def test_a_slow_registry_is_tried_once_and_then_waited_for() -> None:
     buildah, registry = Buildah("Trying to pull", None, "Copying blob"), Registry()
-    output = watched(buildah.lines(), WANTED, registry, stall_timeout=0.01)
+    output = watched(steps_of(buildah.lines(), WANTED), WANTED, registry, stall_timeout=0.01)
     listening = asyncio.ensure_future(steps(output, buildah))
     await registry.asked.wait()
     await idle()
@@ -95,7 +107,7 @@ async def test_a_slow_registry_is_tried_once_and_then_waited_for() -> None:
 async def test_the_reason_of_each_attempt_is_reported_while_the_next_is_made() -> None:
     line = "Failed, retrying in 500ms ... (1/2). Error: initializing source docker://r: connect: connection refused"
     buildah, registry = Buildah(line, "Copying blob"), Registry()
-    heard = await steps(watched(buildah.lines(), WANTED, registry), buildah)
+    heard = await steps(watched(steps_of(buildah.lines(), WANTED), WANTED, registry), buildah)
     assert heard[1].startswith("!image registry.test:5000/web:1: the registry cannot be reached: initializing source")
     assert heard[1].endswith("connection refused; trying again")
     assert heard[2:] == ["Copying blob", "!"]
@@ -103,7 +115,7 @@ async def test_the_reason_of_each_attempt_is_reported_while_the_next_is_made() -
 
 async def test_a_caller_that_leaves_stops_buildah() -> None:
     buildah = Buildah("Trying to pull", None)
-    output = watched(buildah.lines(), WANTED, Registry(), stall_timeout=60)
+    output = watched(steps_of(buildah.lines(), WANTED), WANTED, Registry(), stall_timeout=60)
     assert (await anext(output)).line == "Trying to pull"
     await output.aclose()
     assert buildah.ended

@@ -59,6 +59,13 @@ def test_the_entry_that_fits_the_processor_best_is_chosen(machine, platforms, ch
     assert follow(digest_of(listed), [listed], machine).missing == digest_of(chosen.encode())
 
 
+def test_an_entry_without_a_platform_is_the_last_choice():
+    foreign = {"digest": digest_of(b"foreign"), "platform": {"os": "linux", "architecture": "s390x"}}
+    listed = document(manifests=[{"digest": digest_of(b"any")}, foreign])
+    assert follow(digest_of(listed), [listed], "x86_64").missing == digest_of(b"any")
+    assert follow(digest_of(listed), [listed], "s390x").missing == digest_of(b"foreign")
+
+
 def test_an_index_without_the_platform_is_refused():
     listed = index("linux/s390x")
     with pytest.raises(NoVariant, match="linux/amd64"):

@@ -19,7 +19,7 @@ from swarm.v1.types_pb2 import LoginSpec
 
 from agent.images.messages import explain
 from agent.images.reference import parse
-from agent.images.registry.client import Registries, Timeouts
+from agent.images.registry.lookups import Registries, Timeouts
 from agent.images.registry.sources import PullSource
 
 BODY = b'{"schemaVersion": 2}'
@@ -98,7 +98,7 @@ def registry() -> Iterator[str]:
 
 
 async def ask(text: str, credentials: tuple[str, str] | None = None) -> str:
-    async def find_login(_: str) -> LoginSpec | None:
+    async def find_login(_: object) -> LoginSpec | None:
         return None if credentials is None else LoginSpec(username=credentials[0], password=credentials[1])
 
     async with asyncio.timeout(60):
@@ -138,7 +138,7 @@ def test_a_pull_above_the_rate_limit_advises_a_login() -> None:
 async def test_a_failure_of_the_referrers_api_does_not_mean_unsigned(
     registry: str, status: int, is_absent: bool
 ) -> None:
-    async def no_login(_: str) -> None:
+    async def no_login(_: object) -> None:
         return None
 
     with contextlib.nullcontext() if is_absent else pytest.raises(Unavailable):

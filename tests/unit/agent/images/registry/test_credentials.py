@@ -86,6 +86,14 @@ async def test_buildah_gets_one_login_for_each_registry(home: Path) -> None:
     assert await Logins().find("docker.io") == login("docker.io", "podman", "1")
 
 
+async def test_a_login_for_a_part_of_a_registry_serves_only_that_part(home: Path) -> None:
+    users = {"a.example": "all", "a.example/team": "team", "a.example/team/db": "db", "b.example/team": "b"}
+    write(home / ".docker/config.json", {"auths": {key: {"auth": coded(f"{user}:1")} for key, user in users.items()}})
+    for path, user in (("team/db", "db"), ("team/web", "team"), ("teams/web", "all")):
+        assert await Logins().find("a.example", path) == login("a.example", user, "1")
+    assert await Logins().find("b.example", "other/web") is None
+
+
 async def test_an_identity_token_is_passed_as_one() -> None:
     held = Logins()
     held.use([login("r.example", "<token>", "long")])

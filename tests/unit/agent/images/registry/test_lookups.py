@@ -17,9 +17,9 @@ from swarm.host.docker_logins import IDENTITY_TOKEN
 from swarm.specs.images.platforms import show_platforms
 from swarm.v1.types_pb2 import LoginSpec
 
-from agent.images.reference import parse
+from agent.images.reference import Reference, parse
 from agent.images.registry import links
-from agent.images.registry.client import Found, Registries, Timeouts
+from agent.images.registry.lookups import Found, Registries, Timeouts
 from agent.images.registry.sources import PullSource
 from agent.images.store import BuildahImages
 
@@ -36,12 +36,14 @@ class Asked(NamedTuple):
     authorization: str
     body: str
     content_type: str
+    range: str
 
 
 class Reply(NamedTuple):
     status: int = 200
     body: Any = b""  # bytes, or an object to send as JSON
     headers: tuple[tuple[str, str], ...] = ()
+    breaks_after: int | None = None  # bytes of the body
 
 
 Answers = Callable[[Asked], Reply]
@@ -67,6 +69,7 @@ class Site:
                     *words,
                     self.rfile.read(length).decode(),
                     self.headers.get("Content-Type", ""),
+                    self.headers.get("Range", ""),
                 )
                 site.asked.append(asked)
                 site.connections.add(self)
@@ -78,7 +81,8 @@ class Site:
                 self.send_header("Content-Length", str(len(body)))
                 self.end_headers()
                 if self.command != "HEAD":
-                    self.wfile.write(body)
+                    self.wfile.write(body[: reply.breaks_after])
+                self.close_connection |= reply.breaks_after is not None
 
             do_HEAD = do_POST = do_GET
 
@@ -113,8 +117,8 @@ def basic(user: str, password: str) -> str:
 async def look_up(
     *images: str, logins: dict[str, tuple[str, str]] | None = None, registries: Registries | None = None
 ) -> Found:
-    async def find_login(name: str) -> LoginSpec | None:
-        username, password = (logins or {}).get(name, ("", ""))
+    async def find_login(reference: Reference) -> LoginSpec | None:
+        username, password = (logins or {}).get(reference.registry, ("", ""))
         return LoginSpec(username=username, password=password) if username else None
 
     async with asyncio.timeout(60):

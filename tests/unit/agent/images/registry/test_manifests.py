@@ -1,11 +1,13 @@
 """The platforms of images, in the formats that registries have."""
 
+import json
 from typing import Any
 
 import pytest
 from swarm.specs.images.platforms import show_platforms
 
-from agent.images.registry.manifests import config_digest, platforms_of
+from agent.images.messages import UnknownFormat
+from agent.images.registry.manifests import config_digest, platforms_of, require_known_format
 
 ATTESTATION = {
     "platform": {"architecture": "unknown", "os": "unknown"},
@@ -44,3 +46,16 @@ def linux(architecture: str, **more: str) -> dict[str, str]:
 def test_platforms(manifest: Any, expected: str) -> None:
     configurations = {"sha256:one": {**linux("arm64"), "config": {}}, "sha256:chart": {"name": "a chart of Helm"}}
     assert show_platforms(platforms_of(manifest, configurations.get(config_digest(manifest)))) == expected
+
+
+@pytest.mark.parametrize(
+    ("manifest", "reason"),
+    [
+        ({"schemaVersion": 1, "fsLayers": []}, "schema 1"),
+        ({"layers": [{"urls": ["https://elsewhere.example/layer"]}]}, "outside its registry"),
+        ({"manifests": [{"digest": "sha512:00"}]}, "SHA-512"),
+    ],
+)
+def test_the_formats_that_only_buildah_reads(manifest: object, reason: str) -> None:
+    with pytest.raises(UnknownFormat, match=f"image web cannot be used, because .*{reason}"):
+        require_known_format(json.dumps(manifest).encode(), "image web")

@@ -5,7 +5,7 @@ import socket
 import pytest
 
 from agent.images.pulls import unreachable
-from agent.images.registry.client import Registries, Timeouts
+from agent.images.registry.lookups import Registries, Timeouts
 from tests.unit.agent.images.registry.test_lookups import INDEX, Reply, digest_of, look_up, site
 
 SILENT = "127.0.0.2"

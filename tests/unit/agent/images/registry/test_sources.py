@@ -130,3 +130,20 @@ def test_a_user_without_a_home_directory_has_the_root_directory(monkeypatch: pyt
 
     monkeypatch.setattr(Path, "home", classmethod(unknown))
     assert sources.user_home() == Path("/")
+
+
+@pytest.mark.parametrize(
+    ("text", "environment", "needed"),
+    [
+        (HUB, {"HTTPS_PROXY": "http://proxy.lan:3128"}, False),
+        ('credential-helpers = ["ecr-login"]', {}, True),
+        ("", {"https_proxy": "socks5://proxy.lan"}, True),
+        ("", {"CONTAINERS_REGISTRIES_CONF": "/srv/registries.conf"}, True),
+    ],
+)
+def test_the_settings_that_only_buildah_applies(
+    monkeypatch: pytest.MonkeyPatch, text: str, environment: dict[str, str], needed: bool
+) -> None:
+    for name, value in environment.items():
+        monkeypatch.setenv(name, value)
+    assert sources.needs_buildah([text]) is needed

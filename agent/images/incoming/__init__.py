@@ -1,0 +1,1 @@
+"""Pulls images from registries. `puller` chooses between our client and buildah, and `download` is a pull by our client."""
