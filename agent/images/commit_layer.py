@@ -1,34 +1,19 @@
-"""Writes the `differences` of a tree from its image as the archive of a layer."""
+"""Writes the `differences` of a tree from its image as the archive of a layer, in a separate process."""
 
 import contextlib
-import hashlib
 import tarfile
 from collections.abc import Iterable
 from pathlib import Path
 from typing import IO, Any
 
-from swarm.host.copying import without_names
+from swarm.basics.errors import FailedPrecondition
+from swarm.host.copying import PIECE, without_names
+from swarm.host.operations import Values, main
 
 from agent.images.changes import CAPABILITY, ChangedPath, ChangeKind, attribute
+from agent.images.differences import mount_and_compare
 
 _WHITEOUT = ".wh."  # before the name of a deleted file in a layer
-
-
-class _Hashed:
-    """A file that computes the digest of the data written to it."""
-
-    def __init__(self, file: IO[bytes]) -> None:
-        self._file = file
-        self.sha256 = hashlib.sha256()
-        self.size = 0
-
-    def tell(self) -> int:
-        return self.size
-
-    def write(self, data: bytes) -> int:
-        self.sha256.update(data)
-        self.size += len(data)
-        return self._file.write(data)
 
 
 class _Padded:
@@ -41,12 +26,10 @@ class _Padded:
         return self._file.read(size).ljust(size, b"\0")
 
 
-def pack(changes: Iterable[ChangedPath], tree: Path, archive: IO[bytes]) -> _Hashed:
+def pack(changes: Iterable[ChangedPath], tree: Path, archive: IO[bytes]) -> None:
     """Writes a layer with these changes. The files come from `tree`. Files that have vanished are left out."""
-    target = _Hashed(archive)
     without_names()
-    stream: Any = target  # it has all methods that are called
-    with tarfile.open(fileobj=stream, mode="w", format=tarfile.PAX_FORMAT) as tar:
+    with tarfile.TarFile(fileobj=archive, mode="w", format=tarfile.PAX_FORMAT, copybufsize=PIECE) as tar:
         for path, kind in changes:
             name = path.removeprefix("/")
             if kind is ChangeKind.DELETED:
@@ -55,13 +38,13 @@ def pack(changes: Iterable[ChangedPath], tree: Path, archive: IO[bytes]) -> _Has
                 continue
             with contextlib.suppress(FileNotFoundError, NotADirectoryError):
                 _add(tar, tree / name, name)
-    return target
 
 
 def _add(tar: tarfile.TarFile, source: Path, name: str) -> None:
     member: Any = tar.gettarinfo(source, name)
     if member is None:  # a socket
         return
+    member.mtime = int(member.mtime)  # as in Docker; a fraction would need a second header
     capability = attribute(str(source), CAPABILITY)
     if capability and member.isreg():
         member.pax_headers[f"SCHILY.xattr.{CAPABILITY}"] = capability.decode("utf-8", "surrogateescape")
@@ -70,3 +53,17 @@ def _add(tar: tarfile.TarFile, source: Path, name: str) -> None:
             tar.addfile(member, _Padded(content))  # type: ignore[arg-type]
     else:
         tar.addfile(member)
+
+
+def _write_layer(values: Values) -> Values:
+    changes = mount_and_compare(values)
+    try:
+        with Path(values["archive"]).open("wb") as archive:
+            pack(changes, Path(values["merged"]), archive)
+    except OSError as error:
+        raise FailedPrecondition(f"the container's files cannot be copied: {error}") from error
+    return {}
+
+
+if __name__ == "__main__":
+    main({"write": _write_layer})

@@ -4,6 +4,7 @@ A committed image shares the layers of the container's image and gets one more.
 """
 
 import asyncio
+import hashlib
 import json
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
@@ -57,11 +58,11 @@ class ContainerFiles:
 
     async def changes(self, container_id: str) -> list[ChangedPath]:
         """See `ImageStore`."""
-        found = (await self._compared(container_id, "changes"))["changes"]
+        found = (await self._compared(container_id, "differences", "changes"))["changes"]
         return [ChangedPath(path, ChangeKind(kind)) for path, kind in found]
 
-    async def _compared(self, container_id: str, operation: str, **values: str) -> Values:
-        """Runs `differences` in its process."""
+    async def _compared(self, container_id: str, module: str, operation: str, **values: str) -> Values:
+        """Runs an operation that begins with `differences.mount_and_compare` in its process."""
         merged = await self._mount(container_id)
         layers, filesystems = await self._storage.open()
         record = layers.by_id(filesystems.image_of(container_id))
@@ -78,9 +79,7 @@ class ContainerFiles:
                 "tree": str(point if overlay or not record.layer else layers.tree(record.layer)),
                 "point": str(point),
             }
-            return await call(
-                "agent.images.differences", operation, {**described, **values}, timeout=COMPARISON_TIMEOUT
-            )
+            return await call(f"agent.images.{module}", operation, {**described, **values}, timeout=COMPARISON_TIMEOUT)
 
     async def image_of(self, container_id: str) -> ImageDetails:
         layers, filesystems = await self._storage.open()
@@ -114,17 +113,18 @@ class ContainerFiles:
         config = await asyncio.to_thread(apply_changes, reduce(joined_config, configs, details.config), changes)
         async with scratch(self._storage.buildah.temporary) as directory:
             archive = directory / "layer.tar"
-            digest = f"sha256:{(await self._compared(container_id, 'layer', archive=str(archive)))['digest']}"
-            layer = await self._unpacked(archive) or archive
+            await self._compared(container_id, "commit_layer", "write", archive=str(archive))
+            digest, layer = await self._layer_of(archive)
             document = image_document(details, config, digest, author=author, message=message, now=datetime.now(UTC))
             return await add_image(self._storage, ImageParts(json.dumps(document).encode(), {digest: layer}), names)
 
-    async def _unpacked(self, archive: Path) -> UnpackedLayer | None:
-        """Unpacks a layer beside its archive. None if buildah must do it."""
+    async def _layer_of(self, archive: Path) -> tuple[str, UnpackedLayer | Path]:
+        """The diff id, and the layer unpacked beside its archive. If buildah must unpack it, the archive itself."""
         if await takes_unpacked(self._storage):
             with suppress(Unusual):
-                return (await unpack(Span.whole(archive), archive.with_name("unpacked")))[1]
-        return None
+                return await unpack(Span.whole(archive), archive.with_name("unpacked"))
+        with archive.open("rb") as file:
+            return f"sha256:{(await asyncio.to_thread(hashlib.file_digest, file, 'sha256')).hexdigest()}", archive
 
 
 def image_document(

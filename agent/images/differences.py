@@ -1,4 +1,4 @@
-"""Compares a container's files with its image, in a separate process: `differences changes|layer`.
+"""Compares a container's files with its image, in a separate process: `differences changes`.
 
 An overlay keeps what the container wrote in the directory `upper`. A deleted file is a device with the number 0 there, and an
 "opaque" directory hides that of the image. The vfs driver has no such directory, so whole trees are compared.
@@ -13,11 +13,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from swarm.basics.errors import FailedPrecondition
-from swarm.host.operations import Operations, Values, main
+from swarm.host.operations import Values, main
 
 from agent.host.mount_calls import enter_private_mounts, mount_layers
 from agent.images.changes import CAPABILITY, ChangedPath, ChangeKind, attribute
-from agent.images.commit_layer import pack
 
 # The OCI runtime creates these empty mount points.
 MOUNT_POINTS = frozenset(
@@ -101,7 +100,7 @@ def _same_data(one: str, other: str, status: os.stat_result) -> bool:
 # ------------------------------------------------------------------------------------------------------- in the other process
 
 
-def _changes(values: Values) -> list[ChangedPath]:
+def mount_and_compare(values: Values) -> list[ChangedPath]:
     """Mounts the image and compares. See `container_files` for the values."""
     sys.setrecursionlimit(_DEPTH)
     try:
@@ -115,18 +114,5 @@ def _changes(values: Values) -> list[ChangedPath]:
         raise FailedPrecondition(f"the container's files cannot be compared with its image: {error}") from error
 
 
-def _layer(values: Values) -> Values:
-    changes = _changes(values)
-    try:
-        with open(values["archive"], "wb") as archive:  # noqa: PTH123
-            written = pack(changes, Path(values["merged"]), archive)
-    except OSError as error:
-        raise FailedPrecondition(f"the container's files cannot be copied: {error}") from error
-    return {"digest": written.sha256.hexdigest(), "size": written.size}
-
-
-OPERATIONS: Operations = {"changes": lambda values: {"changes": _changes(values)}, "layer": _layer}
-
-
 if __name__ == "__main__":
-    main(OPERATIONS)
+    main({"changes": lambda values: {"changes": mount_and_compare(values)}})

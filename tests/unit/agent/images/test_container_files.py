@@ -58,8 +58,7 @@ def test_a_layer_has_files_and_the_names_of_deleted_ones(tmp_path: Path) -> None
     names = [("/a", MODIFIED), ("/a/file", ADDED), ("/a/link", ADDED), ("/a/twin", ADDED), ("/a/vanished", ADDED)]
     changes = [ChangedPath(*name) for name in (*names, ("/a/gone", DELETED), ("/top", DELETED))]
     archive = io.BytesIO()
-    written = pack(changes, tree, archive)
-    assert written.size == len(archive.getvalue())
+    pack(changes, tree, archive)
     archive.seek(0)
     with tarfile.open(fileobj=archive) as layer:
         assert layer.getnames() == ["a", "a/file", "a/link", "a/twin", "a/.wh.gone", ".wh.top"]
