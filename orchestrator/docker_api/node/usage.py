@@ -89,27 +89,44 @@ async def stats(call: Call) -> Document | Json:
 
 @routes.add("GET", "/system/df")
 async def disk_usage(call: Call) -> Json:
-    wanted = call.query.every("type") or ["container", "image", "volume", "build-cache"]
+    """Asks for all kinds at once, because each may have files to count."""
+    wanted = call.query.every("type") or _USAGES
     response: Json = {"LayersSize": 0, "Images": [], "Containers": [], "Volumes": [], "BuildCache": []}
-    if "build-cache" in wanted:
-        records = (await call.node.images.ListBuildCache(ListBuildCacheRequest())).records
-        # A description has build arguments.
-        hidden = {} if allowed(acting.get(), Action.SEE_SENSITIVE) else {"Description": ""}
-        response["BuildCache"] = [build_cache.listed(record) | hidden for record in records]
-    if "image" in wanted:
-        registry = await default_registry(call)
-        found = await call.node.images.List(node.ListImagesRequest(nameless=True, sharing=True))
-        response["Images"] = [
-            images.listed(each, registry, call.api)
-            | {"Containers": each.containers, "SharedSize": found.shared_bytes[each.id]}
-            for each in found.images
-        ]
-        response["LayersSize"] = found.total_bytes
-    if "container" in wanted:
-        now = time.time()
-        known = await lookup.all_containers(call, sizes=True)
-        response["Containers"] = [listed(each, now, sizes=True) for each in chosen(known, {}, all_=True)]
-    if "volume" in wanted:
-        stored = (await call.node.volumes.List(node.ListNodeVolumesRequest(sizes=True))).volumes
-        response["Volumes"] = [volumes.shown_volume(each) for each in stored]
+    for part in await asyncio.gather(*(usage_of(call) for kind, usage_of in _USAGES.items() if kind in wanted)):
+        response.update(part)
     return response
+
+
+async def _container_usage(call: Call) -> Json:
+    known, now = await lookup.all_containers(call, sizes=True), time.time()
+    return {"Containers": [listed(each, now, sizes=True) for each in chosen(known, {}, all_=True)]}
+
+
+async def _volume_usage(call: Call) -> Json:
+    stored = (await call.node.volumes.List(node.ListNodeVolumesRequest(sizes=True))).volumes
+    return {"Volumes": [volumes.shown_volume(each) for each in stored]}
+
+
+async def _image_usage(call: Call) -> Json:
+    registry = await default_registry(call)
+    found = await call.node.images.List(node.ListImagesRequest(nameless=True, sharing=True))
+    shown = [
+        images.listed(each, registry, call.api)
+        | {"Containers": each.containers, "SharedSize": found.shared_bytes[each.id]}
+        for each in found.images
+    ]
+    return {"Images": shown, "LayersSize": found.total_bytes}
+
+
+async def _build_cache_usage(call: Call) -> Json:
+    records = (await call.node.images.ListBuildCache(ListBuildCacheRequest())).records
+    hidden = {} if allowed(acting.get(), Action.SEE_SENSITIVE) else {"Description": ""}  # it has build arguments
+    return {"BuildCache": [build_cache.listed(record) | hidden for record in records]}
+
+
+_USAGES = {
+    "container": _container_usage,
+    "volume": _volume_usage,
+    "image": _image_usage,
+    "build-cache": _build_cache_usage,
+}
