@@ -120,7 +120,7 @@ class ExecSessions:
         holder.disown()
         assert holder.stdin is not None
         with contextlib.closing(holder.stdin):
-            self._place(holder.pid)
+            await asyncio.to_thread(self._place, holder.pid)  # the kernel needs many milliseconds for it
             holder.stdin.write(orders.packed())
 
     def _path(self, session_id: str) -> Path:

@@ -7,6 +7,7 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 import threading
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
@@ -193,12 +194,15 @@ class ForkServer:
                 raise
 
     def _start_server(self) -> socket.socket:
+        """The server gets our module search path instead of computing its own, which pays for the first fork."""
         ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        paths = filter(None, (os.environ.get("PYTHONPATH"), *sys.path))
         with theirs:
             server = subprocess.Popen(
-                python("-m", "swarm.host.forks.server", str(self._idle_seconds)),
+                python("-S", "-m", "swarm.host.forks.server", str(self._idle_seconds)),
                 stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
+                env={**os.environ, "PYTHONPATH": os.pathsep.join(paths)},
                 start_new_session=True,
             )
         oom.unprotect(server.pid)
