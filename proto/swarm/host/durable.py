@@ -16,11 +16,13 @@ from contextlib import contextmanager, suppress
 from itertools import islice
 from pathlib import Path
 from typing import IO
+lazy from concurrent.futures import ThreadPoolExecutor
 
 from swarm.basics.errors import DeadlineExceeded, InternalError
 
 SYNC_TIMEOUT = 600.0  # seconds for a whole file system
 MAX_SINGLE_SYNCS = 200  # each one waits for the disk, so one sync of the file system is faster for more files
+_CONCURRENT_SYNCS = 8  # they share the waits for the disk
 
 _this_thread = threading.local()
 
@@ -162,7 +164,10 @@ def _sync_if_small(roots: Sequence[Path]) -> bool:
         paths = list(islice(_files_and_directories(roots), MAX_SINGLE_SYNCS + 1))
         if len(paths) > MAX_SINGLE_SYNCS:
             return False
-        sync(*paths, *(root.parent for root in roots))
+        with ThreadPoolExecutor(_CONCURRENT_SYNCS, "sync") as threads:
+            list(threads.map(sync, dict.fromkeys((*paths, *(root.parent for root in roots)))))
+    except RuntimeError:  # the host has no thread left
+        return False
     except OSError as error:
         if error.errno != errno.ENAMETOOLONG:  # users can nest directories deeper than a path can reach
             raise
