@@ -1,12 +1,13 @@
 """`docker cp`, `export` and `commit`: the files of containers."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import aclosing, contextmanager
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
-from swarm.basics.errors import InvalidArgument, NotFound
+from swarm.basics.errors import InvalidArgument, NoSuchContainer, NotFound
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.http.messages import Document
 from swarm.text.decoding import decoded
@@ -30,18 +31,27 @@ def _path(call: Call) -> str:
     return call.query["path"]
 
 
-def _no_file(call: Call) -> NotFound:
-    """The error for a missing file, in the words that clients match."""
-    return NotFound(f"Could not find the file {_path(call)} in container {call.name}")
+@contextmanager
+def _naming_missing_file(call: Call) -> Iterator[None]:
+    """Reports a missing file in the words that clients match."""
+    try:
+        yield
+    except NoSuchContainer:
+        raise
+    except NotFound as error:
+        raise NotFound(f"Could not find the file {_path(call)} in container {call.name}") from error
 
 
 @routes.add("HEAD", "/containers/{name}/archive")
 @routes.add("GET", "/containers/{name}/archive")
 async def read(call: Call) -> Document:
     """Responds with a tar archive of the path, and its status in a header."""
-    request = containers.FilesRequest(
-        path=_path(call), reference=await lookup.reference(call), only_status=call.request.method == "HEAD"
-    )
+    request = containers.FilesRequest(path=_path(call), only_status=call.request.method == "HEAD")
+    with _naming_missing_file(call):
+        return await lookup.on_container(call, partial(_archive, call), request)
+
+
+async def _archive(call: Call, request: containers.FilesRequest) -> Document:
     headers: dict[str, str] = {}
 
     async def parts() -> AsyncGenerator[bytes]:
@@ -56,10 +66,7 @@ async def read(call: Call) -> Document:
                 await anext(responses, None)  # raises if the archive is not complete
 
     archive = parts()
-    try:
-        await anext(archive)
-    except NotFound as error:
-        raise _no_file(call) from error
+    await anext(archive)
     if request.only_status:
         await archive.aclose()
     return Document(b"" if request.only_status else archive, TAR, headers=headers)
@@ -69,7 +76,6 @@ async def read(call: Call) -> Document:
 async def write(call: Call) -> None:
     options = containers.WriteFilesRequest.Options(
         path=_path(call),
-        reference=await lookup.reference(call),
         keep_kinds=call.flag("noOverwriteDirNonDir"),
         keep_owner=call.flag("copyUIDGID"),
     )
@@ -77,17 +83,18 @@ async def write(call: Call) -> None:
     async def requests() -> AsyncIterator[containers.WriteFilesRequest]:
         yield containers.WriteFilesRequest(options=options)
 
-    with Pipe() as pipe:
+    async def unpack(_: object) -> None:
+        await call.node.containers.WriteFiles(requests(), timeout=COMMIT_TIMEOUT)
+
+    with Pipe() as pipe, _naming_missing_file(call):
         options.pipe = pipe.path
         sending = asyncio.create_task(pipe.write_all(call.archive()))
-        writing = asyncio.ensure_future(call.node.containers.WriteFiles(requests(), timeout=COMMIT_TIMEOUT))
+        writing = asyncio.create_task(lookup.on_container(call, unpack, options))
         try:
             await asyncio.wait([sending, writing], return_when=asyncio.FIRST_COMPLETED)
             if sending.done():
                 sending.result()  # the client may have disconnected
             await writing
-        except NotFound as error:
-            raise _no_file(call) from error
         finally:
             await cancel_and_wait(sending, writing)
 
@@ -113,7 +120,6 @@ async def export(call: Call) -> Document:
 async def commit(call: Call) -> Json:
     body = await call.request.content()
     request = containers.CommitRequest(
-        reference=await lookup.reference(replace(call, name=call.query.get("container", ""))),
         image=new_name(call),
         changes=[line for text in call.query.every("changes") for line in text.splitlines() if line.strip()],
         message=call.query.get("comment", ""),
@@ -121,5 +127,6 @@ async def commit(call: Call) -> Json:
         pause=call.flag("pause", default=True),
         config=decoded(body, "the request") if body.strip() not in (b"", b"null", b"{}") else "",
     )
-    made = await call.node.containers.Commit(request, timeout=COMMIT_TIMEOUT)
+    named = replace(call, name=call.query.get("container", ""))
+    made = await lookup.on_container(named, call.node.containers.Commit, request, timeout=COMMIT_TIMEOUT)
     return {"Id": made.image_id}

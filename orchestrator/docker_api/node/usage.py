@@ -54,7 +54,7 @@ async def top(call: Call) -> Json:
 
 @routes.add("GET", "/containers/{name}/changes")
 async def changes(call: Call) -> list[Json]:
-    found = await call.node.containers.Changes(containers.ContainerRequest(reference=await lookup.reference(call)))
+    found = await lookup.on_container(call, call.node.containers.Changes, containers.ContainerRequest())
     return [{"Path": each.path, "Kind": each.kind} for each in found.changes]
 
 
