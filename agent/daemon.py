@@ -10,7 +10,6 @@ wait in the kernel's queue meanwhile, so no service has to wait itself.
 import asyncio
 import logging
 import random
-import shutil
 import signal
 import time
 from collections import Counter
@@ -28,7 +27,6 @@ from swarm.concurrency.supervision import Loop, Supervisor
 from swarm.concurrency.timers import sleep_about
 from swarm.host import footprint
 from swarm.host.labs import in_lab
-from swarm.host.mount_table import mount_points
 from swarm.monitoring.service import MetricsService
 from swarm.rpc import reads
 from swarm.rpc.servers import RpcServer
@@ -47,6 +45,7 @@ from agent.containers.events import EventFeed
 from agent.containers.lab_socket import LabSocket
 from agent.exec.sessions import ExecSessions
 from agent.host import systemd
+from agent.host.disk import discard_tree
 from agent.host.layout import ContainerOwner, Directories
 from agent.images.build.interface import BuildingStore
 from agent.images.peers.peers import Peers
@@ -403,10 +402,8 @@ class Daemon:
     async def _reap(self, abandoned: Iterable[Path], interval: float = SWEEP_INTERVAL) -> None:
         """Background work: removes abandoned files at the start, then regularly reaps orphans and returns free
         memory."""
-        try:
-            await asyncio.to_thread(_remove, abandoned)
-        except OSError as error:
-            log.warning("cannot remove the temporary files of an earlier process: %s", error)
+        for path in abandoned:
+            await discard_tree(path)
         reaper = children.OrphanReaper()
         while True:
             await sleep_about(interval)
@@ -415,14 +412,3 @@ class Daemon:
             except OSError as error:  # short of file descriptors for a moment
                 log.warning("cannot reap orphans; retrying in %g s: %s", interval, error)
             footprint.release_free_memory()
-
-
-def _remove(abandoned: Iterable[Path]) -> None:
-    """Removes the temporary files of a killed process. These can be whole images, or the many files of a build."""
-    for path in abandoned:
-        if mount_points(path):
-            log.warning("%s stays: a build that was killed left mounts below", path)
-        elif path.is_dir():
-            shutil.rmtree(path, ignore_errors=True)
-        else:
-            path.unlink(missing_ok=True)

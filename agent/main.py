@@ -76,6 +76,7 @@ async def _run(options: Options) -> tuple[bool, bool]:
 
     from agent.daemon import Daemon
     from agent.host.layout import Directories
+    from agent.host.trash import TRASH
     from agent.images.store import BuildahImages
     from agent.network.plane import LinuxDataPlane
     from agent.node.memory.keeper import MemoryKeeper
@@ -89,7 +90,8 @@ async def _run(options: Options) -> tuple[bool, bool]:
     options.run.mkdir(parents=True, exist_ok=True, mode=0o755)
     os.environ[MARK] = THIS_CODE
     await replace_outdated(options.run, options.state)
-    open_store(Directories(options.state, options.run).files)
+    directories = Directories(options.state, options.run)
+    open_store(directories.files)
     profile = await load_profile()
     tls = TlsFiles(options.certificates)
     images = BuildahImages(
@@ -114,7 +116,7 @@ async def _run(options: Options) -> tuple[bool, bool]:
         peers=images.peers,
         memory=MemoryKeeper(options.run, options.cgroup_parent, hierarchies(), KernelLog()),
     )
-    with stalls.reported(asyncio.get_running_loop()):
+    with stalls.reported(asyncio.get_running_loop()), TRASH.opened(directories.trash):
         with_host = await daemon.run()
     return with_host, daemon.restarts and not with_host
 

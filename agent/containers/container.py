@@ -10,7 +10,6 @@ Clients see only what was published. So a client that gets an event, or whose `s
 import asyncio
 import json
 import logging
-import shutil
 import signal
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -34,7 +33,7 @@ from agent.containers.health import HealthMonitor
 from agent.containers.launch import Launch
 from agent.containers.states import Event, State
 from agent.exec.files import FileView, ProcessView
-from agent.host.disk import remove_tree
+from agent.host.disk import discard_tree, remove_tree
 from agent.host.layout import ContainerOwner
 from agent.logs.masked import keep_masked_end
 from agent.logs.origin import origin_of
@@ -307,7 +306,7 @@ class Container:
         finally:
             await self._keep_masked_end()
             await remove_tree(backends.directories.files / self.id)
-            await remove_tree(backends.directories.etc(self.id, self.owner))
+            await discard_tree(backends.directories.etc(self.id, self.owner))
             await backends.volumes.release(self.id)
 
     async def _keep_masked_end(self) -> None:
@@ -322,7 +321,7 @@ class Container:
         if self._shipping is not None:
             await asyncio.wait([self._shipping], timeout=SHIPPING_TIMEOUT)
         await self.close()
-        await asyncio.to_thread(shutil.rmtree, self._backends.directories.container(self.id, self.owner), True)
+        await discard_tree(self._backends.directories.container(self.id, self.owner))
         self._on(Event.REMOVED)
         self._forget(self)
         self._changed.beat()

@@ -3,28 +3,36 @@
 import asyncio
 import contextlib
 import os
-import shutil
 import tempfile
-from collections.abc import AsyncIterator, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from itertools import zip_longest
 from pathlib import Path
 from typing import Any, Literal
 
-from swarm.basics.errors import InternalError, ResourceExhausted, SwarmError, is_disk_full
+from swarm.basics.errors import DeadlineExceeded, InternalError, ResourceExhausted, SwarmError, is_disk_full
 from swarm.concurrency.cancellation import run_shielded, stopped
 from swarm.host.linux import checked, libc
-from swarm.host.process import CommandFailed, run
+from swarm.host.process import run
 from swarm.host.python import python
+from swarm.host.threads import in_own_thread
 
-SizeRule = Literal["sizes", "data", "apart", "files"]  # see the functions of these names in `trees`
+from agent.host import trees
+from agent.host.trash import TRASH
+
+# sizes: a file with several names counts once, even if they are in several trees
+# data:  the same, but without the holes of sparse files
+# apart: like `sizes` for each tree by itself
+# files: like `apart`, but directories count nothing
+SizeRule = Literal["sizes", "data", "apart", "files"]
 
 MAKE_ROOM = "free some space, `swarmctl image prune` helps"
-REMOVAL_TIMEOUT = 600.0
 SIZE_TIMEOUT = 60.0
+MAX_SMALL_TREE = 3000  # entries that a thread counts; more are worth a process
 # Uploads, builds and pulls leave this share of a disk to the host's daemons, but at most MAX_RESERVE bytes.
 RESERVE = 0.02
 MAX_RESERVE = 1 << 30
 FILE_RESERVE, MAX_FILE_RESERVE = 0.01, 100_000  # the same for its inodes
+MAX_PERCENT_FOR_TRASH = 70  # a fuller disk gets its space back at once, long before anything finds it short
 ROOM_CHECK_INTERVAL = 0.1  # seconds; a program can write a GiB in a second
 _TREES = python("-m", "agent.host.trees")
 _AT_FDCWD, _RENAME_EXCHANGE = -100, 2  # from linux/fcntl.h, linux/fs.h
@@ -46,10 +54,35 @@ def disk_error(error: Exception, place: object, otherwise: SwarmError | None = N
 
 
 def check_room(place: Path, coming: int = 0) -> None:
-    """Raises ResourceExhausted if `coming` more bytes would use the reserve of the disk of `place`."""
-    disk = os.statvfs(place)
-    if disk.f_bavail * disk.f_frsize - coming < reserve(disk) or disk.f_favail < file_reserve(disk):
+    """Raises ResourceExhausted if `coming` more bytes would use the reserve of the disk of `place`.
+
+    A thread empties the trash before it gives up. The event loop cannot, so it calls `make_room` for a large amount."""
+    if _has_room(place, coming):
+        return
+    if not _is_event_loop():
+        TRASH.empty()
+    if not _has_room(place, coming):
         raise ResourceExhausted(f"there is not enough space on the disk of this node; {MAKE_ROOM}")
+
+
+async def make_room(place: Path, coming: int = 0) -> None:
+    """`check_room` for the event loop."""
+    if not _has_room(place, coming):
+        await TRASH.until_empty()
+        check_room(place, coming)
+
+
+def _has_room(place: Path, coming: int) -> bool:
+    disk = os.statvfs(place)
+    return disk.f_bavail * disk.f_frsize - coming >= reserve(disk) and disk.f_favail >= file_reserve(disk)
+
+
+def _is_event_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
 
 
 async def within_room[T](place: Path, work: Coroutine[Any, Any, T]) -> T:
@@ -57,7 +90,7 @@ async def within_room[T](place: Path, work: Coroutine[Any, Any, T]) -> T:
     task = asyncio.create_task(work)
     try:
         while not task.done():
-            check_room(place)
+            await make_room(place)
             await asyncio.wait({task}, timeout=ROOM_CHECK_INTERVAL)
         if task.exception() is not None:
             check_room(place)  # the likely cause
@@ -86,7 +119,13 @@ async def tree_sizes(paths: Sequence[Path], *, timeout: float = SIZE_TIMEOUT, ru
     """Returns the bytes of the files below each path, without other file systems. A path that is gone has 0."""
     if not paths:
         return []
-    done = await run([*_TREES, rule, *paths], timeout=timeout, check=False)
+    roots = list(map(str, paths))
+    try:
+        with contextlib.suppress(trees.TooManyEntries, RuntimeError):  # the latter if the host has no thread left
+            return await in_own_thread(lambda: list(trees.sizes_of(rule, roots, MAX_SMALL_TREE)), timeout)
+    except TimeoutError as error:
+        raise DeadlineExceeded(f"the files of {paths[0]} were not counted within {timeout:g} s") from error
+    done = await run([*_TREES, "sizes", rule, *paths], timeout=timeout, check=False)
     return [int(size) for _, size in zip_longest(paths, done.stdout.split(), fillvalue=b"0")]
 
 
@@ -100,23 +139,33 @@ async def chown_tree(root: Path, user: int, group: int, *, timeout: float) -> No
     await run([*_TREES, "chown", root, str(user), str(group)], timeout=timeout)
 
 
-async def remove_deep_tree(directory: Path) -> None:
-    """Removes a tree whose directories are nested too deeply for Python's `rmtree`. Raises SwarmError."""
-    await run([*_TREES, "remove", directory], timeout=REMOVAL_TIMEOUT)
+async def remove_tree(path: Path) -> None:
+    """Removes a file or tree as far as possible, but nothing that is mounted below it. What stays is no error."""
+    with contextlib.suppress(OSError):
+        if os.path.lexists(path):
+            await asyncio.to_thread(trees.remove, str(path))
 
 
-async def remove_tree(directory: Path) -> None:
-    """Removes the directory as far as possible. What cannot be removed is no error."""
-    with contextlib.suppress(RecursionError):
-        await asyncio.to_thread(shutil.rmtree, directory, True)
-    if directory.exists():
-        with contextlib.suppress(CommandFailed):
-            await remove_deep_tree(directory)
+async def discard_tree(path: Path) -> None:
+    """Like `remove_tree`, but the deletion may follow in the background. Never use it for secrets."""
+    if os.path.lexists(path) and not await asyncio.to_thread(put_into_trash, path):
+        await remove_tree(path)
+
+
+def put_into_trash(path: Path) -> bool:
+    """Returns False if the caller must delete the tree itself, because the trash cannot take it or the space is needed."""
+    with contextlib.suppress(OSError):
+        return used_percent(os.statvfs(path.parent)) < MAX_PERCENT_FOR_TRASH and TRASH.put(path)
+    return False
 
 
 @contextlib.asynccontextmanager
-async def scratch(parent: Path) -> AsyncIterator[Path]:
-    """A new directory in `parent`, removed at the end of the context. Raises ResourceExhausted if the disk is full."""
+async def scratch(
+    parent: Path, remove: Callable[[Path], Coroutine[Any, Any, None]] | None = None
+) -> AsyncIterator[Path]:
+    """A new directory in `parent`. Raises ResourceExhausted if the disk is full.
+
+    At the end of the context, `remove` gets it unless it is empty. The default is `remove_tree`."""
     try:
         parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         directory = Path(tempfile.mkdtemp(prefix="upload-", dir=parent))
@@ -125,7 +174,10 @@ async def scratch(parent: Path) -> AsyncIterator[Path]:
     try:
         yield directory
     finally:
-        await run_shielded(remove_tree(directory))
+        try:
+            directory.rmdir()
+        except OSError:
+            await run_shielded((remove or remove_tree)(directory))
 
 
 def exchange(one: Path, other: Path) -> None:

@@ -38,6 +38,11 @@ class Directories:
         return self.state / "volumes"
 
     @cached_property
+    def trash(self) -> tuple[Path, Path]:
+        """The volumes have their own, because they may be on another disk."""
+        return self.volumes / ".trash", self.state / "trash"
+
+    @cached_property
     def propagated_mounts(self) -> Path:
         """Where managed plugins mount their volumes. Some store them there."""
         return self.volumes / ".plugins"

@@ -2,12 +2,17 @@
 
 Containers wrote these trees. So the walk follows no symbolic link, and its depth is limited neither by the length of a path
 nor by the number of descriptors. It runs as a process, which `disk` can kill at a deadline.
+Only removals and the sizes of small trees take a thread instead.
 """
 
 import errno
+import itertools
+import math
 import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 from stat import S_IMODE, S_ISDIR
 
 _GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
@@ -50,10 +55,13 @@ class Cursor:
         os.close(left)
 
 
-def walk(cursor: Cursor, *, one_file_system: bool = False) -> Iterator[tuple[str, os.stat_result, bool]]:
+def walk(
+    cursor: Cursor, skips: Callable[[str, os.stat_result], bool] = lambda _name, _status: False
+) -> Iterator[tuple[str, os.stat_result, bool]]:
     """Yields the name and status of each entry, and whether the cursor has just entered it.
 
-    A directory comes twice: with the cursor in it, and after its content with the cursor beside it. Skips what vanishes."""
+    A directory comes twice: with the cursor in it, and after its content with the cursor beside it.
+    It leaves out what vanishes, and the directories below the root that it `skips`."""
     waiting = [cursor.root_name]
     entered: list[tuple[str, os.stat_result, list[str]]] = []
     while waiting or entered:
@@ -66,7 +74,7 @@ def walk(cursor: Cursor, *, one_file_system: bool = False) -> Iterator[tuple[str
         try:
             status = os.lstat(name, dir_fd=cursor.directory)
             if is_directory := S_ISDIR(status.st_mode):
-                if one_file_system and entered and status.st_dev != entered[0][1].st_dev:
+                if entered and skips(name, status):
                     continue
                 cursor.enter(name)
         except OSError as error:
@@ -79,45 +87,43 @@ def walk(cursor: Cursor, *, one_file_system: bool = False) -> Iterator[tuple[str
         yield name, status, is_directory
 
 
-def sizes(*roots: str) -> None:
-    """Prints the bytes of each tree. A file with several names counts once, even if they are in several trees."""
-    _print_sums(roots, lambda status: status.st_size, set())
+class TooManyEntries(Exception):
+    pass
 
 
-def data(*roots: str) -> None:
-    """Like `sizes`, but without the holes of sparse files."""
-    _print_sums(roots, lambda status: min(status.st_size, status.st_blocks * 512), set())
-
-
-def apart(*roots: str) -> None:
-    """Like `sizes` for each tree by itself."""
+def sizes_of(rule: str, roots: Sequence[str], max_entries: float = math.inf) -> Iterator[int]:
+    """Yields the bytes of each tree, or after an error the sum so far. See `disk.SizeRule`. Raises TooManyEntries."""
+    counted, entries = set[tuple[int, int]](), itertools.count(1)
     for root in roots:
-        sizes(root)
+        total, counted = 0, set() if rule in ("apart", "files") else counted
+        with suppress(OSError), Cursor(root) as cursor:
+            for _, status, is_entered in walk(cursor, partial(_is_on_other_device, cursor)):
+                if not is_entered:
+                    total += _size(rule, status, counted)
+                if next(entries) > max_entries:
+                    raise TooManyEntries
+        yield total
 
 
-def files(*roots: str) -> None:
-    """Like `apart`, but directories count nothing."""
-    for root in roots:
-        _print_sums([root], lambda status: 0 if S_ISDIR(status.st_mode) else status.st_size, set())
+def _size(rule: str, status: os.stat_result, counted: set[tuple[int, int]]) -> int:
+    """0 for a further name of a file. `counted` has the files with several names."""
+    if S_ISDIR(status.st_mode):
+        if rule == "files":
+            return 0
+    elif status.st_nlink > 1:
+        if (file := (status.st_dev, status.st_ino)) in counted:
+            return 0
+        counted.add(file)
+    return min(status.st_size, status.st_blocks * 512) if rule == "data" else status.st_size
 
 
-def _print_sums(roots: Sequence[str], size_of: Callable[[os.stat_result], int], counted: set[tuple[int, int]]) -> None:
-    """Prints the size of each tree, or after an error the sum so far."""
-    for root in roots:
-        total = 0
-        try:
-            with Cursor(root) as cursor:
-                for _, status, is_entered in walk(cursor, one_file_system=True):
-                    if is_entered:
-                        continue
-                    if status.st_nlink > 1 and not S_ISDIR(status.st_mode):
-                        if (file := (status.st_dev, status.st_ino)) in counted:
-                            continue
-                        counted.add(file)
-                    total += size_of(status)
-        except OSError as error:
-            sys.stderr.write(f"{root}: {error}\n")
-        sys.stdout.write(f"{total}\n")
+def sizes(rule: str, *roots: str) -> None:
+    """Prints `sizes_of`, one on each line."""
+    sys.stdout.writelines(f"{size}\n" for size in sizes_of(rule, roots))
+
+
+def _is_on_other_device(cursor: Cursor, _name: str, status: os.stat_result) -> bool:
+    return status.st_dev != os.fstat(cursor.directory).st_dev
 
 
 def link(source: str, target: str) -> None:
@@ -169,23 +175,31 @@ def chown(root: str, user: str, group: str) -> None:
 
 
 def remove(root: str) -> None:
-    """Removes all that it can, and then raises the first error."""
+    """Removes all that it can, and then raises the first error. It leaves alone what is mounted below `root`."""
     failure: OSError | None = None
-    with Cursor(root) as cursor:
-        for name, status, is_entered in walk(cursor):
-            try:
-                if not is_entered:
-                    (os.rmdir if S_ISDIR(status.st_mode) else os.unlink)(name, dir_fd=cursor.directory)
-            except OSError as error:
+
+    def is_done_after_removal(name: str, status: os.stat_result) -> bool:
+        """False if a directory must be emptied first. A mount point is busy instead, even one of the same file system."""
+        nonlocal failure
+        try:
+            (os.rmdir if S_ISDIR(status.st_mode) else os.unlink)(name, dir_fd=cursor.directory)
+        except OSError as error:
+            if error.errno == errno.ENOTEMPTY:
+                return False
+            if error.errno != errno.ENOENT:
                 failure = failure or error
+        return True
+
+    with Cursor(root) as cursor:
+        for name, status, is_entered in walk(cursor, is_done_after_removal):
+            if not is_entered and not is_done_after_removal(name, status):
+                failure = failure or OSError(errno.ENOTEMPTY, os.strerror(errno.ENOTEMPTY), name)
     if failure is not None:
         raise failure
 
 
 if __name__ == "__main__":
-    actions: dict[str, Callable[..., None]] = {
-        each.__name__: each for each in (sizes, data, apart, files, link, chown, remove)
-    }
+    actions: dict[str, Callable[..., None]] = {each.__name__: each for each in (sizes, link, chown)}
     try:
         actions[sys.argv[1]](*sys.argv[2:])
     except OSError as error:

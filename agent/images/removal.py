@@ -1,7 +1,7 @@
 """Removes images and their names: for users, after builds, beyond the limits for garbage, and when the disk is full.
 
 Many images go in small steps. A step holds the store's locks only while it moves their files aside, so tasks start
-between two steps, and while the files are deleted.
+between two steps, and while the files are deleted. Only the files of a single image go to the trash.
 """
 
 import asyncio
@@ -14,7 +14,8 @@ from functools import partial
 
 from swarm.basics.errors import InUse, SwarmError
 
-from agent.host.disk import scratch
+from agent.host.disk import discard_tree, scratch
+from agent.host.trash import TRASH
 from agent.images.build.builder import Builder
 from agent.images.interface import MayPrune, Pruned, Removed, StoredImage
 from agent.images.storage import lookup, pruning
@@ -44,9 +45,9 @@ class Removal:
         image.
         """
         layers, filesystems = await self._storage.open()
-        async with scratch(self._buildah.temporary) as aside, self._in_use_lock:
+        async with scratch(self._buildah.temporary, discard_tree) as aside, self._in_use_lock:
             record, names = lookup.names_to_remove(layers, reference, self._storage.reference, force=force)
-            users = filesystems.image_users().get(record.id, set())
+            users = filesystems.users_of(record.id)
             last = set(record.visible_names) <= set(names)
             if users and last and not force:
                 if all(user in filesystems.reserved for user in users):
@@ -86,8 +87,8 @@ class Removal:
     async def remove_kept(self, layers: Layers, filesystems: RootFilesystems, record: ImageRecord) -> None:
         """Deletes an image that was removed while containers used it, if no container uses it any more."""
         try:
-            async with scratch(self._buildah.temporary) as aside, self._in_use_lock:
-                if not filesystems.image_users().get(record.id) and record.id not in self._storage.holds.used:
+            async with scratch(self._buildah.temporary, discard_tree) as aside, self._in_use_lock:
+                if not filesystems.users_of(record.id) and record.id not in self._storage.holds.used:
                     await self._storage.remove_images([record.id], aside)
         except SwarmError as error:
             log.warning("cannot delete the layers of a removed image: %s", error)
@@ -106,6 +107,7 @@ class Removal:
         cache = await self._builder.prune(lambda record: not record.shared and allowed(record.used_at, {}))
         reclaimed = pruned.reclaimed_bytes + sum(record.size_bytes for record in cache if record.id in lent)
         cache = [replace(record, size_bytes=0) if record.id in lent else record for record in cache]
+        await TRASH.until_empty()
         return Pruned(pruned.images, reclaimed, tuple(cache))
 
     async def remove_superseded(self) -> None:

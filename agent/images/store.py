@@ -239,14 +239,12 @@ class BuildahImages:
     async def discard(self, container_id: str) -> None:
         """See `ImageStore`."""
         layers, filesystems = await self.storage.open()
-        for image, users in filesystems.image_users().items():
-            if container_id in users:
-                layers.record_use(image)
+        for image in filesystems.images_used_by(container_id):
+            layers.record_use(image)
         await filesystems.remove(container_id)
         await (await self.storage.integrity()).remove_dropped()
-        for record in layers.records():
-            if record.names and not record.visible_names:
-                await self._removal.remove_kept(layers, filesystems, record)
+        for record in layers.kept():
+            await self._removal.remove_kept(layers, filesystems, record)
 
     async def mounted(self) -> set[str]:
         _, filesystems = await self.storage.open()

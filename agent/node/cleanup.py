@@ -21,6 +21,7 @@ from swarm.basics.names import DISK_FILLING
 from swarm.host.paths import exists
 
 from agent.host.disk import used_percent
+from agent.host.trash import TRASH
 from agent.images.interface import Pruned
 from agent.images.storage.partial import PartialImages
 from agent.logs import files as log_files
@@ -70,7 +71,8 @@ class Cleanup:
 
     async def run(self) -> None:
         """Frees the space of old images, logs and other leftovers regularly, until cancelled."""
-        steps = self.images.partial.limit, self._free_images, self._limit_logs, self._limit_garbage, self.delay.store
+        on_short_disk = TRASH.until_empty, self._free_images, self._limit_logs
+        steps = self.images.partial.limit, *on_short_disk, self._limit_garbage, self.delay.store
         while True:
             for step in steps:
                 try:

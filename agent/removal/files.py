@@ -26,8 +26,9 @@ _BUILDAH = Path("/var/lib/containers")  # buildah has a cache here, which it sha
 async def remove(options: Options, *, volumes: bool) -> list[str]:
     """Returns a sentence for each thing that stays."""
     state, run = options.state, options.run
-    volumes_directory = Directories(state, run).volumes
-    ours = [*(state / name for name in _STATE), volumes_directory]
+    directories = Directories(state, run)
+    volumes_directory = directories.volumes
+    ours = [*(state / name for name in _STATE), *directories.trash, volumes_directory]
     notes = []
     if "swarm" in str(run) and not state.is_relative_to(run):
         ours.append(run)

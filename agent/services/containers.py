@@ -21,6 +21,7 @@ from agent.containers.container import Container, Controller
 from agent.containers.engine import Engine
 from agent.containers.events import network_attributes
 from agent.exec import files
+from agent.host.trash import TRASH
 from agent.services.archives import callers_pipe
 from agent.standalone import changes
 from agent.standalone.containers import StandaloneContainers
@@ -74,6 +75,8 @@ class NodeContainersService(NodeContainersServicer):
             return await self._standalone.unlink(request.reference)
         container, controller = self._find(request.reference)
         await controller.remove(force=request.force, volumes=request.volumes)
+        if request.frees_space:
+            await TRASH.until_empty()
         return container.view
 
     async def Wait(
@@ -120,6 +123,8 @@ class NodeContainersService(NodeContainersServicer):
             yield event
 
     async def ReportEvent(self, request: containers.LocalEvent, context: Any) -> containers.ReportEventResponse:
+        if request.action == "prune":  # even if it has removed nothing, the space of earlier removals must be free
+            await TRASH.until_empty()
         if request.type == "container" and request.id:
             self._engine.find(request.id).emit(request.action, request.attributes)
         else:

@@ -25,6 +25,7 @@ from swarm.v1.trust_pb2 import Verification, VerifySignaturesRequest
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host.disk import scratch
+from agent.host.trash import TRASH
 from agent.images.build.interface import BuildingStore
 from agent.images.interface import CacheRecord, PushResult, StoredImage
 from agent.images.reference import is_image_id
@@ -183,6 +184,7 @@ class ImagesService(ImagesServicer):
             named = record.id.startswith(tuple(request.ids) or "") and record.type in (request.types or [record.type])
             return named and record.used_at < until and (request.all or not record.shared)
 
+        await TRASH.until_empty()
         return _cache_records(await self._images.builder.prune(allowed, keep_bytes=request.keep_bytes))
 
     async def Import(

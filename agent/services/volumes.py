@@ -23,6 +23,7 @@ from swarm.v1.node_pb2_grpc import NodeVolumesServicer
 from swarm.v1.types_pb2 import BackupSet
 
 from agent.host.disk import disk_error, within_room
+from agent.host.trash import TRASH
 from agent.volumes import archive
 from agent.volumes.inventory import is_empty, is_named
 from agent.volumes.replication.backups import VolumeBackups
@@ -75,6 +76,8 @@ class NodeVolumesService(NodeVolumesServicer):
         size = await self.volumes.remove(
             _checked(request.name), keep_copy=request.keep_copy, force=request.force, counts=not request.without_size
         )
+        if not request.without_size:  # the caller says that these bytes are free
+            await TRASH.until_empty()
         return node.RemoveNodeVolumeResponse(reclaimed_bytes=size)
 
     async def RemoveCopy(self, request: node.RemoveNodeVolumeRequest, context: Any) -> node.RemoveNodeVolumeResponse:

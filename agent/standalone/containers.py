@@ -72,7 +72,7 @@ class StandaloneContainers:
                 controller.adopt(record, found.get(record.id), booted=booted)
                 if record.spec.auto_remove:
                     self.adopted_auto_remove[record.id] = controller.container
-        for container_id in unknown:
+        for container_id in sorted(set(unknown) - {record.id for record in records}):
             await self._remove_leftover(container_id)
         marker.parent.mkdir(parents=True, exist_ok=True)
         marker.touch()

@@ -425,7 +425,6 @@ class StandaloneController:
                 if ANONYMOUS in mount.volume.spec.labels and not self.backends.volumes.users(mount.source):
                     with suppress(NotFound, InUse, FailedPrecondition):  # another container has just taken it
                         await self.backends.volumes.remove(mount.source)
-        self._records.remove(self.id)
         self.networks.forget(self.id)
         await self.container.remove()
         self.clients.dismiss_waiting()

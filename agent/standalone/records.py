@@ -2,11 +2,13 @@
 
 Exits, restarts and health checks are too frequent to wait for the disk. So a power cut may leave the record empty, and
 `record.synced` keeps the last one that was synced.
+
+A removal renames the record to `record.removed`, so that one sync of the directory makes it last.
 """
 
 import logging
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
@@ -21,15 +23,17 @@ from agent.host.layout import ContainerOwner, Directories
 
 log = logging.getLogger(__name__)
 
-_SYNCED = ".synced"
+_SYNCED, _REMOVED = ".synced", ".removed"
 
 
 def must_sync(old: LocalContainer, new: LocalContainer) -> bool:
     """Whether a user asked for this change, and it matters after a boot."""
 
     def lasting(record: LocalContainer) -> object:
-        return record.name, record.spec, record.stopped, record.HasField("started_at"), record.state == REMOVING
+        return record.name, record.spec, record.stopped, record.HasField("started_at")
 
+    if new.state == REMOVING:
+        return old.state != REMOVING
     return not new.spec.auto_remove and lasting(old) != lasting(new)
 
 
@@ -54,26 +58,31 @@ class Records:
 
     def write(self, container: LocalContainer) -> None:
         """Replaces the record in one step. Raises ResourceExhausted."""
+        path = self._path(container.id)
         with _writing(container):
-            durable.write_atomically(self._path(container.id), container.SerializeToString(), synced=False)
+            if container.state == REMOVING:
+                with suppress(FileNotFoundError):  # the removal has begun earlier
+                    path.rename(path.with_suffix(_REMOVED))
+            else:
+                durable.write_atomically(path, container.SerializeToString(), synced=False)
 
     def sync(self, container: LocalContainer) -> None:
         """Lets a written record survive a power failure. `write` may run meanwhile. Blocks. Raises ResourceExhausted."""
         path = self._path(container.id)
         with _writing(container):
-            durable.write_atomically(path.with_suffix(_SYNCED), container.SerializeToString())
-            durable.sync(path, self._directory)
-
-    def remove(self, container_id: str) -> None:
-        """Removes a container's record. Call it before the container's directory is removed."""
-        self._path(container_id).unlink(missing_ok=True)
+            if container.state == REMOVING:
+                durable.sync(path.parent)
+            else:
+                durable.write_atomically(path.with_suffix(_SYNCED), container.SerializeToString())
+                durable.sync(path, self._directory)
 
     def load(self) -> list[LocalContainer]:
         """All records. Logs a damaged one and leaves it on disk. Raises OSError if the host is out of resources."""
         found = []
-        for path in sorted(self._directory.glob("*/record")):
+        for path in sorted(self._directory.glob("*/record*")):
             try:
-                found.append(LocalContainer.FromString(path.read_bytes() or path.with_suffix(_SYNCED).read_bytes()))
+                if path.suffix in ("", _REMOVED):
+                    found.append(_read(path))
             except (OSError, DecodeError) as error:
                 if is_host_exhausted(error):
                     raise
@@ -81,8 +90,17 @@ class Records:
         return found
 
     def unknown(self) -> list[str]:
-        """The ids of containers that have no record: an earlier process was killed while it created or removed them."""
+        """The ids of containers that have no record: an earlier process was killed while it created or removed them.
+
+        `load` returns some of the removed ones too."""
         return [path.name for path in self._directory.glob("*") if not exists(path / "record")]
 
     def _path(self, container_id: str) -> Path:
         return self._directory / container_id / "record"
+
+
+def _read(path: Path) -> LocalContainer:
+    record = LocalContainer.FromString(path.read_bytes() or path.with_suffix(_SYNCED).read_bytes())
+    if path.suffix == _REMOVED:
+        record.state = REMOVING
+    return record

@@ -37,6 +37,7 @@ from swarm.v1.copies_pb2 import ComparisonRecord, CompleteCopiesRequest, CopyTra
 from swarm.v1.node_pb2 import StoredCopy
 
 from agent.host.disk import RESERVE, disk_error, exchange, link_tree, remove_tree, reserve, tree_sizes
+from agent.host.trash import TRASH
 from agent.volumes import file_lists, unfinished
 from agent.volumes.retention import SHRUNK, Earlier, kept
 
@@ -384,6 +385,9 @@ class CopyStore:
 
     async def _prune_earlier(self, held: str) -> None:
         """Removes earlier copies while the disk is low on space: first those of the volume that the caller holds."""
+        if _free_bytes(self._directory / held, LOW_SPACE_RESERVES):
+            return
+        await TRASH.until_empty()
         if _free_bytes(self._directory / held, LOW_SPACE_RESERVES):
             return
         for volume in dict.fromkeys([held, *self.names()]):

@@ -15,6 +15,7 @@ from swarm.specs.storage.anonymous import SET_ASIDE_FOR, owner_of_anonymous
 from swarm.v1.types_pb2 import Node, SetAsideVolume
 
 from agent.host.disk import file_reserve, reserve
+from agent.host.trash import TRASH
 from agent.volumes.store import VolumeStore
 
 log = logging.getLogger(__name__)
@@ -62,7 +63,7 @@ class Discarder:
         yield from filter(self._is_unused, sorted(self._discarded))
         for each in sorted(self._set_aside, key=lambda each: (each.binds, seconds_of(each.since))):
             name, has_expired = each.volume.name, self._clock.wall() >= seconds_of(each.since) + SET_ASIDE_FOR
-            if each in self._set_aside and (has_expired or self._is_disk_short(name)) and self._is_unused(name):
+            if each in self._set_aside and (has_expired or self._stays_short(name)) and self._is_unused(name):
                 log.info(
                     "removing the volume %s: %s", name, "its time is over" if has_expired else "its disk runs short"
                 )
@@ -70,6 +71,12 @@ class Discarder:
 
     def _is_unused(self, name: str) -> bool:
         return bool(owner_of_anonymous(name)) and self._store.knows(name) and not self._store.users(name)
+
+    def _stays_short(self, name: str) -> bool:
+        """Whether the volume's disk is short even after the trash was emptied."""
+        if self._is_disk_short(name):
+            TRASH.empty()
+        return self._is_disk_short(name)
 
     def _is_disk_short(self, name: str) -> bool:
         try:

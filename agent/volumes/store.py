@@ -38,7 +38,7 @@ from swarm.specs.storage.volumes import (
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
-from agent.host.disk import chown_tree, exchange, remove_tree, scratch
+from agent.host.disk import chown_tree, discard_tree, exchange, scratch
 from agent.host.layout import Directories
 from agent.host.mounting import unmount
 from agent.volumes.accepted import AcceptedOptions
@@ -205,7 +205,7 @@ class VolumeStore(VolumeInventory):
 
     def own(self) -> Sequence[About]:
         """The metadata of the volumes whose primary node is or was this one."""
-        names = self._names()
+        names = set(self._names())
         return [about for about in self.history.all() if about.volume_id and about.volume in names]
 
     def contents(self) -> list[types.Contents]:
@@ -282,7 +282,7 @@ class VolumeStore(VolumeInventory):
         await self._remove_from_plugin(volume.name)
         await self._unmount(volume.name)  # before anything below it is removed
         self._spec_file(volume.name).unlink(missing_ok=True)
-        await remove_tree(volume)
+        await discard_tree(volume)
         self.swarm.changed()
         self._emit("volume", "destroy", volume.name, {"driver": driver})
 
@@ -328,7 +328,7 @@ class VolumeStore(VolumeInventory):
             await self._unmount(name)
             if counts:
                 size += await self.size(name) or 0
-            async with self.scratch() as directory:
+            async with scratch(self._directory / SCRATCH, discard_tree) as directory:
                 path.rename(directory / "removed")
                 self._spec_file(name).unlink(missing_ok=True)
                 self.history.forget(name)

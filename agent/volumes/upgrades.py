@@ -14,7 +14,7 @@ from swarm.basics.errors import AlreadyExists, InUse, ResourceExhausted
 from swarm.host import durable
 from swarm.host.paths import exists
 
-from agent.host.disk import check_room, within_room
+from agent.host.disk import make_room, within_room
 from agent.volumes.additions import Inventory, inventory_of
 from agent.volumes.file_lists import read_files
 from agent.volumes.replication.capture import Limits, Quiesce, capture_together, has_reflinks
@@ -82,7 +82,7 @@ async def too_costly(store: VolumeStore, names: Collection[str], *, is_bounded: 
             found[name] = "the file system has no reflinks, and the copy would take 1 GiB or more"
             continue
         try:
-            check_room(store.path(name), 2 * total)  # the new version needs room too
+            await make_room(store.path(name), 2 * total)  # the new version needs room too
         except ResourceExhausted:
             found[name] = "the disk has too little room"
     return found
@@ -140,7 +140,7 @@ async def _copied(
         contents = {name: await stack.enter_async_context(store.scratch()) / CONTENT for name in names}
         place = next(iter(contents.values())).parent
         sizes = [await store.size(name) or 0 for name in names if not has_reflinks(store.local(name), place)]
-        check_room(place, sum(sizes))
+        await make_room(place, sum(sizes))
         targets = {store.local(name): content for name, content in contents.items()}
         await within_room(place, capture_together(targets, quiesce, clock, limits))
         await durable.sync_trees(*contents.values())

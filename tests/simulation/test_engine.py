@@ -80,10 +80,6 @@ class MortalRecords(Records):
         if not self._process.died.is_set():
             super().write(container)
 
-    def remove(self, container_id: str) -> None:
-        if not self._process.died.is_set():
-            super().remove(container_id)
-
 
 class World:
     def __init__(self, directory: Path, seed: int) -> None:

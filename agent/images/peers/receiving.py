@@ -25,7 +25,7 @@ from swarm.rpc.frames import decompressed
 from swarm.v1.image_peers_pb2 import FetchImageRequest, FetchImageResponse
 from swarm.v1.image_peers_pb2_grpc import ImagePeersStub
 
-from agent.host.disk import check_room, disk_error, remove_tree, tree_sizes
+from agent.host.disk import check_room, disk_error, make_room, remove_tree, tree_sizes
 from agent.images.peers.acquisition import TooSlow
 from agent.images.peers.assembly import Assembly, Mismatch
 from agent.images.peers.documents import Chain, follow
@@ -148,7 +148,7 @@ class Download:
             sizes = {layer: offer.layer_sizes.get(layer, -1) for layer in chain.layers if layer not in present}
             can_unpack = self.store.driver == "overlay"
             by_files = [layer for layer in sizes if can_unpack and layer not in whole]
-            self._check_sizes(sizes, by_files, chain, patient)
+            await self._check_sizes(sizes, by_files, chain, patient)
             await _write(call, FetchImageRequest(layers=sizes, by_files=by_files))
         self.progress.done, self.progress.total = 0, sum(sizes.values())
         stream = _Stream(call, limits, self.progress)
@@ -187,7 +187,9 @@ class Download:
                 stream.advance(assembly.position - before)
             return await stream.work(assembly.finish)
 
-    def _check_sizes(self, sizes: Mapping[str, int], by_files: Collection[str], chain: Chain, patient: bool) -> None:
+    async def _check_sizes(
+        self, sizes: Mapping[str, int], by_files: Collection[str], chain: Chain, patient: bool
+    ) -> None:
         total = sum(sizes.values())
         if any(size <= 0 for size in sizes.values()):
             raise Unavailable("it lacks a layer")
@@ -195,7 +197,7 @@ class Download:
             raise TooSlow(f"it announces {total >> 20} MiB, which is implausible")
         try:
             archives = sum(size for layer, size in sizes.items() if layer not in by_files)
-            check_room(self.directory, total + archives)
+            await make_room(self.directory, total + archives)
         except ResourceExhausted as error:
             if self.size_bytes and total > self.size_bytes:
                 raise Unavailable(f"it announces {total >> 20} MiB, which is more than the image has") from error

@@ -29,7 +29,7 @@ from swarm.identity.peers import TlsFiles
 from swarm.text.decoding import decoded
 
 from agent.host import mounting
-from agent.host.disk import check_room, disk_error
+from agent.host.disk import disk_error, make_room
 from agent.images.messages import explain, progress_of
 from agent.images.reference import Reference
 from agent.images.registry.sources import HOST_CONFIGURATION, certificates_of, configuration_files
@@ -269,7 +269,7 @@ class Buildah:
         """Kills buildah before it fills the disk, and adds the error that it would have printed."""
         while command in WRITING:
             try:
-                check_room(self._root)
+                await make_room(self._root)
             except ResourceExhausted:
                 stderr_lines.append(f"Error: {self._root}: no space left on device")
                 await kill_group(process)

@@ -114,6 +114,10 @@ class Layers:
         """Returns all images, in the order in which they were stored."""
         return list(self.images.current().items.values())
 
+    def kept(self) -> Sequence[ImageRecord]:
+        """Returns the images that were removed while they were in use."""
+        return self.images.view(_kept)
+
     def directory_of(self, image_id: str) -> Path:
         return self._images_directory / image_id
 
@@ -402,6 +406,10 @@ def chain(layer: str, sizes: Mapping[str, tuple[str, int]]) -> Iterator[str]:
 def _by_name(records: Mapping[str, ImageRecord]) -> dict[str, ImageRecord]:
     """The records by each of their names. If two images have the same pin, the older one counts."""
     return {name: record for record in reversed(list(records.values())) for name in record.names}
+
+
+def _kept(records: Mapping[str, ImageRecord]) -> list[ImageRecord]:
+    return [record for record in records.values() if record.names and not record.visible_names]
 
 
 def _sizes(layers: Mapping[str, Layer]) -> dict[str, tuple[str, int]]:

@@ -15,8 +15,9 @@ The agent mounts it itself, because buildah would need two slow calls for each c
 import asyncio
 import logging
 import os
-import shutil
 from collections.abc import AsyncGenerator
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import IO
 
@@ -26,8 +27,9 @@ from swarm.host.mount_table import mount_points
 from swarm.host.paths import exists, is_dir
 from swarm.host.process import kill_group, run, start_helper
 
-from agent.host import mounting
-from agent.host.disk import remove_deep_tree
+from agent.host import mounting, trees
+from agent.host.directory_cache import DirectoryCache
+from agent.host.disk import put_into_trash
 from agent.host.layout import ContainerOwner
 from agent.host.mounting import OverlayMounter, mount_error
 from agent.images.storage.layers import ImageRecord, Layers
@@ -48,6 +50,7 @@ class RootFilesystems:
         self._lasting = lasting or directory / ".lasting"
         self._layers = layers
         self._mounter = OverlayMounter(layers.root / "overlay")
+        self._images = {each: DirectoryCache(each, partial(_image_in, each)) for each in (directory, self._lasting)}
         self.reserved: dict[str, set[str]] = {}  # the images that each running build or export uses
 
     def place(self, container_id: str) -> Path:
@@ -92,6 +95,7 @@ class RootFilesystems:
             elif record.layer:
                 await copy_tree(self._layers.tree(record.layer), merged)
             (place / "image").write_text(record.id)
+            self._images[place.parent].forget(container_id)
             if owner is not ContainerOwner.TASK and not brief:
                 await durable.sync_trees(place / "image", place / "upper" if overlay else merged)
                 await asyncio.to_thread(durable.sync, place.parent)
@@ -141,8 +145,6 @@ class RootFilesystems:
         place = self.place(container_id)
         try:
             await asyncio.to_thread(_remove, place)
-        except RecursionError:  # Python's rmtree fails if a container nested directories very deeply
-            await remove_deep_tree(place)
         except OSError as error:
             raise InternalError(f"the root filesystem {place} cannot be removed: {error}") from error
 
@@ -174,19 +176,32 @@ class RootFilesystems:
         for build, images in self.reserved.items():
             for image in images:
                 users.setdefault(image, set()).add(build)
-        for directory in (self._directory, self._lasting):
-            if not is_dir(directory):
-                continue
-            for place in directory.iterdir():
-                try:
-                    users.setdefault((place / "image").read_text(), set()).add(place.name)
-                except FileNotFoundError, NotADirectoryError:
-                    continue  # this root filesystem is being created or removed
-                except OSError as error:
-                    raise InternalError(
-                        f"cannot read which image container {place.name} uses: {error.strerror}"
-                    ) from error
+        for known in self._images.values():
+            for container_id, image in known.all().items():
+                users.setdefault(image, set()).add(container_id)
         return users
+
+    def users_of(self, image_id: str) -> set[str]:
+        """`image_users` of one image."""
+        builds = {build for build, images in self.reserved.items() if image_id in images}
+        return builds | {
+            id_ for each in self._images.values() for id_, image in each.all().items() if image == image_id
+        }
+
+    def images_used_by(self, user: str) -> set[str]:
+        """The ids of the images that a container or build uses. Raises InternalError."""
+        own = _image_in(self.place(user).parent, user)
+        return self.reserved.get(user, set()) | ({own} if own else set())
+
+
+def _image_in(directory: Path, container_id: str) -> str | None:
+    """None while the root filesystem is being created or removed."""
+    try:
+        return (directory / container_id / "image").read_text() or None
+    except FileNotFoundError, NotADirectoryError:
+        return None
+    except OSError as error:
+        raise InternalError(f"cannot read which image container {container_id} uses: {error.strerror}") from error
 
 
 def _prepare(place: Path) -> None:
@@ -198,10 +213,9 @@ def _prepare(place: Path) -> None:
 
 def _remove(place: Path) -> None:
     mounting.unmount(place / "merged")
-    try:
-        shutil.rmtree(place)
-    except FileNotFoundError:
-        return
+    if not put_into_trash(place):
+        with suppress(FileNotFoundError):
+            trees.remove(str(place))
 
 
 async def copy_tree(tree: Path, target: Path) -> None:

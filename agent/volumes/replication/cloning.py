@@ -16,7 +16,7 @@ from swarm.v1.control_pb2 import Backup, BackupRepository
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.types_pb2 import VolumeSpec
 
-from agent.host.disk import check_room, disk_error, tree_sizes, within_room
+from agent.host.disk import disk_error, make_room, tree_sizes, within_room
 from agent.volumes.replication.capture import capture_together, has_reflinks
 from agent.volumes.replication.freezing import Frozen
 from agent.volumes.replication.snapshots import CONTENT
@@ -44,7 +44,7 @@ async def clone(  # noqa: C901
         unshared = [name for name, place in live.items() if not has_reflinks(store.local(name), place)]
         response.shares_blocks = bool(live) and not unshared
         if unshared:
-            _check_room(live[unshared[0]], sum(sizes[name] for name in unshared))
+            await _make_room(live[unshared[0]], sum(sizes[name] for name in unshared))
 
         async def fill() -> None:
             if live:
@@ -82,9 +82,9 @@ async def clone(  # noqa: C901
     yield response
 
 
-def _check_room(place: Path, needed: int) -> None:
+async def _make_room(place: Path, needed: int) -> None:
     try:
-        check_room(place, needed)
+        await make_room(place, needed)
     except ResourceExhausted as error:
         raise ResourceExhausted(f"the copy needs {needed / 1e6:,.0f} MB, and {error}") from None
 

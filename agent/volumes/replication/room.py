@@ -16,6 +16,7 @@ from swarm.basics.names import is_superseded_volume
 from swarm.v1.types_pb2 import NodeDescription, VolumeRoom
 
 from agent.host.disk import reserve, tree_sizes
+from agent.host.trash import TRASH
 from agent.volumes.store import SCRATCH, VolumeStore
 
 INTERVAL = 300.0  # seconds between two measurements, at least
@@ -74,6 +75,7 @@ async def _measure(store: VolumeStore, subjects: Subjects) -> list[VolumeRoom]:
     The files of a running backup or round count as room, because they go away or become the copy."""
     if not any(subjects):
         return []
+    await TRASH.until_empty()
     scratch = store.path(SCRATCH)
     before = os.statvfs(scratch.parent)
     is_tight = before.f_blocks - before.f_bfree > before.f_bavail and not _has_reflinks(store)

@@ -167,7 +167,8 @@ async def prune(call: Call) -> Json:
 
 async def _is_removed(call: Call, each: containers.LocalContainer) -> bool:
     try:
-        await call.node.containers.Remove(containers.RemoveContainerRequest(reference=each.id), timeout=CREATE_TIMEOUT)
+        request = containers.RemoveContainerRequest(reference=each.id, frees_space=True)
+        await call.node.containers.Remove(request, timeout=CREATE_TIMEOUT)
     except NotFound, FailedPrecondition:  # it was started or removed meanwhile
         return False
     return True

@@ -61,16 +61,6 @@ async def test_what_a_killed_daemon_had_under_way_is_removed(tmp_path: Path, aba
     await until_removed(daemon_of(tmp_path), *abandoned)
 
 
-async def test_what_a_killed_build_left_mounted_is_not_emptied(
-    tmp_path: Path, abandoned: list[Path], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Removing what lies below a mount would remove what is mounted: an image's files, say."""
-    upload, pull, digest = abandoned
-    monkeypatch.setattr("agent.daemon.mount_points", lambda below: {pull / "mnt"} if below == pull else set())
-    await until_removed(daemon_of(tmp_path), upload, digest)
-    assert (pull / "layer").exists()
-
-
 async def test_orphans_are_reaped_after_a_moment_without_descriptors(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

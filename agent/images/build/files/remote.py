@@ -16,7 +16,7 @@ from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArg
 from swarm.builds import urls
 from swarm.builds.limits import MAX_CONTEXT_BYTES
 
-from agent.host.disk import check_room
+from agent.host.disk import check_room, make_room
 from agent.images import confined
 from agent.images.build.client import BuildClient
 from agent.images.build.files import authorization, git
@@ -77,7 +77,7 @@ async def download(source: Download, directory: Path, client: BuildClient, limit
                 if not 200 <= response.status < 300:
                     kind = NotFound if response.status in (404, 410) else FailedPrecondition
                     raise kind(f"{shown} cannot be downloaded: the server responded with status {response.status}")
-                _check_size(_announced_size(response), directory, shown, limits)
+                await _check_size(_announced_size(response), directory, shown, limits)
                 checksum = await _save(chunks, path, source.checksum.partition(":")[0] or "sha256", shown, limits)
         except HttpError as error:
             raise FailedPrecondition(f"{shown} cannot be downloaded: {error}") from error
@@ -144,10 +144,10 @@ def _announced_size(response: Response) -> int:
     return int(length) if length.isdecimal() else 0
 
 
-def _check_size(size: int, directory: Path, shown: str, limits: Limits) -> None:
+async def _check_size(size: int, directory: Path, shown: str, limits: Limits) -> None:
     if size > limits.size_bytes:
         raise _too_large(shown, limits)
-    check_room(directory, size)
+    await make_room(directory, size)
 
 
 def _too_large(shown: str, limits: Limits) -> ResourceExhausted:

@@ -281,9 +281,8 @@ def prune(
     idle = {each.id: each for each in found if not is_up(each)}
 
     def remove(identity: str) -> None:
-        host.containers.call(
-            lambda stub: stub.Remove, containers.RemoveContainerRequest(reference=identity), timeout=CALL_TIMEOUT
-        )
+        removal = containers.RemoveContainerRequest(reference=identity, frees_space=True)
+        host.containers.call(lambda stub: stub.Remove, removal, timeout=CALL_TIMEOUT)
         output.line(identity)
 
     for_each(idle, remove)

@@ -86,7 +86,7 @@ async def test_a_tree_deeper_than_any_path_is_measured_linked_and_removed(tree: 
     [after] = await disk.tree_sizes([copy])
     assert after >= before + 2099 * (tree / "d").stat().st_size
     for root in (tree, copy):
-        await disk.remove_deep_tree(root)
+        await disk.remove_tree(root)
     assert sorted(path.name for path in tree.parent.rglob("*")) == ["file", "outside"]
 
 

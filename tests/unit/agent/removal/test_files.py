@@ -28,6 +28,7 @@ def left(top: Path) -> list[str]:
 
 async def test_volumes_stay_until_the_user_asks_and_other_files_always(tmp_path: Path) -> None:
     make(tmp_path, "state/node.json", "state/images/a", "state/volumes/data/a", "state/monday.snapshot", "swarm/a.pid")
+    make(tmp_path, "state/trash/old/a", "state/volumes/.trash/old/a")
     options = Options(state=tmp_path / "state", run=tmp_path / "swarm")
     for _ in range(2):
         notes = await files.remove(options, volumes=False)

@@ -181,7 +181,7 @@ async def test_without_room_the_old_task_never_stops(
     def full(*_: object) -> None:
         raise ResourceExhausted("full")
 
-    monkeypatch.setattr(upgrades, "check_room", full)
+    monkeypatch.setattr(upgrades, "make_room", full)
     (await agents.start()).apply(world(types.TASK_STATE_READY))
     status = await agents.host.sink.until("t1", types.TASK_STATE_REJECTED)
     assert "no room for a snapshot of data" in status.error and not status.data
@@ -192,7 +192,7 @@ async def test_without_room_the_old_task_never_stops(
 async def test_an_undeclared_service_starts_without_room_and_its_node_tells_additions_from_changes(
     agents: Agents, rows: Path, monkeypatch: pytest.MonkeyPatch, file: str, has_only_added: bool
 ) -> None:
-    monkeypatch.setattr(upgrades, "check_room", Mock(side_effect=ResourceExhausted("the disk is full")))
+    monkeypatch.setattr(upgrades, "make_room", Mock(side_effect=ResourceExhausted("the disk is full")))
     agents.host.listeners = lambda: [types.Listener(address="0.0.0.0", port=3306)]
     await agents.start()
     await started(agents, is_undeclared=True)

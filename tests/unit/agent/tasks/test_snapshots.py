@@ -62,7 +62,7 @@ async def test_the_tasks_of_a_release_share_one_snapshot_and_two_releases_keep_t
     ("name", "value", "reason"),
     [
         ("volumes.upgrades.MAX_COPIED", 1, "no reflinks"),
-        ("volumes.upgrades.check_room", Mock(side_effect=ResourceExhausted("full")), "too little room"),
+        ("volumes.upgrades.make_room", Mock(side_effect=ResourceExhausted("full")), "too little room"),
         (
             "volumes.upgrades.capture_together",
             AsyncMock(side_effect=DeadlineExceeded("it changes too fast")),

@@ -184,7 +184,7 @@ async def test_a_digest_that_is_no_name_removes_no_image_under_a_container(
     with pytest.raises(NotFound):
         await images.remove(f"reg.test/other@{MANIFEST}", force=False)
     assert ran == []
-    (container / "image").unlink()
+    await images.discard("t1")
     await images.remove(f"reg.test/web@{MANIFEST}", force=False)
     assert Layers(tmp_path, "overlay").records() == []
     fill(tmp_path, ["reg.test/web:1", "reg.test/web:2", "reg.test/other:1"])
