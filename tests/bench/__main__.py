@@ -11,6 +11,7 @@
 `./dev bench --production` measures a rehearsed push beside a plain one: see `tests.bench.production`.
 `./dev bench --idle` measures the CPU time, wake-ups, memory and written bytes of the idle quickstart: see `tests.bench.idle`.
 `./dev bench --ageing [DEPLOYMENTS]` compares a swarm after months of work with a new one: see `tests.bench.ageing`.
+`./dev bench --drain VOLUMES` measures what a drain costs for each small volume: see `tests.bench.drain`.
 `./dev bench --doctor` times `doctor --full` on five hosts: see `tests.bench.doctor`.
 `./dev bench --teams` measures a member's list beside an administrator's: see `tests.bench.teams`.
 `./dev bench --stalls` measures how long the largest requests hold the leader's event loop: see `tests.bench.stalls`.
@@ -42,6 +43,7 @@ from tests.bench import (
     dashboard,
     database,
     doctor,
+    drain,
     engine,
     failover,
     hosts_fail,
@@ -92,6 +94,7 @@ def main() -> None:
         "--ageing", type=int, nargs="?", const=2000, metavar="DEPLOYMENTS", help="only a swarm before and after so many"
     )
     parser.add_argument("--doctor", action="store_true", help="only `doctor --full` on five hosts")
+    parser.add_argument("--drain", type=int, metavar="VOLUMES", help="only a drain of so many small volumes")
     parser.add_argument("--engine", action="store_true", help="only `docker run` and `docker cp`, on one host")
     parser.add_argument("--builds", action="store_true", help="only builds; with --vs-docker beside Docker 26")
     parser.add_argument("--same-client", action="store_true", help="only create services, with `docker` for both")
@@ -158,6 +161,8 @@ def main() -> None:
         ageing.main(options.ageing, options.runs)
     elif options.doctor:
         doctor.main(options.runs)
+    elif options.drain:
+        drain.main(options.drain)
     elif options.idle:
         idle.main(options.runs)
     elif options.address and options.database:
