@@ -76,6 +76,7 @@ class Mirror:
         self.large: dict[str, dispatcher.LargeService] = {}
         self.meshes: dict[str, types.Mesh] = {}  # at most one
         self.others: dict[str, dispatcher.AssignedObject] = {}  # `find` returns the objects in it
+        self._unpacked: dict[type, dict[str, tuple[dispatcher.AssignedObject, Message | None]]] = {}  # for `every`
         self._parts: list[dispatcher.Assignments] = []
 
     def receive(self, message: dispatcher.Assignments) -> list[dispatcher.Assignments] | None:
@@ -206,10 +207,14 @@ class Mirror:
         return found if isinstance(found, type_) else None
 
     def every[MessageT: Message](self, type_: type[MessageT]) -> list[MessageT]:
-        """All objects of a type, for example `every(types.Volume)`."""
-        prefix = f"{type_.DESCRIPTOR.full_name}/"
-        found = (unpacked(carrier.other) for key, carrier in self.others.items() if key.startswith(prefix))
-        return [message for message in found if isinstance(message, type_)]
+        """All objects of a type, for example `every(types.Volume)`. Callers share them, so never modify them."""
+        prefix, known = f"{type_.DESCRIPTOR.full_name}/", self._unpacked.get(type_, {})
+        found = self._unpacked[type_] = {
+            key: known[key] if key in known and known[key][0] is carrier else (carrier, unpacked(carrier.other))
+            for key, carrier in self.others.items()
+            if key.startswith(prefix)
+        }
+        return [message for _, message in found.values() if isinstance(message, type_)]
 
     def spec_of(self, task: types.Task) -> types.ServiceSpec | None:
         """The spec of the task's service revision. None if the managers did not send the revision."""

@@ -16,7 +16,10 @@ from swarm.host.paths import exists
 from swarm.rules import volume_versions
 from swarm.v1.types_pb2 import Contents, ContentsVersion, Term
 
+from agent.host.directory_cache import DirectoryCache
 from agent.volumes.copies import About, read_about, write_about
+
+_SUFFIX = ".about"
 
 
 def _random_id() -> int:
@@ -30,6 +33,7 @@ class VersionHistory:
         self._directory = directory
         self._new_id = new_id
         self._lock = threading.Lock()
+        self._stored = DirectoryCache(directory, lambda file: read_about(directory / file), _SUFFIX)
         self._tips: dict[str, tuple[int, int]] = {}  # volume → the branch and position that this process wrote last
 
     def read(self, name: str) -> About | None:
@@ -37,9 +41,15 @@ class VersionHistory:
         return read_about(self._file(name))
 
     def all(self) -> Sequence[About]:
-        """The metadata of all volumes, sorted by volume. Some volumes may be gone."""
-        found = (read_about(path) for path in sorted(self._directory.glob(".*.about")))
-        return [about for about in found if about is not None]
+        """The metadata of all volumes, sorted by volume. Some volumes may be gone.
+
+        It comes from memory, so never modify it."""
+        return [about for file, about in self._stored.all().items() if file.startswith(".")]
+
+    def read_again(self) -> None:
+        """Lets `all` notice what other programs have changed."""
+        self._stored.clear()
+        self.all()
 
     def reported(self, name: str, about: About, *, in_use: bool) -> Contents:
         """The contents for the managers. Reports are rare, so one of a volume in use must stay ahead of all its copies."""
@@ -57,9 +67,12 @@ class VersionHistory:
             about = self.read(name) or About()
             before = about.SerializeToString()
             yield about
-            if about.SerializeToString() != before:
-                about.volume = name
-                self._write(name, about)
+            try:
+                if about.SerializeToString() != before:
+                    about.volume = name
+                    self._write(name, about)
+            finally:
+                self._stored.forget(self._file(name).name)
 
     def ensure(self, name: str) -> None:
         """Gives a version to contents that have no metadata."""
@@ -118,6 +131,7 @@ class VersionHistory:
     def forget(self, name: str) -> None:
         """Removes the metadata of contents that are gone."""
         self._file(name).unlink(missing_ok=True)
+        self._stored.forget(self._file(name).name)
         self._tips.pop(name, None)
 
     def _advance(self, name: str, about: About) -> None:
@@ -137,7 +151,7 @@ class VersionHistory:
         return bool(branches) and (branches[-1].id, branches[-1].position) == self._tips.get(name)
 
     def _file(self, name: str) -> Path:
-        return self._directory / f".{name}.about"
+        return self._directory / f".{name}{_SUFFIX}"
 
     def _write(self, name: str, about: About) -> None:
         try:

@@ -145,7 +145,7 @@ class VolumeInventory(VolumeUses):
     def _names(self) -> list[str]:
         if not is_dir(self._directory):
             return []
-        names = (path.name for path in self._directory.iterdir())
+        names = os.listdir(self._directory)  # noqa: PTH208 – a Path is slow to build
         return sorted(name for name in names if not name.startswith(".") and name != _NOT_A_VOLUME)
 
     def _spec(self, name: str) -> types.VolumeSpec:

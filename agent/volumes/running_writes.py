@@ -12,6 +12,7 @@ import ctypes
 import os
 import stat
 import struct
+import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -22,6 +23,8 @@ _AT_FDCWD, _AT_STATX_DONT_SYNC, _STATX_BASIC_STATS = -100, 0x4000, 0x7FF  # from
 _STATX = struct.Struct("=28xH2xQ56xqI28xII112x")  # mode, inode, the two parts of the ctime, and those of the device
 _OUT_OF_REACH = FileNotFoundError, ProcessLookupError, PermissionError
 
+type _OpenFile = tuple[Path, int, float]
+
 
 def await_writes(directory: Path, began_before: float, direct_since: float) -> frozenset[int]:
     """Waits for the writes to the file system of `directory`, in the files whose ctime is less than `began_before`.
@@ -29,7 +32,7 @@ def await_writes(directory: Path, began_before: float, direct_since: float) -> f
     Returns the inodes that may still be written: those that are open with O_DIRECT, and have changed after `direct_since`.
     Blocks, and raises OSError."""
     direct = set()
-    for link, inode, ctime in _open_files(directory.stat().st_dev):
+    for link, inode, ctime in _SCANS.open_files(directory.stat().st_dev):
         with suppress(*_OUT_OF_REACH):
             if ctime >= began_before or not link.lstat().st_mode & stat.S_IWUSR:  # the mode of the descriptor
                 continue
@@ -40,18 +43,45 @@ def await_writes(directory: Path, began_before: float, direct_since: float) -> f
     return frozenset(direct)
 
 
-def _open_files(device: int) -> Iterator[tuple[Path, int, float]]:
+class _SharedScans:
+    """Lets the threads that arrive during a scan share the next one, because a drain copies many volumes at once."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._next: dict[int, list[_OpenFile]] = {}  # what the next scan finds, by device
+
+    def open_files(self, device: int) -> list[_OpenFile]:
+        """The result of a scan that begins after this call."""
+        found = self._next
+        with self._lock:
+            if found is self._next:
+                self._next = {}
+            if device not in found:
+                found[device] = list(_open_files(device))
+            return found[device]
+
+
+_SCANS = _SharedScans()
+
+
+def _open_files(device: int) -> Iterator[_OpenFile]:
     """The link in /proc, the inode and the ctime of each descriptor of a regular file on a device.
 
     Unlike `stat`, `statx` can do without asking the file servers of other files, which may hang."""
     status = ctypes.create_string_buffer(_STATX.size)
-    for process in Path("/proc").glob("[0-9]*"):
+    for link in _descriptors():
+        if libc.statx(_AT_FDCWD, link, _AT_STATX_DONT_SYNC, _STATX_BASIC_STATS, status) == 0:
+            mode, inode, seconds, nanoseconds, major, minor = _STATX.unpack(status)
+            if stat.S_ISREG(mode) and os.makedev(major, minor) == device:
+                yield Path(os.fsdecode(link)), inode, seconds + nanoseconds * 1e-9
+
+
+def _descriptors() -> Iterator[bytes]:
+    """The links in /proc to the open files of all processes. They are no `Path`, because making thousands of those is slow."""
+    for process in filter(bytes.isdigit, os.listdir(b"/proc")):  # noqa: PTH208
+        directory = b"/proc/%b/fd/" % process
         with suppress(*_OUT_OF_REACH):
-            for link in (process / "fd").iterdir():
-                if libc.statx(_AT_FDCWD, bytes(link), _AT_STATX_DONT_SYNC, _STATX_BASIC_STATS, status) == 0:
-                    mode, inode, seconds, nanoseconds, major, minor = _STATX.unpack(status)
-                    if stat.S_ISREG(mode) and os.makedev(major, minor) == device:
-                        yield link, inode, seconds + nanoseconds * 1e-9
+            yield from [directory + number for number in os.listdir(directory)]  # noqa: PTH208
 
 
 def _flags(link: Path) -> int:

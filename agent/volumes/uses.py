@@ -1,9 +1,11 @@
 """Records which containers use which volumes. Each container's directory has its list, so a restarted agent still knows."""
 
+from functools import partial
 from pathlib import Path
 
 from swarm.host import durable
 
+from agent.host.directory_cache import DirectoryCache
 from agent.host.layout import ContainerOwner, Directories
 
 _USED = "volumes"  # the file in a container's directory
@@ -15,6 +17,8 @@ class VolumeUses:
 
     def __init__(self, directories: Directories) -> None:
         self._directories = directories
+        parents = sorted(map(directories.containers, ContainerOwner))
+        self._lists = [DirectoryCache(parent, partial(_used_by, parent)) for parent in parents]
 
     def is_standalone(self, container_id: str) -> bool:
         return self._directories.owner_of(container_id) is ContainerOwner.STANDALONE
@@ -24,8 +28,11 @@ class VolumeUses:
             if name not in self._listed(container_id, file):
                 path = self._list(container_id, file)
                 path.parent.mkdir(parents=True, exist_ok=True)
-                with path.open("a") as stream:
-                    stream.write(f"{name}\n")
+                try:
+                    with path.open("a") as stream:
+                        stream.write(f"{name}\n")
+                finally:
+                    self._forget(container_id)
                 if file == _USED and self.is_standalone(container_id):  # or a prune after a power cut takes the volume
                     durable.sync(path, path.parent)
 
@@ -35,6 +42,7 @@ class VolumeUses:
 
     def stop_using(self, container_id: str) -> None:
         self._list(container_id, _USED).unlink(missing_ok=True)
+        self._forget(container_id)
         self.stop_writing(container_id)
 
     def used_by(self, container_id: str) -> set[str]:
@@ -51,17 +59,29 @@ class VolumeUses:
     def all_users(self) -> dict[str, list[str]]:
         """The ids of the tasks and containers that use each volume."""
         found: dict[str, list[str]] = {}
-        parents = map(self._directories.containers, ContainerOwner)
-        for path in sorted(path for parent in parents for path in parent.glob(f"*/{_USED}")):
-            for name in self.used_by(path.parent.name):
-                found.setdefault(name, []).append(path.parent.name)
+        for lists in self._lists:
+            for container_id, names in lists.all().items():
+                for name in names:
+                    found.setdefault(name, []).append(container_id)
         return found
+
+    def _forget(self, container_id: str) -> None:
+        for lists in self._lists:
+            lists.forget(container_id)
 
     def _list(self, container_id: str, file: str) -> Path:
         return self._directories.container(container_id, self._directories.owner_of(container_id)) / file
 
     def _listed(self, container_id: str, file: str) -> set[str]:
-        try:
-            return set(self._list(container_id, file).read_text().split())
-        except FileNotFoundError:
-            return set()
+        return _names_in(self._list(container_id, file))
+
+
+def _used_by(parent: Path, container_id: str) -> set[str]:
+    return _names_in(parent / container_id / _USED)
+
+
+def _names_in(path: Path) -> set[str]:
+    try:
+        return set(path.read_text().split())
+    except FileNotFoundError, NotADirectoryError:
+        return set()

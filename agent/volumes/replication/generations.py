@@ -115,12 +115,17 @@ def note_successor(store: VolumeStore, volume: types.Volume, node_name: str) -> 
     """Records beside this node's contents that the volume continued on another node. A snapshot restore cannot undo that.
 
     Raises OSError."""
-    current = on_primary(About(), volume, store.swarm.epoch())
     with store.history.changing(volume.spec.name) as about:
-        if is_succeeded(about, current):
-            about.successor.CopyFrom(
-                types.Successor(node_name=node_name, term=current.version.term, since=volume.home.since)
-            )
+        if (successor := successor_of(about, volume, node_name, store.swarm.epoch())) != about.successor:
+            about.successor.CopyFrom(successor)
+
+
+def successor_of(own: About, volume: types.Volume, node_name: str, epoch: int) -> types.Successor:
+    """What this node's contents should say of their successor, now that the volume's primary node is `node_name`."""
+    current = on_primary(About(), volume, epoch)
+    if not is_succeeded(own, current):
+        return own.successor
+    return types.Successor(node_name=node_name, term=current.version.term, since=volume.home.since)
 
 
 async def set_namesakes_aside(store: VolumeStore, clock: Clock) -> None:

@@ -30,7 +30,8 @@ from agent.session.mirror import Mirror
 from agent.volumes.copies import About, copied_to
 from agent.volumes.replication.comparison.schedule import Comparisons
 from agent.volumes.replication.freezing import Freezer
-from agent.volumes.replication.generations import activate, note_successor, set_namesakes_aside
+from agent.volumes.replication.generations import activate, note_successor, set_namesakes_aside, successor_of
+from agent.volumes.replication.pacing import ScanPace
 from agent.volumes.replication.reporting import (
     differs,
     has_passed_backup,
@@ -54,7 +55,9 @@ log = logging.getLogger(__name__)
 
 CHECK_INTERVAL = 10.0  # seconds between two scans of this node's volumes and copies
 MOVE_CHECK_INTERVAL = 2.0  # the same while a volume moves away
+SCAN_RATE, SCHEDULING_RATE = 120, 1200  # volumes a second, for the reports and for the rounds
 MAX_MOVE_ROUNDS = 4  # at a time, while the tasks still run; a drain may move hundreds of volumes
+SMALL_VOLUME = 1 << 20  # bytes; an idle one moves in a single pass, for which a new container would have to wait
 MAX_HOLD_BACK = 300.0  # seconds for which a slow or failing volume may delay the copies of its set
 CATCH_UP_TIMEOUT = 60.0  # seconds for which a backup or a restored snapshot waits for the copies
 
@@ -152,7 +155,7 @@ class PrimaryVolumes:
         for each in self.used:  # earlier releases wrote no metadata
             with suppress(OSError):  # the next container tries again
                 await asyncio.to_thread(self.store.history.ensure, each.name)
-        sizes, measuring = ReplacedSizes(self.store), None
+        sizes, measuring, pace = ReplacedSizes(self.store), None, ScanPace(SCAN_RATE)
         async with asyncio.TaskGroup() as group:
             group.create_task(self._schedule(group))
             group.create_task(self._room.run())
@@ -177,10 +180,10 @@ class PrimaryVolumes:
                     self._reported, self._reported_at = held, self.clock.monotonic()
                     self.used, self.missing, self._reported_contents = used, missing, versions
                     self.report()
-                if not changed.is_set():
-                    await self._wait(
-                        MOVE_CHECK_INTERVAL if any(each.home.next_node_id for each in mine) else CHECK_INTERVAL
-                    )
+                interval = MOVE_CHECK_INTERVAL if any(each.home.next_node_id for each in mine) else CHECK_INTERVAL
+                if not await self._changed.wait_until(changed.is_set, interval):
+                    await asyncio.to_thread(self.store.history.read_again)
+                await pace.pause(max(len(used), len(held)))
 
     def describe(self, description: types.NodeDescription) -> None:
         """Adds the volumes and copies to a description that is about to be sent. Reads files.
@@ -216,22 +219,19 @@ class PrimaryVolumes:
         """Activates volumes without waiting for a new task: containers may use them already, or their service is stopped.
 
         Returns False if that failed for any volume."""
+        known = {about.volume: about for about in await asyncio.to_thread(self.store.history.all)}
         store, mirror, has_worked = self.store, self.mirror(), True
         for volume in list(mirror.every(types.Volume)):
             primary, name = volume.home, volume.spec.name
             try:
                 if primary.node_id == self.node_id:
-                    is_in_place = (
-                        primary.generation == 1 or primary.filled or primary.keeps_own or volume in self.mine()
-                    )
-                    is_here = exists(store.path(name)) if is_in_place else store.copies.complete(name)
-                    if is_here and not primary.HasField("leaving_since") and not self._is_active(volume):
+                    if not self._is_active(volume, known.get(name)) and self._can_activate(volume):
                         await activate(store, volume, self.node_id, self.clock)
-                elif primary.node_id and store.history.read(name) is not None:
+                elif primary.node_id and name in known:
                     peer = mirror.peers.get(primary.node_id)
-                    await asyncio.to_thread(
-                        note_successor, store, volume, primary.node_id if peer is None else peer.name
-                    )
+                    node_name = primary.node_id if peer is None else peer.name
+                    if successor_of(known[name], volume, node_name, store.swarm.epoch()) != known[name].successor:
+                        await asyncio.to_thread(note_successor, store, volume, node_name)
             except (SwarmError, OSError) as error:
                 log.warning("the volume %s cannot be copied yet: %s", name, error)
                 has_worked = False
@@ -242,9 +242,17 @@ class PrimaryVolumes:
             return False
         return has_worked
 
-    def _is_active(self, volume: types.Volume) -> bool:
-        about = self.store.history.read(volume.spec.name)
+    def _is_active(self, volume: types.Volume, about: About | None) -> bool:
         return about is not None and about.version.term == term_of(volume, self.store.swarm.epoch())
+
+    def _can_activate(self, volume: types.Volume) -> bool:
+        """Whether the contents are on this node, and stay here."""
+        primary, name = volume.home, volume.spec.name
+        if _is_leaving(volume):
+            return False
+        if primary.generation == 1 or primary.filled or primary.keeps_own or volume in self.mine():
+            return exists(self.store.path(name))
+        return self.store.copies.complete(name) is not None
 
     def held(self) -> Sequence[types.HeldVolume]:
         """This node's contents and copies of volumes that have a primary node. Reads files."""
@@ -310,7 +318,9 @@ class PrimaryVolumes:
 
     async def _schedule(self, group: asyncio.TaskGroup) -> None:
         """Begins the rounds that are due."""
+        pace = ScanPace(SCHEDULING_RATE)
         while True:
+            await pace.pause(len(self._progress))
             now, wake_at = self.clock.monotonic(), NEVER
             self._running = {id_: task for id_, task in self._running.items() if not task.done()}
             sets = sorted(self._sets(now), key=lambda volumes: self._progress[volumes[0].id].began)
@@ -471,6 +481,11 @@ class PrimaryVolumes:
                     await asyncio.to_thread(self.store.history.note_compared, name, start.version)
                 return made
         progress.size = (await self.store.size(name) or 0) if primary.next_node_id else 0
+        is_brief = 0 < progress.size <= SMALL_VOLUME and not (set_round or volume.copies or primary.rate)
+        if is_brief and not await asyncio.to_thread(self.store.users, name):
+            async with self.store.unused(name) as source:
+                start = await self._label(volume)
+                return await copy_round(start, source, targets, nullcontext, self.clock, is_unused=True)
         start = await self._label(volume)
         start.set_round = set_round
         baseline = progress.baselines.get(primary.generation) or Baseline()

@@ -63,6 +63,7 @@ async def copy_round(
     clock: Clock,
     *,
     changing: bool = False,
+    is_unused: bool = False,
     scratch: Callable[[], AbstractAsyncContextManager[Path]] | None = None,
     baseline: Baseline | None = None,
     limits: Limits = LIMITS,
@@ -70,12 +71,13 @@ async def copy_round(
     """Copies `source` to all targets, which are keyed by node id. In the context `quiesce()` no container changes the files.
 
     `start` names the volume. `changing`: files change even then, because a command prepared the containers instead.
+    `is_unused`: no container gets the volume during the whole round, as in one that has `left_at`.
     `scratch` makes a directory for a capture. Pass the same `baseline` to each round of a volume.
     Raises SwarmError if the files cannot be quiesced or captured."""
     passes = _Passes(targets)
     round_steps = _RoundSteps(start, source, passes, quiesce, clock, changing, limits, baseline or Baseline())
     try:
-        if start.HasField("left_at"):
+        if is_unused or start.HasField("left_at"):
             await round_steps.send_unused()
             ahead = frozenset(passes.waiting())
         else:
@@ -115,7 +117,7 @@ class _RoundSteps:
     obstacle: str = ""  # why there was no capture
 
     async def send_unused(self) -> None:
-        """Sends a volume that nothing uses. Nothing will write any more, so one pass is enough, however long it takes."""
+        """Sends a volume that nothing uses. Nothing writes meanwhile, so one pass is enough, however long it takes."""
         async with self.quiesce():
             await self._list()
             self.at = self.clock.wall()

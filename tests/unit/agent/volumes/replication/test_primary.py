@@ -21,6 +21,8 @@ from agent.services import volumes as service
 from agent.volumes.history import VersionHistory
 from agent.volumes.replication import backups, capture, room, rounds
 from agent.volumes.replication.freezing import Freezer
+from agent.volumes.replication.generations import activate
+from agent.volumes.replication.pacing import ScanPace
 from agent.volumes.replication.primary import CHECK_INTERVAL, PrimaryVolumes
 from agent.volumes.store import SwarmHooks, VolumeStore
 from tests.support.waiting import until
@@ -328,3 +330,59 @@ async def test_only_a_pass_that_delays_nothing_waits_for_a_silent_node(
     primaries = PrimaryVolumes(Mock(used=list), Mock(), Mock(), "n1", lambda: mirror, Mock(), Mock(), Mock())
     primaries.answers = lambda peer: asyncio.sleep(0, peer.node_id in answering)
     assert (await primaries._why_not_wait(data, mirror.peers["n2"], ()) == "") == waits
+
+
+@pytest.mark.parametrize(("size", "users", "is_unused"), [(100, [], True), (100, ["t1"], False), (2 << 20, [], False)])
+async def test_only_a_small_idle_volume_moves_in_single_passes_and_no_container_gets_it_meanwhile(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int, users: list[str], is_unused: bool
+) -> None:
+    options: asyncio.Future[dict] = asyncio.Future()
+
+    async def long_round(*arguments, **given) -> None:
+        options.set_result(given)
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(rounds, "copy_round", long_round)
+    data = volume(1, keeps_own=True, next_node_id="n1")
+    del data.copies[:]
+    primaries = await primary_of(data, tmp_path)
+    store = primaries.store
+    (store.path("data") / "rows").write_bytes(bytes(size))
+    for user in users:
+        store.record_use(user, "data", writes=True)
+    running = asyncio.create_task(primaries.run())
+    try:
+        assert (await asyncio.wait_for(options, 10)).get("is_unused", False) == is_unused
+        assert store._lock("data").locked() == is_unused
+    finally:
+        await cancel_and_wait(running)
+
+
+async def test_the_volumes_of_a_node_are_known_without_reading_their_files(tmp_path: Path) -> None:
+    data = volume(1, keeps_own=True)
+    primaries = await primary_of(data, tmp_path)
+    store = primaries.store
+    assert not primaries.mine() and not store.users("data")
+    await activate(store, data, "n2", primaries.clock)
+    store.record_use("t1", "data", writes=True)
+    assert primaries.mine() == [data] and store.users("data") == ["t1"]
+    with (
+        patch.object(Path, "open", side_effect=AssertionError),
+        patch.object(Path, "read_bytes", side_effect=AssertionError),
+    ):
+        assert primaries.mine() == [data] and store.users("data") == ["t1"]
+    store.stop_using("t1")
+    await store.remove("data")
+    assert not primaries.mine() and not store.users("data")
+
+
+@pytest.mark.virtual_time
+async def test_many_changes_of_many_volumes_share_their_passes() -> None:
+    pace, now = ScanPace(rate=100), asyncio.get_running_loop().time
+    began = now()
+    for _ in range(10):
+        await pace.pause(50)
+    assert now() == began
+    for _ in range(106):
+        await pace.pause(50)
+    assert now() - began == pytest.approx(50)
