@@ -34,7 +34,7 @@ def await_writes(directory: Path, began_before: float, direct_since: float) -> f
     direct = set()
     for link, inode, ctime in _SCANS.open_files(directory.stat().st_dev):
         with suppress(*_OUT_OF_REACH):
-            if ctime >= began_before or not link.lstat().st_mode & stat.S_IWUSR:  # the mode of the descriptor
+            if ctime >= began_before:
                 continue
             if ctime > direct_since and _flags(link) & os.O_DIRECT:
                 direct.add(inode)
@@ -65,7 +65,7 @@ _SCANS = _SharedScans()
 
 
 def _open_files(device: int) -> Iterator[_OpenFile]:
-    """The link in /proc, the inode and the ctime of each descriptor of a regular file on a device.
+    """The link in /proc, the inode and the ctime of each descriptor that can write to a regular file on a device.
 
     Unlike `stat`, `statx` can do without asking the file servers of other files, which may hang."""
     status = ctypes.create_string_buffer(_STATX.size)
@@ -73,7 +73,9 @@ def _open_files(device: int) -> Iterator[_OpenFile]:
         if libc.statx(_AT_FDCWD, link, _AT_STATX_DONT_SYNC, _STATX_BASIC_STATS, status) == 0:
             mode, inode, seconds, nanoseconds, major, minor = _STATX.unpack(status)
             if stat.S_ISREG(mode) and os.makedev(major, minor) == device:
-                yield Path(os.fsdecode(link)), inode, seconds + nanoseconds * 1e-9
+                with suppress(*_OUT_OF_REACH):
+                    if os.lstat(link).st_mode & stat.S_IWUSR:  # the mode of the descriptor
+                        yield Path(os.fsdecode(link)), inode, seconds + nanoseconds * 1e-9
 
 
 def _descriptors() -> Iterator[bytes]:

@@ -11,9 +11,11 @@ Any node can report anything. So if a node that was given the volume has data, t
 (`ignored_nodes`). Otherwise they do: a standalone container may have filled the volume, and a task must not start empty then.
 """
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from weakref import WeakKeyDictionary
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import FailedPrecondition
@@ -21,10 +23,10 @@ from swarm.rules import volume_versions as versions
 from swarm.rules.volume_versions import ContentsSource, Relation
 from swarm.specs.scheduling.schedules import show_time
 from swarm.specs.storage.volumes import copy_holders
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Contents, Node, Term, UsedVolume, Volume
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Contents, HeldVolume, Node, Term, UsedVolume, Volume
 
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.store.tables import node_name
+from orchestrator.core.store.tables import NodeTable, node_name
 from orchestrator.core.volumes.writers import volume_names
 
 
@@ -83,7 +85,7 @@ def candidates(snapshot: Snapshot, name: str, *, also: str = "") -> list[Candida
 def _contents(snapshot: Snapshot, name: str, *, without: set[str]) -> Iterator[Candidate]:
     for node in sorted(snapshot.nodes.with_contents(name), key=lambda node: node.id):
         if node.id not in without:
-            yield from reported_by(node, name)
+            yield from reported_in(snapshot, node, name)
     volume = snapshot.table(kinds.VOLUME).by_name(name)
     if volume is not None and volume.spec.backups.target and volume.backup.HasField("contents_at"):
         backup = volume.backup
@@ -120,18 +122,55 @@ def _has_task(snapshot: Snapshot, node_id: str, name: str) -> bool:
     )
 
 
+@dataclass
+class _Reports:
+    """What a node's description says about one volume."""
+
+    used: list[UsedVolume] = field(default_factory=list)
+    held: list[HeldVolume] = field(default_factory=list)
+    contents: list[Contents] = field(default_factory=list)
+
+
+_REPORTS: WeakKeyDictionary[NodeTable, dict[str, dict[str, _Reports]]] = WeakKeyDictionary()  # by node id and name
+
+
 def reported_by(node: Node, name: str) -> Iterator[Candidate]:
     """The node's own volume and its copy. A report that was cut to size may lack their versions."""
     description = node.description
-    used = next((each for each in description.used_volumes if each.name == name), None)
+    reports = _Reports(
+        [each for each in description.used_volumes if each.name == name],
+        [each for each in description.volumes if each.name == name],
+        [each for each in description.contents if each.name == name],
+    )
+    return _candidates_in(reports, node, name)
+
+
+def reported_in(snapshot: Snapshot, node: Node, name: str) -> Iterator[Candidate]:
+    """`reported_by` for callers that ask about all volumes of a node, as a drain does. It sorts the reports only once."""
+    if snapshot.nodes.get(node.id) is not node:
+        return reported_by(node, name)
+    known = _REPORTS.setdefault(snapshot.nodes, {})
+    if node.id not in known:
+        by_name = defaultdict[str, _Reports](_Reports)
+        for used in node.description.used_volumes:
+            by_name[used.name].used.append(used)
+        for held in node.description.volumes:
+            by_name[held.name].held.append(held)
+        for contents in node.description.contents:
+            by_name[contents.name].contents.append(contents)
+        known[node.id] = by_name
+    return _candidates_in(known[node.id].get(name) or _Reports(), node, name)
+
+
+def _candidates_in(reports: _Reports, node: Node, name: str) -> Iterator[Candidate]:
+    used = next(iter(reports.used), None)
     by_kind = {} if used is None else {False: Contents(name=name)}  # by whether it is a copy
-    for held in description.volumes:
-        if held.name == name:
-            at = held.contents_at if held.HasField("contents_at") else None
-            by_kind[at is not None] = Contents(
-                name=name, volume_id=held.volume_id, generation=held.generation, contents_at=at
-            )
-    by_kind |= {each.HasField("contents_at"): each for each in description.contents if each.name == name}
+    for held in reports.held:
+        at = held.contents_at if held.HasField("contents_at") else None
+        by_kind[at is not None] = Contents(
+            name=name, volume_id=held.volume_id, generation=held.generation, contents_at=at
+        )
+    by_kind |= {each.HasField("contents_at"): each for each in reports.contents}
     return (Candidate(each, node, None if is_copy else used) for is_copy, each in sorted(by_kind.items()))
 
 

@@ -4,7 +4,7 @@ It starts from the volumes that the node reports, so it also finds those that no
 not the node is drained, or up. Caches, volumes without files, and volumes with options or a plugin are left out.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from swarm.basics.names import is_superseded_volume
@@ -59,7 +59,7 @@ def departures(snapshot: Snapshot, node: Node) -> list[Departure]:
     It includes the directories of the host that bind slots."""
     users, found = Users(snapshot), []
     rooms = Rooms(snapshot, users)
-    for group, causes in drained_groups(snapshot, users, node):
+    for group, causes in drained_groups(snapshot, users, node, names_on(snapshot, users, node)):
         has_begun = all(move_of(snapshot, name, node) for name in group.names)
         obstacle = MOVES if has_begun or any(causes) else _find_target(Targets(snapshot, users, group, rooms), rooms)
         for member, cause in zip(group.members, causes, strict=True):
@@ -73,10 +73,12 @@ def departures(snapshot: Snapshot, node: Node) -> list[Departure]:
     return sorted(found, key=lambda each: each.name)
 
 
-def drained_groups(snapshot: Snapshot, users: Users, node: Node) -> Iterator[tuple[Group, list[Cause]]]:
-    """The node's groups, each with the causes of its members. A group needs a target if they all are `MOVES`."""
+def drained_groups(
+    snapshot: Snapshot, users: Users, node: Node, names: Iterable[str]
+) -> Iterator[tuple[Group, list[Cause]]]:
+    """The groups of these volumes, each with the causes of its members. A group needs a target if they all are `MOVES`."""
     reported = {used.name: used for used in node.description.used_volumes}
-    for group in groups_of(snapshot, users, node, _names(snapshot, users, node)):
+    for group in groups_of(snapshot, users, node, names):
         is_empty = all(reported.get(name, UsedVolume()).empty for name in group.names)  # the quicker check
         if is_empty and is_dispensable(snapshot, group):
             continue
@@ -99,7 +101,7 @@ def move_of(snapshot: Snapshot, name: str, node: Node) -> Volume | None:
     return volume if volume is not None and volume.home.node_id == node.id and volume.home.next_node_id else None
 
 
-def _names(snapshot: Snapshot, users: Users, node: Node) -> list[str]:
+def names_on(snapshot: Snapshot, users: Users, node: Node) -> list[str]:
     """The names of the node's volumes. Its report may be late or cut to size, so these include the volumes of its tasks."""
     names = {used.name for used in node.description.used_volumes}
     names.update(volume.spec.name for volume in snapshot.volumes.with_primary(node.id))

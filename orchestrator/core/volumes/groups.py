@@ -23,6 +23,7 @@ from orchestrator.core.volumes.contents import (
     may_conflict,
     on_node,
     reported_by,
+    reported_in,
 )
 from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.homes import is_gone
@@ -161,7 +162,8 @@ def _was_given_up(snapshot: Snapshot, name: str, node: Node) -> bool:
         return False
     chosen = ContentsVersion(superseded=volume.home.supersedes)
     return any(
-        each.is_own and versions.supersedes(chosen, each.contents.version.term) for each in reported_by(node, name)
+        each.is_own and versions.supersedes(chosen, each.contents.version.term)
+        for each in reported_in(snapshot, node, name)
     )
 
 
@@ -172,10 +174,10 @@ def _replaces(new: Candidate, old: Candidate) -> bool:
 
 def has_other_files(snapshot: Snapshot, name: str, node: Node, source: Node) -> bool:
     """Whether the node has files under this name that are no earlier contents of the volume on `source`."""
-    own = on_node(list(reported_by(node, name)), node.id, own=True)
+    own = on_node(list(reported_in(snapshot, node, name)), node.id, own=True)
     if own is None or own.is_empty:
         return False
-    ours = on_node(list(reported_by(source, name)), source.id, own=True)
+    ours = on_node(list(reported_in(snapshot, source, name)), source.id, own=True)
     volume = snapshot.volumes.on_node(name, source.id)
     was_primary = volume is not None and own.contents.volume_id == volume.id
     relation = Relation.UNRELATED if ours is None else versions.compare(ours.contents, own.contents)

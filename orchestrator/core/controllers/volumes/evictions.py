@@ -34,7 +34,7 @@ from orchestrator.core.store.states import holds_place, is_live, is_wanted
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import has_unknown_backups
 from orchestrator.core.volumes.copies import demand_on
-from orchestrator.core.volumes.departures import MEANT_TO_STAY, drained_groups, is_dispensable, move_of
+from orchestrator.core.volumes.departures import MEANT_TO_STAY, drained_groups, is_dispensable, move_of, names_on
 from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.groups import Group, groups_of
 from orchestrator.core.volumes.homes import report_of, written
@@ -143,8 +143,20 @@ class Evictions:
                 self._begin(group, min(roomy, key=lambda each: each.id, default=None))
 
     def _drain(self, node: Node) -> None:
-        waiting, room = [], self.max_idle_moves
-        for group, causes in drained_groups(self.snapshot, self._users, node):
+        """Volumes that no service mounts are looked at only when it is their turn, because a node may have hundreds."""
+        names = names_on(self.snapshot, self._users, node)
+        unused = {name for name in names if not (self._users.mounts(name) or move_of(self.snapshot, name, node))}
+        room = self._drain_volumes(node, [name for name in names if name not in unused], self.max_idle_moves)
+        left = {used.name for used in node.description.used_volumes if used.left_behind}
+        queue = sorted(unused, key=lambda name: (name in left, name))
+        while queue and room > 0:
+            next_ones, queue = queue[:room], queue[room:]
+            room = self._drain_volumes(node, next_ones, room)
+
+    def _drain_volumes(self, node: Node, names: Sequence[str], room: int) -> int:
+        """`room`: how many idle groups may begin to move. Returns what is left of that."""
+        waiting = []
+        for group, causes in drained_groups(self.snapshot, self._users, node, names):
             moves = [move_of(self.snapshot, name, node) for name in group.names]
             if all(moves):
                 room -= group.is_idle and not any(report_of(node, each).problem for each in moves if each)
@@ -156,6 +168,7 @@ class Evictions:
             if not group.is_idle or room > 0:
                 has_begun = self._begin(group, best_target(self.snapshot, self._users, group, self._rooms))
                 room -= has_begun and group.is_idle
+        return room
 
     def _follow(self, owner: Owner) -> None:
         """Brings the volumes of a waiting slot to one node that its constraints allow."""
