@@ -22,6 +22,7 @@ from swarm.specs.scheduling import modes
 from swarm.specs.scheduling.constraints import MAX_CONSTRAINTS
 from swarm.specs.storage import volumes
 from swarm.specs.syntax import checks, setting, values
+from swarm.specs.templates import MAX_STEPS as MAX_LOOP_STEPS
 from swarm.text.escaping import MAX_QUOTED
 
 from agent.images import archives as image_archives
@@ -67,6 +68,7 @@ LIMITS = {
         ("variables, mounts, secrets and other lists: entries in each", setting.MAX_ITEMS),
         ("one argument or variable", f"{values.MAX_TEXT:,} characters"),
         ("host name of a container", f"{names.MAX_HOST_NAME} characters"),
+        ("steps of loops in the templates of its variables, or of one secret or config", MAX_LOOP_STEPS),
         ("revisions that are kept", KEPT_REVISIONS),
         ("runs of a scheduled job at the same time", runs.MAX_CONCURRENT_RUNS),
     ),

@@ -188,6 +188,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
             kind.message,
             request.request_id,
             lambda snapshot: plain.create_object(snapshot, kind, request.spec, ids=self.ids),
+            about=request,
         )
         return control_pb2.ObjectResponse(object=packed(without_hidden(require_written(written))))
 
@@ -211,6 +212,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
             kind.message,
             request.request_id,
             lambda snapshot: plain.update_on_request(snapshot, kind, request, ids=self.ids),
+            about=request,
         )
         current = written or find(self.store.snapshot(), kind, request.reference)
         return control_pb2.ObjectResponse(object=packed(without_hidden(current)))

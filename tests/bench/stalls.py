@@ -19,6 +19,7 @@ from pathlib import Path
 import grpc
 from swarm.basics.clock import timestamp
 from swarm.basics.names import MANAGER_TLS_NAME, STACK_LABEL
+from swarm.basics.packing import packed
 from swarm.identity.peers import TlsFiles
 from swarm.rpc.channels import MAX_MESSAGE_BYTES, open_blocking_channel
 from swarm.rules.reports import MAX_DESCRIPTION_BYTES, MAX_STATUS_BYTES
@@ -45,6 +46,8 @@ HEARTBEAT = 0.2  # seconds
 REST = 1.0  # seconds in which the leader must be idle
 IDLE = 0.15  # of a core, with the measurement's own timer
 COLUMNS = dict(zip(timed_manager.FIGURES, ("CPU of a callback", "CPU of a turn", "delay of a timer"), strict=True))
+LONG_LOOP = "{{range 19000}}{{end}}"
+ENDLESS_TEMPLATE = "# a comment\n" * 80_000 + "{{range 1000000000}}{{if 1}}{{end}}{{end}}"
 _STALL = re.compile(rf"^{timed_manager.PREFIX} (\w+) (\S+)$", re.MULTILINE)
 
 
@@ -87,6 +90,19 @@ def stack(name: str, mounts: int, size: int = messages.MAX_SPEC_BYTES) -> contro
             break
         request.contents.services.append(spec)
         request.resolve_image[spec.name] = "never"
+    return request
+
+
+def templated_config(name: str, template: str) -> control.CreateObjectRequest:
+    spec = types.FileSpec(name=name, data=template.encode(), template_driver="golang")
+    return control.CreateObjectRequest(kind="config", spec=packed(spec))
+
+
+def looping_stack(name: str) -> control.DeployStackRequest:
+    """A small request in which each service uses most of its steps."""
+    request = stack(name, 0, 2000)
+    for spec in request.contents.services:
+        spec.task.container.env.append(f"A={LONG_LOOP}")
     return request
 
 
@@ -181,7 +197,14 @@ def _cases() -> Iterator[tuple[Manager, dict[str, Callable[[], object]]]]:
                 code = member.DeployStack.future(request, timeout=LIMIT).code()
                 assert code in (grpc.StatusCode.PERMISSION_DENIED, grpc.StatusCode.RESOURCE_EXHAUSTED), code
 
+            def configure(template: str, expected: grpc.StatusCode) -> None:
+                code = member.CreateObject.future(templated_config("shop-config", template), timeout=LIMIT).code()
+                assert code == expected, code
+
             yield leader, {
+                "refused template of 960 kB": lambda: configure(ENDLESS_TEMPLATE, grpc.StatusCode.INVALID_ARGUMENT),
+                "config of 50,000 placeholders": lambda: configure("{{.Task.Slot}}\n" * 50_000, grpc.StatusCode.OK),
+                "small stack with long loops": lambda: deploy(looping_stack("shop-loops")),
                 "refused stack of 190,000 mounts": lambda: refused(stack("blog", MAX_ITEMS, 1_900_000)),
                 "service of 512 KiB": lambda: create(largest_service()),
                 "stack of large services": lambda: deploy(stack("shop-a", MAX_ITEMS)),

@@ -4,6 +4,7 @@ import logging
 from collections.abc import Collection, Iterable
 
 import grpc
+from google.protobuf.message import Message
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import NotFound, SwarmError, from_rpc
 from swarm.concurrency.cancellation import raise_if_cancelled
@@ -68,12 +69,12 @@ class TrustCalls(Calls):
             warnings += enforce(rule, use.image, found)
         return warnings
 
-    async def _admit_changes(self, request_id: str, decide: Decide) -> list[str]:
+    async def _admit_changes(self, request_id: str, decide: Decide, *, about: Message | None = None) -> list[str]:
         """Like `_admit_images`, for a request that takes its images from the store, as a rollback does."""
         snapshot = self.store.snapshot()
         if not trust.has_rules(snapshot) or self.store.written_by(request_id) is not None:
             return []
-        return await self._admit_images(trust.added_by(snapshot, decide(snapshot)))
+        return await self._admit_images(trust.added_by(snapshot, await in_thread(snapshot, decide, about=about)))
 
     async def verify_needed_images(self) -> None:
         """Verifies what was deployed before its rule, for `status` and for automatic rollbacks. Runs until cancelled."""

@@ -5,10 +5,11 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from functools import partial
 
+from google.protobuf.message import Message
 from swarm.audit.calls import acting_for, current_call
 from swarm.basics.errors import InvalidArgument, RegistrySilent, SwarmError
 from swarm.identity.authorization import is_team_member
-from swarm.rpc.large import off_loop_if_large
+from swarm.rpc.large import is_large, off_loop_if_large
 from swarm.rpc.servers import current_peer
 from swarm.rules.feature_levels import check_managers
 from swarm.specs.https.routes import route_secrets, take_labels
@@ -126,8 +127,9 @@ class ServiceCalls(TrustCalls):
     ) -> control_pb2.CreateServiceResponse:
         request.one_off.SetInParent()
         decide = partial(create_one_off, request=request, ids=self.ids)
-        warnings = await self._admit_changes(request.request_id, decide)
-        written = await self._write(types_pb2.Service, request.request_id, decide)
+        about = self._with_stored_spec(request)
+        warnings = await self._admit_changes(request.request_id, decide, about=about)
+        written = await self._write(types_pb2.Service, request.request_id, decide, about=about)
         return control_pb2.CreateServiceResponse(service=require_written(written), warnings=warnings)
 
     async def ListServices(
@@ -189,7 +191,7 @@ class ServiceCalls(TrustCalls):
             warnings += await self._admit_changes(request.request_id, lambda snapshot: change(snapshot).changes)
         if request.dry_run:
             preview = partial(requests.preview_change, request=request, now=now, ids=self.ids, user=user)
-            response = await in_thread(await self._read(), preview, about=request)
+            response = await in_thread(await self._read(), preview, about=self._with_stored_spec(request))
             response.warnings[:] = [*warnings, *response.warnings]
             return response
         written = await self._write_spec(request, current.id, change, warnings)
@@ -331,11 +333,19 @@ class ServiceCalls(TrustCalls):
             changes, latest[:] = change(snapshot)
             return with_service_login(snapshot, changes, service_id, request.login) if request.login.name else changes
 
-        written = await self._write(types_pb2.Service, request.request_id, decide, about=request)
+        about = request if isinstance(request, control_pb2.CreateServiceRequest) else self._with_stored_spec(request)
+        written = await self._write(types_pb2.Service, request.request_id, decide, about=about)
         warnings += latest
         snapshot = self.store.snapshot()
         own = snapshot.services.get(service_id) or snapshot.services.by_name(request.spec.name)
         return own if written and own and written.id != own.id else written  # it may be a service that lost a route
+
+    def _with_stored_spec(self, request: control_pb2.UpdateServiceRequest | control_pb2.CreateOneOffRequest) -> Message:
+        """What a request about a service has to check: itself if it is large, or else the stored spec."""
+        with suppress(SwarmError):  # the decision reports it
+            if not is_large(request):
+                return find_service(self.store.snapshot(), request.reference).spec
+        return request
 
     async def _check_routes(self, request: SpecRequest, before: types_pb2.ServiceSpec) -> list[str]:
         """Checks the spec's routes for conflicts, and checks their secrets. Returns warnings about the proxies."""

@@ -5,8 +5,10 @@ from functools import lru_cache, partial
 from itertools import accumulate
 
 from google.protobuf.message import Message
-from swarm.rpc.large import cpu_threads, is_large, off_loop
+from swarm.rpc.large import cpu_threads, is_large, may_have_template, off_loop
+from swarm.v1.stacks_pb2 import ReleaseFile
 
+from orchestrator.core.store import kinds
 from orchestrator.core.store.snapshot import Snapshot
 
 LARGE = 1000  # objects; a scan of fewer takes some milliseconds at most
@@ -22,9 +24,17 @@ async def in_thread[T](snapshot: Snapshot, scan: Callable[[Snapshot], T], *, abo
 
 
 def _is_large(snapshot: Snapshot) -> bool:
-    return snapshot.size() >= LARGE or _are_large(snapshot.services)
+    return (
+        snapshot.size() >= LARGE or _are_large(snapshot.services) or _have_templates(snapshot.table(kinds.RELEASE_FILE))
+    )
 
 
 @lru_cache(maxsize=1)  # a table never changes, and to measure a message is to serialize it
 def _are_large(services: Iterable[Message]) -> bool:
     return any(total >= LARGE_SERVICES for total in accumulate(each.ByteSize() for each in services))
+
+
+@lru_cache(maxsize=1)
+def _have_templates(files: Iterable[ReleaseFile]) -> bool:
+    """Releases, rollbacks and rehearsals check these files, but their messages have only the ids."""
+    return any(may_have_template(file.data) for file in files)

@@ -19,7 +19,13 @@ _CHECKERS = cpu_threads("checker")
 
 
 def is_large(message: Message | None) -> bool:
-    return message is not None and message.ByteSize() >= LARGE_BYTES
+    """Whether the work on a message may take long. Any template counts, because a short one can have a long loop."""
+    data = b"" if message is None else message.SerializeToString()
+    return len(data) >= LARGE_BYTES or may_have_template(data)
+
+
+def may_have_template(data: bytes) -> bool:
+    return b"{{" in data
 
 
 async def off_loop[T](work: Callable[[], T], threads: Executor = _CHECKERS) -> T:

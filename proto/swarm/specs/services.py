@@ -366,7 +366,7 @@ def check_service_spec(spec: types.ServiceSpec) -> None:
         raise refuse("spec", f"is {spec.ByteSize()} bytes large; at most {MAX_SPEC_BYTES} are allowed")
     expanded = types.ServiceSpec()
     expanded.CopyFrom(spec)
-    budget, values = task_budget(), replace(SAMPLE, labels=spec.labels)
+    budget, values = task_budget(), replace(SAMPLE, labels=dict(spec.labels))
     for container in containers_of(expanded.task):
         container.CopyFrom(expand_container(container, values, budget))
         with in_field("task.container"):

@@ -30,9 +30,7 @@ PLACEHOLDERS = (
     ".Service.ID", ".Service.Name", ".Service.Labels.KEY", ".Node.ID", ".Node.Hostname", ".Node.Platform.OS",
     ".Node.Platform.Architecture", ".Task.ID", ".Task.Name", ".Task.Slot", *OWN_PLACEHOLDERS,
 )  # fmt: skip
-# For the variables of a container together, and again for its files. Each character of a template adds a step, so only
-# loops can use them up.
-MAX_STEPS = 20_000
+MAX_STEPS = 20_000  # of loops, for the variables of a container together, and again for its files
 MAX_CHARACTERS = 16 << 20
 MAX_NAME_STEPS = 2_000  # the managers evaluate the names of every task
 MAX_NAME_CHARACTERS = 1 << 20
@@ -44,7 +42,7 @@ _PLACEHOLDER = re.compile(
     |"(?:(?!\}\})[^"\\])*"|`(?:(?!\}\})[^`])*`)\s*+-?\}\}""",
     re.VERBOSE,
 )
-_ACTION = re.compile(r"\{\{-?\s*(.*?)\s*-?\}\}", re.DOTALL)  # in a text for which `_is_plain` holds
+_ACTION = re.compile(r"\{\{-?\s*+((?:\s*+\S)*?)\s*+-?\}\}")  # exact in a text for which `_is_plain` holds
 _OF_SERVICE = re.compile(
     rf"{STRING}|index\s+\$?\.Service\.Labels\s+(?P<key>{STRING})"
     r"|(?<![\w)])\$?(?P<path>\.Service\.(?:ID|Name|Labels\.(?P<name>\w+))|\.Task\.Slot)\b"
@@ -156,6 +154,25 @@ def _evaluated(text: str, values: Values, budget: Budget, subject: str, function
         raise InvalidArgument(f"{place}: {problem}") from None
 
 
+def _actions(text: str) -> Iterator[re.Match[str]]:
+    """The search ends at the last `}}`, or each `{{` behind it would read the whole rest."""
+    return _ACTION.finditer(text, 0, text.rfind("}}") + 2)
+
+
+def _with_actions(text: str, replacement: Callable[[re.Match[str]], str]) -> str:
+    """Replaces each of `_actions`."""
+    start, closing, rest = text.rpartition("}}")
+    return _ACTION.sub(replacement, start + closing) + rest
+
+
+def _free_steps(text: str, values: Values) -> int:
+    """The steps that a template gets besides `MAX_STEPS`, so that only loops can use those up.
+
+    A check grants one for each character of an action. A task also gets one for each character of plain text, because
+    stored templates may need them."""
+    return sum(len(found[0]) for found in _actions(text)) if values.is_sample else len(text)
+
+
 def _is_plain(text: str) -> bool:
     """Whether each action is a single placeholder, or a quoted text."""
     position, last = 0, text.rfind("}}")
@@ -185,7 +202,7 @@ def expanded(text: str, values: Values) -> str:
     def value(found: re.Match[str]) -> str:
         return values.plain.get(found[1]) or _evaluated(found[0], values, Budget(), subject)
 
-    return _ACTION.sub(value, text)
+    return _with_actions(text, value)
 
 
 def is_for_slot(volume: str) -> bool:
@@ -201,12 +218,12 @@ def is_for_task(volume: str) -> bool:
 def in_slot(text: str, service: str, slot: int) -> str:
     """Fills in what all tasks of a numbered slot have in common, on any node. Other placeholders stay."""
     known = {".Task.Slot": str(slot), ".Service.Name": service}
-    return _ACTION.sub(lambda found: known.get(found[1], found[0]), text) if slot and "{{" in text else text
+    return _with_actions(text, lambda found: known.get(found[1], found[0])) if slot and "{{" in text else text
 
 
 def in_service(text: str, service: str) -> str:
     """Fills in the name of the service. Other placeholders stay."""
-    return _ACTION.sub(lambda found: service if found[1] == ".Service.Name" else found[0], text)
+    return _with_actions(text, lambda found: service if found[1] == ".Service.Name" else found[0])
 
 
 def as_first_replica(text: str, service: types.Service) -> str:
@@ -227,15 +244,16 @@ def as_first_replica(text: str, service: types.Service) -> str:
         return _literal(expanded(found[0], values)) if ".Service." in found[1] else found[0]
 
     if _is_plain(text) and not _trims(text):
-        return _ACTION.sub(placeholder, text)
-    filled, position = "", 0
+        return _with_actions(text, placeholder)
+    filled, position = list[str](), 0
     for part in (each for each in parts_of(text, Budget()) if isinstance(each, Action)):
         action = _OF_SERVICE.sub(in_action, text[part.start : part.end])
         if ".Service" in re.sub(STRING, "", action):  # no literal can stand for all labels
             subject = f"a template of {service.spec.name!r} that reads all labels cannot use the task or the node here"
             return _literal(valid_unicode(_evaluated(text, values, task_budget(), subject)))
-        filled, position = filled + text[position : part.start] + action, part.end
-    return filled + text[position:]
+        filled += text[position : part.start], action
+        position = part.end
+    return "".join(filled) + text[position:]
 
 
 def _literal(text: str) -> str:
@@ -258,7 +276,7 @@ def expanded_file(data: bytes, subject: str, values: Values, lookup: Lookup, bud
         return from_bytes(found)
 
     functions = {kind: partial(content, kind) for kind in ("secret", "config", "env")}
-    budget.steps += len(text)
+    budget.steps += _free_steps(text, values)
     return as_bytes(_evaluated(text, values, budget, subject, functions))
 
 
@@ -323,7 +341,7 @@ def expand_container(
         filled.hostname = expanded_host_name(container.hostname, values)
     with in_field("task.container.env"):
         budget = budget or task_budget()
-        budget.steps += sum(map(len, container.env))
+        budget.steps += sum(_free_steps(entry, values) for entry in container.env)
         for number, entry in enumerate(container.env):
             subject = f"the variable {entry.partition('=')[0][:80]}"
             filled.env[number] = valid_unicode(_evaluated(entry, values, budget, subject))
@@ -340,7 +358,7 @@ def expand_container(
 
 def _expanded_source(mount: types.Mount, values: Values) -> str:
     template, source = mount.source, expanded(mount.source, values)
-    if any(found[1] in OWN_PLACEHOLDERS for found in _ACTION.finditer(template)):
+    if any(found[1] in OWN_PLACEHOLDERS for found in _actions(template)):
         raise InvalidArgument(f"the mount {template!r} cannot have this placeholder; use .Task.Slot or .Node.ID")
     if mount.type == types.MOUNT_TYPE_VOLUME and source != template and not is_volume_name(source):
         raise InvalidArgument(f"the volume {template!r} becomes {source!r}, which is not a valid volume name")
@@ -367,7 +385,7 @@ def is_mount_template(text: str) -> bool:
         expanded(text, SAMPLE)
     except InvalidArgument:
         return False
-    return not any(found[1] in OWN_PLACEHOLDERS for found in _ACTION.finditer(text))
+    return not any(found[1] in OWN_PLACEHOLDERS for found in _actions(text))
 
 
 def has_mount_templates(mounts: Iterable[types.Mount]) -> bool:
@@ -408,7 +426,7 @@ def _with_names(text: str, values: Values, subject: str) -> str:
     if not is_mount_template(text):
         return text
     values = replace(values, is_sample=False)  # a missing label would give the parent directory
-    for found in _ACTION.finditer(text):
+    for found in _actions(text):
         is_quoted = found[1].startswith(('"', "`"))
         if not (is_quoted or _PLAIN_NAME.fullmatch(expanded(found[0], values))):
             raise InvalidArgument(

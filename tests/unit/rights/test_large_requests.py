@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 from swarm.audit.calls import acting_for, current_call
-from swarm.basics.errors import PermissionDenied, ResourceExhausted
+from swarm.basics.errors import InvalidArgument, PermissionDenied, ResourceExhausted
 from swarm.basics.ids import id_source
+from swarm.basics.names import STACK_LABEL
 from swarm.rpc.large import off_loop
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -19,7 +20,7 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.core.controllers.core import ControlCore
-from orchestrator.core.store import Create, Snapshot
+from orchestrator.core.store import Create, Snapshot, kinds
 from orchestrator.core.store.threads import LARGE, in_thread
 from orchestrator.core.teams import admission
 from orchestrator.features.delivery.releases import beginning
@@ -27,7 +28,15 @@ from orchestrator.features.delivery.releases.contents import loaded
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.stacks.model import CurrentObjects
 from orchestrator.stacks.plan import plan
-from tests.bench.stalls import largest_service, service, stack
+from tests.bench.stalls import (
+    ENDLESS_TEMPLATE,
+    LONG_LOOP,
+    largest_service,
+    looping_stack,
+    service,
+    stack,
+    templated_config,
+)
 from tests.support.effort import at_most_lines
 from tests.support.members import served_to_members
 from tests.unit.orchestrator.api.support import Api, ServedApi
@@ -96,6 +105,46 @@ def test_a_thread_checks_a_large_service(ann: Member) -> None:
     with ann.at_most_lines_on_loop(300_000):
         created = ann.call("CreateService", control.CreateServiceRequest(spec=spec, no_resolve_image=True))
     assert created.service.spec.task.pre_start == spec.task.pre_start
+
+
+LESS_THAN_A_LOOP = 100_000  # lines
+LOOP = LONG_LOOP.encode()
+
+
+def test_a_thread_checks_the_template_of_a_config(ann: Member) -> None:
+    with ann.at_most_lines_on_loop(LESS_THAN_A_LOOP):
+        with pytest.raises(InvalidArgument, match="too many steps"):
+            ann.call("CreateObject", templated_config("shop-conf", ENDLESS_TEMPLATE))
+        ann.call("CreateObject", templated_config("shop-conf", LONG_LOOP))
+        [stored] = ann.served.api.snapshot.table(kinds.CONFIG)
+        spec = templated_config("shop-conf", f"new {LONG_LOOP}").spec
+        update = control.UpdateObjectRequest(kind="config", reference=stored.id, spec=spec, version=stored.meta.version)
+        ann.call("UpdateObject", update)
+
+
+def test_a_thread_checks_the_templates_of_a_small_service_at_each_change(ann: Member) -> None:
+    spec = service("shop-web")
+    spec.task.container.env.append(f"A={LONG_LOOP}")
+    with ann.at_most_lines_on_loop(LESS_THAN_A_LOOP):
+        ann.call("CreateService", control.CreateServiceRequest(spec=spec, no_resolve_image=True))
+        scaled = types.ServiceSpec(mode={"replicated": {"replicas": 2}})
+        ann.call("UpdateService", control.UpdateServiceRequest(reference=spec.name, spec=scaled, no_resolve_image=True))
+        ann.call("CreateOneOff", control.CreateOneOffRequest(reference=spec.name))
+
+
+@pytest.mark.slow
+def test_a_thread_checks_the_templates_of_a_small_stack(ann: Member) -> None:
+    with ann.at_most_lines_on_loop(3 * LESS_THAN_A_LOOP):
+        ann.call("DeployStack", looping_stack("shop"))
+
+
+def test_a_thread_checks_a_template_that_a_release_names_by_its_id(ann: Member) -> None:
+    staged = ann.call("StageReleaseFile", control.StageReleaseFileRequest(stack="shop", data=LOOP))
+    spec = types.FileSpec(name="shop_conf", labels={STACK_LABEL: "shop"}, template_driver="golang")
+    request = control.DeployStackRequest(name="shop", contents={"configs": [{"spec": spec, "file_id": staged.file_id}]})
+    with ann.at_most_lines_on_loop(LESS_THAN_A_LOOP):
+        ann.call("DeployStack", request)
+    assert [each.spec.data for each in ann.served.api.snapshot.table(kinds.CONFIG)] == [LOOP]
 
 
 @pytest.mark.parametrize(

@@ -11,10 +11,15 @@ from swarm.specs.templates import (
     expanded,
     expanded_command,
     expanded_file,
+    in_service,
+    in_slot,
+    is_mount_template,
     task_budget,
     values_of,
 )
 from swarm.v1 import types_pb2 as types
+
+from tests.support.effort import at_most_lines
 
 TASK = types.Task(id="t1", service_id="s1", service_name="web", slot=2, node_id="n1")
 SPEC = types.ServiceSpec(name="web", labels={"tier": "front", "a.b": "dotted", "up": "../../etc"})
@@ -105,6 +110,29 @@ def test_variables_share_their_bounds_and_only_loops_reach_them() -> None:
     with pytest.raises(InvalidArgument, match="too many steps"):
         expand_container(types.ContainerSpec(env=["A={{range 9000}}{{end}}"] * 3), VALUES)
     assert file('{{""}}x' * 5000) == "x" * 5000
+
+
+@pytest.mark.parametrize("evaluate", [variable, file])
+def test_plain_text_gives_a_check_no_steps(evaluate) -> None:
+    with at_most_lines(600_000), pytest.raises(InvalidArgument, match="too many steps"):
+        evaluate("# a comment\n" * 80_000 + "{{range 1000000000}}{{if 1}}{{end}}{{end}}", SAMPLE)
+
+
+def test_a_check_accepts_any_number_of_actions_outside_loops() -> None:
+    assert file("{{1}}\n" * 6000 + "{{range 19000}}{{end}}", SAMPLE) == "1\n" * 6000
+
+
+def test_a_stored_template_keeps_the_steps_of_its_plain_text() -> None:
+    text = "# a comment\n" * 1000
+    assert file(text + "{{range 30000}}{{end}}") == text
+
+
+@pytest.mark.parametrize("rest", ["{" * 1_000_000, '{{"' + " " * 1_000_000 + '"}}'], ids=["braces", "spaces"])
+def test_the_search_for_actions_is_linear(rest: str) -> None:
+    """A quadratic one would take hours, in a regular expression that no other thread can interrupt."""
+    assert in_slot("{{ .Task.Slot }}" + rest, "web", 2) == "2" + rest
+    assert in_service("{{.Service.Name}}" + rest, "web") == "web" + rest
+    assert is_mount_template("{{.Task.Slot}}" + rest)
 
 
 def test_only_files_reach_secrets() -> None:
