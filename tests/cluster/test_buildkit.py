@@ -127,6 +127,24 @@ def test_a_rebuild_sees_changes_and_shows_cached_steps(docker: Client) -> None:
     assert "RUN echo" not in docker("buildx", "du", "--verbose")
 
 
+def test_each_change_after_an_unchanged_rebuild_reaches_the_image(docker: Client) -> None:
+    write(Dockerfile="FROM web\nCOPY src /src\n", src__a="one", src__b="b", src__c="c")
+    changes = [
+        ("true", "cat a", "one"),
+        ("printf two > a", "cat a", "two"),
+        ("chmod 700 a", "stat -c %a a", "700"),
+        ("ln -s a link", "readlink link", "a"),
+        ("ln -sf b link", "readlink link", "b"),
+        ("rm b", "echo *", "a c link"),
+        ("echo src/c > ../.dockerignore", "echo *", "a link"),
+    ]
+    for change, look, expected in changes:
+        subprocess.run(["sh", "-c", change], cwd="src", check=True)
+        build(docker, "-t", "made:1", ".")
+        assert re.search(r"COPY src /src\n#\d+ CACHED", build(docker, "-t", "made:1", "."))
+        assert docker("run", "--rm", "--workdir", "/src", "made:1", "sh", "-c", look) == expected
+
+
 def test_the_result_can_be_files_or_nothing(docker: Client) -> None:
     script = "mkdir -p a/b a-b && seq 900000 > a/b/long && : > empty && ln empty a/same && ln -s a/b link"
     write(

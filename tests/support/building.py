@@ -9,7 +9,7 @@ from typing import Any
 from swarm.v1.builds_pb2 import BuildOptions, BuildOutput, StepProgress
 from swarm.v1.types_pb2 import LoginSpec
 
-from agent.images.build.client import OnTransfer
+from agent.images.build.client import ContextFiles, OnTransfer
 from agent.images.store import BuildahImages
 
 
@@ -26,9 +26,9 @@ class LocalClient:
     @asynccontextmanager
     async def context(
         self, name: str, patterns: Sequence[str], on_transfer: OnTransfer | None = None
-    ) -> AsyncIterator[Path]:
+    ) -> AsyncIterator[ContextFiles]:
         self.asked.append((name, list(patterns)))
-        yield self.directories[name]
+        yield ContextFiles(self.directories[name])
 
     async def secret(self, secret_id: str) -> bytes | None:
         return self.secrets.get(secret_id)

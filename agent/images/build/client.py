@@ -3,11 +3,16 @@
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from swarm.v1.types_pb2 import LoginSpec
 
 type OnTransfer = Callable[[int, int], Awaitable[None]]  # takes the bytes that have arrived, and all that are expected
+
+
+class ContextFiles(NamedTuple):
+    root: Path
+    identity: str = ""  # equal only for equal files; empty if that is unknown
 
 
 class BuildClient(Protocol):
@@ -15,7 +20,7 @@ class BuildClient(Protocol):
 
     def context(
         self, name: str, patterns: Sequence[str], on_transfer: OnTransfer | None = None
-    ) -> AbstractAsyncContextManager[Path]:
+    ) -> AbstractAsyncContextManager[ContextFiles]:
         """Yields a directory on this node with the context's files that the patterns name, and the targets of their links.
 
         It may contain further files of the context, but none that `.dockerignore` excludes. All files belong to root. The

@@ -25,12 +25,12 @@ from agent.images.build.snapshots import MAX_LAYERS, BuildSnapshot, BuildWorkspa
 from agent.images.build.sources import BuildSources, Fetched, context_patterns
 
 MAX_PARALLEL = max(4, 2 * (os.cpu_count() or 1))  # steps of one build
-MAX_REMEMBERED = 2000  # digests of files in snapshots
+MAX_REMEMBERED = 2000  # digests of files in snapshots and contexts
 _LONGEST_DESCRIPTION = 200
 
 
 class SourceDigests:
-    """The digests of what steps read, for all builds. Snapshots never change, so each is read only once."""
+    """The digests of what steps read, for all builds. The files of one identity never change, so they are read only once."""
 
     def __init__(self, files: Digests) -> None:
         self.files = files
@@ -52,9 +52,8 @@ class SourceDigests:
         selection: object,
         read: Callable[[list[Path]], Awaitable[str]],
     ) -> str:
-        key = ""
-        if all(tree in sources.snapshots for tree in trees):
-            key = keys.digest_of([sources.snapshots[tree].identity for tree in trees], selection)
+        identities = [sources.identity_of(tree) for tree in trees]
+        key = keys.digest_of(identities, selection) if all(identities) else ""
         if key in self._known:
             return self._known[key]
         async with AsyncExitStack() as stack:

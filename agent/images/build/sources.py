@@ -58,6 +58,7 @@ class BuildSources:
         self._progress = progress
         self._resources = resources
         self._directories: dict[graph.Tree, Path] = {}
+        self._identities: dict[graph.Tree, str] = {}  # of the client's contexts
         self.snapshots: dict[graph.Tree, BuildSnapshot] = {
             graph.Scratch(): BuildSnapshot()
         }  # of images and finished steps
@@ -68,9 +69,13 @@ class BuildSources:
             self._directories[tree] = await self._fetch(tree, patterns)
         return self._directories[tree]
 
+    def identity_of(self, tree: graph.Tree) -> str:
+        """Equal only for equal files, also in other builds. Empty if that is unknown."""
+        return self.snapshots[tree].identity if tree in self.snapshots else self._identities.get(tree, "")
+
     async def _fetch(self, tree: Fetched, patterns: Sequence[str]) -> Path:
         if isinstance(tree, graph.Context):
-            return await self._context(tree.name, patterns)
+            return await self._context(tree, patterns)
         directory = self._workspace.new_directory()
         if isinstance(tree, graph.Text):
             await in_thread(lambda _: copying.write_text(tree, directory))
@@ -82,12 +87,13 @@ class BuildSources:
             await remote.download(tree, directory, self._client)
             return directory
 
-    async def _context(self, name: str, patterns: Sequence[str]) -> Path:
-        place = self._contexts.get(name, "")
+    async def _context(self, tree: graph.Context, patterns: Sequence[str]) -> Path:
+        name, place = tree.name, self._contexts.get(tree.name, "")
         with self._progress.step(f"[internal] load build context {name}".rstrip()) as report:
             if place.startswith(OF_CLIENT):
                 context = self._client.context(name, patterns, report.transferring)
-                return await self._resources.enter_async_context(context)
+                root, self._identities[tree] = await self._resources.enter_async_context(context)
+                return root
             if not place:
                 raise InvalidArgument("the build has no context, but the Dockerfile needs files from it")
             self._check_may_download()

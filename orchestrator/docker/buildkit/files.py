@@ -5,6 +5,7 @@ import posixpath
 import re
 import stat
 from collections.abc import Iterable
+from functools import lru_cache
 from tarfile import TarInfo
 
 from swarm.buildkit.session_pb2 import Stat
@@ -29,19 +30,24 @@ def entry_of(file: Stat) -> FileEntry | None:
     """Translates BuildKit's description of a file.
 
     None for devices and sockets. Each name of a hard link becomes a file of its own."""
-    kind = _KINDS.get(file.mode & _ANY_KIND)
-    if kind is None:
+    mode = _unix_mode(file.mode)
+    if mode is None:
         return None
-    mode = kind | file.mode & 0o777 | sum(ours for theirs, ours in _BITS.items() if file.mode & theirs)
     entry = FileEntry(path=file.path, mode=mode, modified_ns=file.modTime)
-    if kind == stat.S_IFLNK:
+    if stat.S_ISLNK(mode):
         entry.link = file.linkname
-    elif kind == stat.S_IFREG:
+    elif stat.S_ISREG(mode):
         entry.size = file.size
         # These clients send only size and time. Archives, package managers and coarse filesystems give different contents the
         # same time in whole seconds, so such a file is read in each build.
         entry.stamp = b"time" if file.modTime % _SECOND else b""
     return entry
+
+
+@lru_cache(maxsize=64)  # the many files of a context have few modes
+def _unix_mode(mode: int) -> int | None:
+    kind = _KINDS.get(mode & _ANY_KIND)
+    return kind and kind | mode & 0o777 | sum(ours for theirs, ours in _BITS.items() if mode & theirs)
 
 
 def stat_of(member: TarInfo) -> Stat | None:

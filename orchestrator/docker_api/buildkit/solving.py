@@ -81,7 +81,7 @@ class _Client:
 
     async def complete(self, options: BuildOptions) -> None:
         """Adds the Dockerfile and the client's directories, and reads their ignore files. Raises SwarmError."""
-        directories = self._sources.directories
+        directories, options.lists_all_files = self._sources.directories, True
         reading = {name: asyncio.create_task(self._read(each, [IGNORE_FILE])) for name, each in directories.items()}
         try:
             own = await self._read_dockerfile(options)

@@ -11,11 +11,13 @@ from tempfile import TemporaryDirectory
 
 import grpc
 from swarm.concurrency.cancellation import cancel_and_wait
-from swarm.http.messages import Stream
+from swarm.http.messages import RawStream, Stream
 from swarm.rpc.open_calls import OpenCalls
 
 CONNECT_TIMEOUT = 10.0  # seconds until both ends are connected
-PIECE = 256 << 10
+PROMPT_PIECES = 256  # in each direction; enough for a small build
+SMALL_PIECE = 16 << 10
+GATHERING_TIME = 0.001  # seconds
 _OPTIONS: list[tuple[str, int | str]] = [
     ("grpc.max_receive_message_length", 16 << 20),  # as BuildKit has it
     ("grpc.enable_http_proxy", 0),
@@ -26,6 +28,8 @@ _OPTIONS: list[tuple[str, int | str]] = [
 
 async def serve(stream: Stream, add_services: Callable[[grpc.aio.Server], None]) -> None:
     """Serves the gRPC calls that arrive on `stream`, until it closes."""
+    if not (greeting := await stream.read()):
+        return  # clients open some connections only to see whether we accept them
     calls = OpenCalls()
     server = grpc.aio.server(interceptors=[calls], options=_OPTIONS)
     add_services(server)
@@ -35,6 +39,7 @@ async def serve(stream: Stream, add_services: Callable[[grpc.aio.Server], None])
             server.add_insecure_port(f"unix:{path}")
             await server.start()
             reader, writer = await asyncio.open_unix_connection(path)
+        writer.write(greeting)
         await _carry(stream, reader, writer)
     finally:
         await asyncio.shield(server.stop(None))
@@ -70,19 +75,22 @@ async def calling(stream: Stream) -> AsyncGenerator[tuple[grpc.aio.Channel, asyn
 
 async def _carry(stream: Stream, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Returns when one side has closed the connection."""
-
-    async def inwards() -> None:
-        while data := await stream.read():
-            writer.write(data)
-            await writer.drain()
-
-    async def outwards() -> None:
-        while data := await reader.read(PIECE):
-            await stream.write(data)
-
-    directions = [asyncio.create_task(inwards()), asyncio.create_task(outwards())]
+    inner = RawStream(reader, writer)
+    directions = [asyncio.create_task(_pass_on(stream, inner)), asyncio.create_task(_pass_on(inner, stream))]
     try:
         await asyncio.wait(directions, return_when=asyncio.FIRST_COMPLETED)
     finally:
         await cancel_and_wait(*directions)
         writer.close()
+
+
+async def _pass_on(source: Stream, target: Stream) -> None:
+    """Copies bytes until `source` ends. On a busy connection, it lets small pieces gather.
+
+    Each file of a context takes four messages, and every single write wakes the other side."""
+    pieces = 0
+    while data := await source.read():
+        await target.write(data)
+        pieces += 1
+        if pieces > PROMPT_PIECES and len(data) < SMALL_PIECE:
+            await asyncio.sleep(GATHERING_TIME)

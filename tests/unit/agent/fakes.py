@@ -258,7 +258,7 @@ class FakeImages:
     async def build(
         self, options: BuildOptions, client: BuildClient, network: Path | None = None
     ) -> AsyncGenerator[BuildOutput]:
-        async with client.context("", ["."]) as context:
+        async with client.context("", ["."]) as (context, _):
             self.calls.append(f"build {sorted(path.name for path in context.iterdir())} {list(options.tags)}")
         yield BuildOutput(step=StepProgress(number=1, title="[1/1] RUN make", state=StepProgress.STATE_DONE))
         yield BuildOutput(result=BuildResult(image_id=self.image.id))

@@ -65,6 +65,7 @@ class KeptContexts:
         self._directory, self._boot_id = directory, boot_id
         self._max_copies, self._max_bytes = max_copies, max_bytes
         self._in_use: set[str] = set()
+        self._identities: dict[str, str] = {}  # of the copies that are not in use
         self._updates: dict[Mirror, asyncio.Event] = {}  # the running ones, oldest first
 
     @cached_property
@@ -83,12 +84,13 @@ class KeptContexts:
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)  # the files may be setuid root
         except OSError as error:
             raise disk_error(error, self._directory) from error
-        mirror = Mirror(self._directory / name, self._boot_id(), self.limits)
+        mirror = Mirror(self._directory / name, self._boot_id(), self.limits, self._identities.pop(name, ""))
         self._in_use.add(name)
         try:
             yield mirror
         finally:
             self._in_use.remove(name)
+            self._identities[name] = mirror.identity
             if mirror.has_changed:
                 await run_shielded(self._trim())
 
@@ -134,6 +136,7 @@ class KeptContexts:
             if copy.in_use or copy.name in self._in_use:
                 continue
             self._in_use.add(copy.name)
+            self._identities.pop(copy.name, None)
             try:
                 with suppress(FileNotFoundError):
                     (self._directory / copy.name / LIST).unlink()  # first, because the removal may be interrupted

@@ -15,6 +15,7 @@ with its earlier time, if the client's file has the same digest.
 # ruff: noqa: PTH101, PTH102, PTH108, PTH211
 
 import os
+import secrets
 import shutil
 import stat
 from collections.abc import Iterable, Mapping, Sequence
@@ -35,8 +36,9 @@ class Mirror:
 
     If files are `similar`, call `keep_equal` with their digests and then `remove_unequal`, before `write`."""
 
-    def __init__(self, directory: Path, boot_id: str, limits: Limits) -> None:
+    def __init__(self, directory: Path, boot_id: str, limits: Limits, identity: str = "") -> None:
         self.root = directory / "files"
+        self.identity = identity or secrets.token_hex()  # of the files; `begin` replaces it before it changes any
         self.wanted: set[int] = set()  # positions in the list
         self.similar: dict[int, str] = {}  # the paths of some of them
         self.wanted_bytes = self.received_bytes = 0
@@ -63,7 +65,7 @@ class Mirror:
         self._size_bytes = sum(entry.size for entry in entries if stat.S_ISREG(entry.mode))
         self._limits.check(size_bytes=self._size_bytes)
         found = changes(FileList.FromString(stored or b"").entries, entries)
-        self.has_changed = True
+        self.has_changed, self.identity = True, secrets.token_hex()
         self._list.unlink(missing_ok=True)
         if stored is None:
             with suppress(FileNotFoundError):

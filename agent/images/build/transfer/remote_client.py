@@ -14,10 +14,11 @@ from swarm.v1.builds_pb2 import BuildOptions, BuildOutput, ListFiles, ReadFiles
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host.disk import disk_error, scratch
-from agent.images.build.client import OnTransfer
+from agent.images.build.client import ContextFiles, OnTransfer
 from agent.images.build.transfer import ssh_agents
 from agent.images.build.transfer.conversation import Channel, Conversation
 from agent.images.build.transfer.kept import KeptContexts
+from agent.images.build.transfer.listing import IncomingList
 from agent.images.build.transfer.mirror import Mirror
 
 
@@ -35,16 +36,16 @@ class RemoteClient:
         temporary: Path,
     ) -> None:
         self._conversation, self._contexts, self._unpacked = conversation, options.contexts, unpacked
-        self._ignore_times = options.ignore_times
+        self._ignore_times, self._lists_all_files = options.ignore_times, options.lists_all_files
         self._kept, self._temporary = kept, temporary
         self._logins: dict[str, LoginSpec | None] = {}
 
     @asynccontextmanager
     async def context(
         self, name: str, patterns: Sequence[str], on_transfer: OnTransfer | None = None
-    ) -> AsyncIterator[Path]:
+    ) -> AsyncIterator[ContextFiles]:
         if name in self._unpacked:
-            yield self._unpacked[name]
+            yield ContextFiles(self._unpacked[name])
             return
         subject = f"the build context {name!r}" if name else "the build context"
         if not self._contexts.get(name, "").startswith("client:"):
@@ -56,12 +57,15 @@ class RemoteClient:
                     await self._update(mirror, channel, request, on_transfer)
                 except OSError as error:
                     raise disk_error(error, mirror.root) from error
-            yield mirror.root
+            yield ContextFiles(mirror.root, mirror.identity)
 
     async def _update(
         self, mirror: Mirror, channel: Channel, request: ListFiles, on_transfer: OnTransfer | None
     ) -> None:
-        incoming = await asyncio.to_thread(mirror.incoming_list)
+        if self._lists_all_files:
+            incoming = IncomingList(b"", self._kept.limits)
+        else:
+            incoming = await asyncio.to_thread(mirror.incoming_list)
         request.known_directories.extend(incoming.hints)
         async for files in channel.ask(BuildOutput(list_files=request, accepts_frames=True), "files"):
             incoming.add(files)

@@ -27,7 +27,7 @@ from swarm.v1.builds_pb2 import (
 )
 
 from orchestrator.docker_api.apis import LIMITS
-from orchestrator.docker_api.buildkit import endpoints
+from orchestrator.docker_api.buildkit import endpoints, tunnels
 from orchestrator.docker_api.node import build
 from orchestrator.docker_api.remote import RemoteManagers
 from orchestrator.docker_api.router import DockerApi
@@ -125,6 +125,19 @@ async def test_a_client_builds_an_image(images: Images, tmp_path: Path) -> None:
     assert images.contents == {path: content for path, content in context.items() if path not in ("b/", "ä")}
     assert images.entries["ä"].link == b"b/c" and stat.S_ISDIR(images.entries["b"].mode)
     assert (images.entries["a"].mode, images.entries["a"].modified_ns) == (stat.S_IFREG | 0o640, 7 * 10**9)
+
+
+async def test_many_small_files_arrive_whole(images: Images, tmp_path: Path) -> None:
+    context: dict[str, bytes | str] = {str(number): b"%d" % number for number in range(2 * tunnels.PROMPT_PIECES)}
+    await client(tmp_path, context).build()
+    assert images.contents == context
+
+
+async def test_a_connection_that_stays_silent_gets_no_server() -> None:
+    silent: Any = SimpleNamespace(read=lambda: asyncio.sleep(0, b""))
+    servers: list[grpc.aio.Server] = []
+    await tunnels.serve(silent, servers.append)
+    assert not servers
 
 
 async def test_only_requested_files_are_read_and_they_may_grow(images: Images, tmp_path: Path) -> None:

@@ -56,10 +56,11 @@ class Builder:
         self.outputs = [RESULT]
         self.options = BuildOptions()
         self.found: Any = None
+        self.identity = ""
         self.calls: list[str] = []
 
     async def _read(self, client: BuildClient) -> Any:
-        async with client.context(self.context, self.patterns) as root:
+        async with client.context(self.context, self.patterns) as (root, self.identity):
             return tree(root)
 
     async def build(self, options: BuildOptions, client: BuildClient, _: Any) -> AsyncGenerator[BuildOutput]:
@@ -187,6 +188,26 @@ def test_only_used_files_are_sent_and_only_if_they_changed(build: Run, builder: 
     assert builder.found["src/main.py"][1] == b"two"
     (project / ".dockerignore").write_bytes(b"\xef\xbb\xbfsrc/large\r\n")
     assert build(".").code == 0 and sorted(builder.found) == ["src", "src/main.py"]
+
+
+def test_the_files_keep_their_identity_only_until_anything_changes(build: Run, builder: Builder, project: Path) -> None:
+    main, link = project / "src/main.py", project / "link"
+    changes: list[Callable[[], object]] = [
+        lambda: None,
+        lambda: main.write_text("two"),
+        lambda: main.chmod(0o700),
+        lambda: link.symlink_to("notes"),
+        lambda: (link.unlink(), link.symlink_to("other")),
+        main.unlink,
+        lambda: (project / ".dockerignore").write_text("notes"),
+        lambda: asyncio.run(builder.contexts.prune()),
+    ]
+    seen = {""}
+    for change in changes:
+        change()
+        assert build(".").code == 0 and builder.identity not in seen
+        seen.add(first := builder.identity)
+        assert build(".").code == 0 and builder.identity == first
 
 
 class Wire:

@@ -98,6 +98,28 @@ async def test_builds_with_one_key_do_not_disturb_each_other(tmp_path: Path) -> 
         assert [path.name for path in other_user.root.iterdir()] == ["b"]
 
 
+async def test_equal_lists_of_two_teams_or_builds_have_different_identities(tmp_path: Path) -> None:
+    """Files may differ although their sizes and stamps are equal."""
+    kept = KeptContexts(tmp_path)
+    async with kept.reserve("red/app") as red, kept.reserve("red/app") as again, kept.reserve("blue/app") as blue:
+        for mirror in (red, again, blue):
+            update(mirror, file(b"a"))
+    assert len({red.identity, again.identity, blue.identity}) == 3
+
+
+async def test_a_build_that_fails_after_its_update_leaves_the_new_identity(tmp_path: Path) -> None:
+    kept = KeptContexts(tmp_path)
+    async with kept.reserve("key") as first:
+        update(first, file(b"a"))
+    with pytest.raises(InvalidArgument):
+        async with kept.reserve("key") as failed:
+            update(failed, file(b"a", stamp=b"2"), data=b"y")
+            raise InvalidArgument("a step failed")
+    async with kept.reserve("key") as last:
+        assert update(last, file(b"a", stamp=b"2")) == []
+    assert last.identity == failed.identity != first.identity
+
+
 async def test_a_known_directory_needs_its_proof_and_the_same_key(tmp_path: Path) -> None:
     """Managers begin the key of a member with the id of its team."""
     kept, listing = KeptContexts(tmp_path), serialized([file(b"a")])
