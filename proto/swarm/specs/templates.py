@@ -18,6 +18,7 @@ from typing import Any
 from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import MAX_HOST_NAME, OWN_PLACEHOLDERS, STACK_LABEL, is_host_name, is_volume_name, task_name
 from swarm.specs.syntax.checks import in_field
+from swarm.specs.syntax.placeholders import actions_in, is_plain, trims, with_actions
 from swarm.text.go_templates.evaluation import Dialect, Template
 from swarm.text.go_templates.functions import Functions
 from swarm.text.go_templates.limits import Budget, TemplateError
@@ -37,12 +38,6 @@ MAX_NAME_CHARACTERS = 1 << 20
 MAX_WORD_BYTES = (128 << 10) - 1  # of one variable or argument; MAX_ARG_STRLEN of Linux, without the final NUL
 MAX_WORDS_BYTES = 6 << 20  # of all together; Linux passes no more, whatever the size of the stack
 _PLAIN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
-_PLACEHOLDER = re.compile(
-    r"""\{\{-?\s*+(?:(?:\.\w+)+(?<!\.Service\.Labels)|(?:index\s+\.Service\.Labels|secret|config|env)\s+"(?:(?!\}\})[^"\\])*"
-    |"(?:(?!\}\})[^"\\])*"|`(?:(?!\}\})[^`])*`)\s*+-?\}\}""",
-    re.VERBOSE,
-)
-_ACTION = re.compile(r"\{\{-?\s*+((?:\s*+\S)*?)\s*+-?\}\}")  # exact in a text for which `_is_plain` holds
 _OF_SERVICE = re.compile(
     rf"{STRING}|index\s+\$?\.Service\.Labels\s+(?P<key>{STRING})"
     r"|(?<![\w)])\$?(?P<path>\.Service\.(?:ID|Name|Labels\.(?P<name>\w+))|\.Task\.Slot)\b"
@@ -154,39 +149,12 @@ def _evaluated(text: str, values: Values, budget: Budget, subject: str, function
         raise InvalidArgument(f"{place}: {problem}") from None
 
 
-def _actions(text: str) -> Iterator[re.Match[str]]:
-    """The search ends at the last `}}`, or each `{{` behind it would read the whole rest."""
-    return _ACTION.finditer(text, 0, text.rfind("}}") + 2)
-
-
-def _with_actions(text: str, replacement: Callable[[re.Match[str]], str]) -> str:
-    """Replaces each of `_actions`."""
-    start, closing, rest = text.rpartition("}}")
-    return _ACTION.sub(replacement, start + closing) + rest
-
-
 def _free_steps(text: str, values: Values) -> int:
     """The steps that a template gets besides `MAX_STEPS`, so that only loops can use those up.
 
     A check grants one for each character of an action. A task also gets one for each character of plain text, because
     stored templates may need them."""
-    return sum(len(found[0]) for found in _actions(text)) if values.is_sample else len(text)
-
-
-def _is_plain(text: str) -> bool:
-    """Whether each action is a single placeholder, or a quoted text."""
-    position, last = 0, text.rfind("}}")
-    while 0 <= (position := text.find("{{", position)) < last:
-        found = _PLACEHOLDER.match(text, position)
-        if found is None:
-            return False
-        position = found.end()
-    return True
-
-
-def _trims(text: str) -> bool:
-    """Whether `{{-` or `-}}` removes white space."""
-    return re.search(r"\s\{\{-|-\}\}\s", text) is not None
+    return sum(len(found[0]) for found in actions_in(text)) if values.is_sample else len(text)
 
 
 def expanded(text: str, values: Values) -> str:
@@ -196,13 +164,13 @@ def expanded(text: str, values: Values) -> str:
     if "{{" not in text:
         return text
     subject = repr(text[:80])
-    if not _is_plain(text):
+    if not is_plain(text):
         raise InvalidArgument(f"{subject} may have only single placeholders, such as {{{{.Task.Slot}}}}")
 
     def value(found: re.Match[str]) -> str:
         return values.plain.get(found[1]) or _evaluated(found[0], values, Budget(), subject)
 
-    return _with_actions(text, value)
+    return with_actions(text, value)
 
 
 def is_for_slot(volume: str) -> bool:
@@ -218,12 +186,12 @@ def is_for_task(volume: str) -> bool:
 def in_slot(text: str, service: str, slot: int) -> str:
     """Fills in what all tasks of a numbered slot have in common, on any node. Other placeholders stay."""
     known = {".Task.Slot": str(slot), ".Service.Name": service}
-    return _with_actions(text, lambda found: known.get(found[1], found[0])) if slot and "{{" in text else text
+    return with_actions(text, lambda found: known.get(found[1], found[0])) if slot and "{{" in text else text
 
 
 def in_service(text: str, service: str) -> str:
     """Fills in the name of the service. Other placeholders stay."""
-    return _with_actions(text, lambda found: service if found[1] == ".Service.Name" else found[0])
+    return with_actions(text, lambda found: service if found[1] == ".Service.Name" else found[0])
 
 
 def as_first_replica(text: str, service: types.Service) -> str:
@@ -243,8 +211,8 @@ def as_first_replica(text: str, service: types.Service) -> str:
             return "{{.Node.ID}}"
         return _literal(expanded(found[0], values)) if ".Service." in found[1] else found[0]
 
-    if _is_plain(text) and not _trims(text):
-        return _with_actions(text, placeholder)
+    if is_plain(text) and not trims(text):
+        return with_actions(text, placeholder)
     filled, position = list[str](), 0
     for part in (each for each in parts_of(text, Budget()) if isinstance(each, Action)):
         action = _OF_SERVICE.sub(in_action, text[part.start : part.end])
@@ -358,7 +326,7 @@ def expand_container(
 
 def _expanded_source(mount: types.Mount, values: Values) -> str:
     template, source = mount.source, expanded(mount.source, values)
-    if any(found[1] in OWN_PLACEHOLDERS for found in _actions(template)):
+    if any(found[1] in OWN_PLACEHOLDERS for found in actions_in(template)):
         raise InvalidArgument(f"the mount {template!r} cannot have this placeholder; use .Task.Slot or .Node.ID")
     if mount.type == types.MOUNT_TYPE_VOLUME and source != template and not is_volume_name(source):
         raise InvalidArgument(f"the volume {template!r} becomes {source!r}, which is not a valid volume name")
@@ -385,7 +353,7 @@ def is_mount_template(text: str) -> bool:
         expanded(text, SAMPLE)
     except InvalidArgument:
         return False
-    return not any(found[1] in OWN_PLACEHOLDERS for found in _actions(text))
+    return not any(found[1] in OWN_PLACEHOLDERS for found in actions_in(text))
 
 
 def has_mount_templates(mounts: Iterable[types.Mount]) -> bool:
@@ -426,7 +394,7 @@ def _with_names(text: str, values: Values, subject: str) -> str:
     if not is_mount_template(text):
         return text
     values = replace(values, is_sample=False)  # a missing label would give the parent directory
-    for found in _actions(text):
+    for found in actions_in(text):
         is_quoted = found[1].startswith(('"', "`"))
         if not (is_quoted or _PLAIN_NAME.fullmatch(expanded(found[0], values))):
             raise InvalidArgument(
