@@ -23,10 +23,9 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from pathlib import Path
-from typing import Any
 
 from swarm.basics.errors import DeadlineExceeded, InternalError
-from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.concurrency.task_groups import first_of
 from swarm.host import linux
 
 log = logging.getLogger(__name__)
@@ -162,13 +161,7 @@ async def keep_alive(
                 await (due() if due else asyncio.sleep(retry))
                 continue
             with process:
-                waits: list[asyncio.Future[Any]] = [asyncio.ensure_future(_exited_after_a_while(process))]
-                waits += [asyncio.ensure_future(due())] if due else []
-                try:
-                    done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-                    done.pop().result()
-                finally:
-                    await cancel_and_wait(*waits)
+                await first_of(_exited_after_a_while(process), *([due()] if due else []))
         except InternalError:  # short of descriptors or memory
             await asyncio.sleep(retry)
 

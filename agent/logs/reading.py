@@ -13,7 +13,7 @@ import contextlib
 import os
 from bisect import bisect_left
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable
+from collections.abc import AsyncGenerator, AsyncIterator
 from datetime import datetime
 from functools import lru_cache
 from itertools import accumulate, chain, dropwhile, takewhile
@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import BinaryIO, NamedTuple
 from weakref import WeakKeyDictionary
 
-from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.concurrency.task_groups import first_of
 from swarm.rules.long_lines import PIECE_BYTES, Pieces, is_cut
 
 from agent.host.inotify import SharedWatch
@@ -32,7 +32,7 @@ FIRST_TAIL_BYTES = 8 * 1024  # most tails are short, and all that is read is par
 # How many unread files a reader keeps open, and how many bytes. Rotation may have deleted them.
 FILES_AHEAD, BYTES_AHEAD = 64, 64 << 20
 
-_watches: WeakKeyDictionary[asyncio.AbstractEventLoop, SharedWatch] = WeakKeyDictionary()  # all followers share one
+_watches: WeakKeyDictionary[asyncio.AbstractEventLoop, SharedWatch] = WeakKeyDictionary()
 
 
 class LogLine(NamedTuple):
@@ -215,6 +215,11 @@ async def read(
             return
 
 
+def readers_watch() -> SharedWatch:
+    """The one watch of all readers that follow a log."""
+    return _watches.setdefault(asyncio.get_running_loop(), SharedWatch())
+
+
 async def _follow(
     path: Path,
     tail: int | None,
@@ -226,7 +231,7 @@ async def _follow(
 ) -> AsyncIterator[list[LogLine]]:
     """Yields the lines of the tail and all later ones. May skip those before `since_ns` and after `until_ns`."""
     is_complete = exited is not None and exited.is_set()
-    watch = _watches.setdefault(asyncio.get_running_loop(), SharedWatch())
+    watch = readers_watch()
     with watch, LogFile(path) as file:
         if tail is not None:
             newest, later = await file.tail(tail, until_ns, is_complete)
@@ -246,7 +251,7 @@ async def _follow(
                     if over:
                         yield file.unfinished()
                     return
-                await _first_of(next_change(), (exited or asyncio.Event()).wait())
+                await first_of(next_change(), (exited or asyncio.Event()).wait())
 
 
 class Position(NamedTuple):
@@ -455,11 +460,3 @@ class _Newest:
     def lines(self) -> list[LogLine]:
         self._lines.extend(self._pieces.unfinished())
         return list(chain.from_iterable(self._lines))
-
-
-async def _first_of(*awaitables: Awaitable[object]) -> None:
-    waits = [asyncio.ensure_future(each) for each in awaitables]
-    try:
-        await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        await cancel_and_wait(*waits)

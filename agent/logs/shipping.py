@@ -16,16 +16,17 @@ from pathlib import Path
 from typing import Protocol
 
 from swarm.concurrency.retry import Backoff
+from swarm.concurrency.task_groups import first_of
 
 from agent.logs.fluentd import Fluentd
 from agent.logs.journald import Journald
 from agent.logs.origin import LogOrigin
-from agent.logs.reading import LogFile, LogLine, Position
+from agent.logs.reading import LogFile, LogLine, Position, readers_watch
 from agent.logs.syslog import Syslog
 
 log = logging.getLogger(__name__)
 
-POLL_PERIOD = 0.25  # seconds between checks for new output
+BATCH_DELAY = 0.25  # seconds for which new lines gather after a batch
 SEND_TIMEOUT = 15.0
 RETRIES = Backoff(first=0.2, maximum=10.0)
 _POSITION_WIDTH = 48  # characters; enough for two 64-bit numbers
@@ -53,21 +54,23 @@ async def ship(path: Path, connect: Callable[[], LogDestination], exited: asynci
     position = path.with_name("shipped")
     sender = _Sender(path, connect, rng)
     try:
-        with LogFile(path) as file:
+        with readers_watch() as watch, LogFile(path) as file:
             file.resume(*_read_position(position))
             while True:
-                over = exited.is_set()  # check before reading, so that output from before the end is still sent
-                while (lines := file.next_lines()) is not None:
-                    if lines:
-                        await sender.send(lines)
-                        _write_position(position, file.position, lines[-1].at_ns)
-                if over:
-                    if lines := file.unfinished():
-                        await sender.send(lines)
-                        _write_position(position, file.position, max(line.at_ns for line in lines))
-                    return
-                with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(exited.wait(), POLL_PERIOD)
+                with watch.once(path.parent, writes=True) as next_change:
+                    over = exited.is_set()  # check before reading, so that output from before the end is still sent
+                    while (lines := file.next_lines()) is not None:
+                        if lines:
+                            await sender.send(lines)
+                            _write_position(position, file.position, lines[-1].at_ns)
+                    if over:
+                        break
+                    with contextlib.suppress(TimeoutError):
+                        await asyncio.wait_for(exited.wait(), BATCH_DELAY)
+                    await first_of(next_change(), exited.wait())
+            if lines := file.unfinished():
+                await sender.send(lines)
+                _write_position(position, file.position, max(line.at_ns for line in lines))
     finally:
         sender.close()
 

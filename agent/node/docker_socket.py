@@ -21,9 +21,8 @@ from contextlib import nullcontext, suppress
 from pathlib import Path
 
 from swarm.basics.errors import FailedPrecondition, SwarmError
-from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.concurrency.retry import Backoff
-from swarm.concurrency.task_groups import first_failure
+from swarm.concurrency.task_groups import first_failure, first_of
 from swarm.concurrency.timers import sleep_about
 from swarm.host.labs import give_to_owner
 from swarm.host.paths import is_dir
@@ -273,11 +272,7 @@ def _detach(command: Sequence[str], listening: socket.socket) -> int:
 
 async def _first_client(*sockets: socket.socket | None) -> None:
     """Waits until a client connects."""
-    waiting = [asyncio.create_task(processes.readable(each.fileno())) for each in sockets if each is not None]
-    try:
-        await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        await cancel_and_wait(*waiting)
+    await first_of(*(processes.readable(each.fileno()) for each in sockets if each is not None))
 
 
 def _socket_at(path: Path, owner: processes.Handle, descriptor: int) -> socket.socket | None:

@@ -5,10 +5,14 @@ import asyncio
 from swarm.basics.clock import TOLERANCE, Clock
 
 
-async def sleep_about(seconds: float) -> None:
-    """Like `asyncio.sleep`, but a sleep of a second or more ends at the nearest whole second of the loop's clock."""
+def about(seconds: float) -> float:
+    """Adjusts a wait of a second or more, so that it ends at the nearest whole second of the loop's clock."""
     now = asyncio.get_running_loop().time()
-    await asyncio.sleep(round(now + seconds) - now if seconds >= 1 else seconds)
+    return round(now + seconds) - now if seconds >= 1 else seconds
+
+
+async def sleep_about(seconds: float) -> None:
+    await asyncio.sleep(about(seconds))
 
 
 async def until_clock_is_set(clock: Clock) -> float:

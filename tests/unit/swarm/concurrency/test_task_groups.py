@@ -1,9 +1,9 @@
-"""Task groups that fail."""
+"""Tasks that run together."""
 
 import asyncio
 
 import pytest
-from swarm.concurrency.task_groups import first_failure
+from swarm.concurrency.task_groups import first_failure, first_of
 
 
 @pytest.mark.parametrize("fails_at_once", [True, False])
@@ -29,3 +29,12 @@ async def test_a_group_waits_for_tasks_that_its_tasks_have_started() -> None:
     async with first_failure() as group:
         group.create_task(start_another())
     assert [task.result() for task in started] == ["done"]
+
+
+async def test_the_first_wait_that_ends_decides_and_cancels_the_others() -> None:
+    other, failing = asyncio.Future(), asyncio.Future()
+    await first_of(other, asyncio.sleep(0))
+    assert other.cancelled()
+    failing.set_exception(OSError("broken"))
+    with pytest.raises(OSError, match="broken"):
+        await first_of(asyncio.Future(), failing)
