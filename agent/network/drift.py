@@ -1,7 +1,8 @@
 """Restores the host's network after another program changed it: a firewall reload, a deleted interface, a sysctl.
 
-Once a second the watch reads the kernel's notifications and a few files in /proc. Only if they show a change does it call the
-keepers, which compare the kernel with what they programmed and repair it. All that one round repaired is one report.
+The watch waits for the kernel's notifications, and reads two files in /proc whose changes the kernel does not announce. Only
+after a change does it call the keepers, which compare the kernel with what they programmed and repair it. All that one round
+repaired is one report.
 """
 
 import asyncio
@@ -14,6 +15,7 @@ from pathlib import Path
 from swarm.basics.clock import Clock
 from swarm.basics.errors import SwarmError
 from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.concurrency.task_groups import first_of
 from swarm.concurrency.timers import sleep_about
 
 from agent.host.disk import text_or_empty
@@ -27,14 +29,13 @@ type Keeper = Callable[
     [], Awaitable[list[str]]
 ]  # repairs, and returns a sentence for each difference; raises SwarmError
 
-INTERVAL = 1.0  # seconds between two looks
+INTERVAL = 1.0  # seconds between two rounds at least, and between two looks at the files
 SETTLING = 0.3  # seconds for the other program to finish: a reload has several steps
 FULL_INTERVAL = 300.0  # seconds after which the keepers run anyway, because the watch does not see every change
 # After this many repairs or failures within the window, another program is undoing them. The watch then pauses after each.
 BURST, WINDOW, PAUSE = 10, 300.0, 30.0
 MAX_REPORT = 500  # characters
-_SYSCTLS = "net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding", BRIDGE_FILTER
-_POLLED = LEGACY_TABLES, *(Path("/proc/sys", *name.split(".")) for name in _SYSCTLS)
+_POLLED = LEGACY_TABLES, Path("/proc/sys", *BRIDGE_FILTER.split("."))
 
 
 class HostChanges:
@@ -48,9 +49,14 @@ class HostChanges:
         except OSError as error:
             log.warning("changes of the network are found only every %g s: %s", FULL_INTERVAL, error)
 
-    def are_possible(self) -> bool:
-        """Whether `take` may find any. This is quick, so the event loop can ask."""
-        return self._polled != _read_polled() or bool(self._notifications and self._notifications.are_waiting())
+    async def wait(self, timeout: float) -> None:
+        """Returns when `take` may find a change, or after `timeout` seconds."""
+        notified = [self._notifications.wait()] if self._notifications else []
+        await first_of(self._until_files_differ(), sleep_about(timeout), *notified)
+
+    async def _until_files_differ(self) -> None:
+        while self._polled == _read_polled():
+            await sleep_about(INTERVAL)
 
     def take(self) -> HostChange:
         """What was changed since the last call."""
@@ -72,15 +78,11 @@ async def watch_host(
 ) -> None:
     """Runs `watch` for this host until it is cancelled."""
     with contextlib.closing(HostChanges()) as changes:
-
-        async def take() -> HostChange:
-            return await asyncio.to_thread(changes.take) if changes.are_possible() else HostChange.NONE
-
-        await watch(take, keepers, report, clock)
+        await watch(changes, keepers, report, clock)
 
 
 async def watch(
-    take: Callable[[], Awaitable[HostChange]],
+    changes: HostChanges,
     keepers: Callable[[HostChange], Iterable[Keeper]],
     report: Callable[[str], None],
     clock: Clock,
@@ -88,18 +90,20 @@ async def watch(
 ) -> None:
     """Repairs what other programs change in the network, until it is cancelled.
 
-    `take` returns the changes since its last call, and `keepers` those that such changes concern."""
+    `keepers` returns those that a change concerns."""
     repairs: deque[float] = deque(maxlen=BURST)
     checked_at, failed = clock.monotonic(), False
     while True:
         await sleep(INTERVAL)
-        change = await take()
+        if not failed:
+            await changes.wait(checked_at + FULL_INTERVAL - clock.monotonic())
+        change = await asyncio.to_thread(changes.take)
         if failed or clock.monotonic() - checked_at >= FULL_INTERVAL:
             change, checked_at = HostChange.ANY, clock.monotonic()
         if not change:
             continue
         await sleep(SETTLING)
-        found, failed = await _repair(keepers(change | await take()))
+        found, failed = await _repair(keepers(change | await asyncio.to_thread(changes.take)))
         if found:
             log.warning("another program changed the network, which is now restored: %s", "; ".join(found))
             report("; ".join(found)[:MAX_REPORT])

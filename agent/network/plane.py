@@ -45,6 +45,7 @@ from agent.network.dns.records import hosts_file, network_records, resolv_conf, 
 from agent.network.flows import FlowCleaner
 from agent.network.holders import AddressHolders
 from agent.network.host import devices, routes, unreachable, verification
+from agent.network.host.addresses import HostAddresses
 from agent.network.host.forwarding import IPV4, Forwarding
 from agent.network.host.rules import publishers
 from agent.network.interface import ContainerNetwork
@@ -300,7 +301,8 @@ class LinuxDataPlane:
 
     async def watch_ipv6(self) -> None:
         """Keeps the published ports open on IPv6, until it is cancelled."""
-        await self.ipv6.run()
+        with HostAddresses().changes() as changed:
+            await self.ipv6.run(changed)
 
     def ipv6_ports(self) -> tuple[PortListener, ...]:
         """See `DataPlane`."""

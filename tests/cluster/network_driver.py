@@ -50,9 +50,8 @@ class Drift:
             async with self._repairing:
                 return await self._plane.verify(repair=True, containers=False) + await self._builds.repair()
 
-        take = functools.partial(asyncio.to_thread, self._changes.take)
         self._watch = asyncio.create_task(
-            drift.watch(take, lambda _: [repair], self._reports.put_nowait, SystemClock())
+            drift.watch(self._changes, lambda _: [repair], self._reports.put_nowait, SystemClock())
         )
 
     async def open_build(self) -> Path:

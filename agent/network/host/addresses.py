@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from typing import NamedTuple
 
+from agent.host.processes import readable
 from agent.network.host.notifications import discard_unread, subscribe_to_addresses
 from agent.network.kernel import rtnetlink
 from agent.network.kernel.netlink import NetlinkSocket
@@ -46,8 +47,7 @@ class HostAddresses:
         with subscribe_to_addresses() as source:
 
             async def changed() -> None:
-                with contextlib.suppress(OSError):  # the kernel has dropped messages
-                    await asyncio.get_running_loop().sock_recv(source, 1)
+                await readable(source.fileno())
                 await asyncio.sleep(SETTLING)
                 discard_unread(source)
 

@@ -11,10 +11,13 @@ import enum
 import errno
 import select
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import cache, partial
 from pathlib import Path
 
+from swarm.concurrency.task_groups import first_of
+
+from agent.host.processes import readable
 from agent.network.kernel import rtnetlink
 from agent.network.kernel.netlink import NETLINK_NETFILTER, NETLINK_ROUTE, RECEIVE_BYTES, attributes, messages
 from agent.network.layout import COPY_SUFFIX, REMOVAL_GROUP, ROUTE_PROTOCOL, TABLE, ours
@@ -25,7 +28,10 @@ MAX_READS = 10_000  # of one socket in one call
 # From linux/rtnetlink.h, linux/netfilter/nfnetlink.h and nf_tables.h
 _LINKS_AND_ADDRESSES, _NFTABLES = 0x1 | 0x10, 1 << 6
 _ALL_ADDRESSES = 0x10 | 0x100
-_ROUTES, _ROUTING_RULES, _IPV4_SETTINGS = 0x40, 0x80, 1 << 23
+_ROUTES, _ROUTING_RULES, _IPV6_ROUTES = 0x40, 0x80, 0x400
+_IPV4_SETTINGS, _IPV6_SETTINGS = 1 << 23, 1 << 24
+_NEW_SETTINGS, _INTERFACE, _FORWARDING = 80, 1, 2  # RTM_NEWNETCONF, and its attributes in linux/netconf.h
+_ALL_INTERFACES = (-1).to_bytes(4, signed=True)
 _SO_RCVBUFFORCE = 33
 _NEW_GENERATION = 10 << 8 | 15  # the last message of a transaction
 _TABLE_NAME, _THREAD_NAME = 1, 3
@@ -45,12 +51,14 @@ class Notifications:
         self._tables: set[str] = set()  # of the transaction whose last message is still to come
         self._devices: dict[int, rtnetlink.Link] = {}  # our bridges and tunnels, as last notified
         with contextlib.ExitStack() as opened:
-            self._links = opened.enter_context(_subscribe(NETLINK_ROUTE, _LINKS_AND_ADDRESSES | _ROUTES))
+            groups = _LINKS_AND_ADDRESSES | _ROUTES | _IPV4_SETTINGS | _IPV6_SETTINGS
+            self._links = opened.enter_context(_subscribe(NETLINK_ROUTE, groups))
             self._rules = opened.enter_context(_subscribe(NETLINK_NETFILTER, _NFTABLES))
             self.close = opened.pop_all().close
 
-    def are_waiting(self) -> bool:
-        return has_unread(self._links, self._rules)
+    async def wait(self) -> None:
+        """Returns when a notification is unread, or the kernel has dropped some."""
+        await first_of(readable(self._links.fileno()), readable(self._rules.fileno()))
 
     def take(self) -> HostChange:
         """What was changed since the last call. Does not wait."""
@@ -72,12 +80,16 @@ class Notifications:
         return HostChange.ANY if any(name.startswith(TABLE) for name in tables) else HostChange.RULESET
 
     def _of_link(self, kind: int, body: bytes) -> HostChange:
+        if kind == _NEW_SETTINGS:
+            return _of_settings(attributes(body[4:]))
         is_our_route = kind == rtnetlink.RTM_DELROUTE and rtnetlink.route_protocol(body) == ROUTE_PROTOCOL
         if is_our_route or kind == rtnetlink.RTM_DELADDR:
             return HostChange.OURS
         if kind not in (rtnetlink.RTM_NEWLINK, rtnetlink.RTM_DELLINK) or body[0] == socket.AF_BRIDGE:
             return HostChange.NONE
-        link = rtnetlink.decode_link(body)
+        return self._of_device(kind, rtnetlink.decode_link(body))
+
+    def _of_device(self, kind: int, link: rtnetlink.Link) -> HostChange:
         before = self._devices.pop(link.index, None)
         if not ours(link.alias) or link.group == REMOVAL_GROUP:
             return HostChange.NONE
@@ -89,9 +101,19 @@ class Notifications:
         return HostChange.NONE if link == before else HostChange.OURS
 
 
+def _of_settings(values: Mapping[int, bytes]) -> HostChange:
+    """Only the forwarding of the whole host matters. Each new interface announces its own settings."""
+    return HostChange.ANY if _FORWARDING in values and values.get(_INTERFACE) == _ALL_INTERFACES else HostChange.NONE
+
+
 def subscribe_to_routes() -> socket.socket:
     """A socket that gets a message if an interface or anything about IPv4 routing changes. Raises OSError."""
     return _subscribe(NETLINK_ROUTE, _LINKS_AND_ADDRESSES | _ROUTES | _ROUTING_RULES | _IPV4_SETTINGS, buffer_bytes=0)
+
+
+def subscribe_to_interfaces() -> socket.socket:
+    """A socket that gets a message if an interface, an address or a route changes, on IPv4 or IPv6. Raises OSError."""
+    return _subscribe(NETLINK_ROUTE, _LINKS_AND_ADDRESSES | _ALL_ADDRESSES | _ROUTES | _IPV6_ROUTES, buffer_bytes=0)
 
 
 def subscribe_to_addresses() -> socket.socket:

@@ -11,10 +11,12 @@ import logging
 import signal
 import socket
 import struct
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from pathlib import Path
 
 from swarm.basics.errors import SwarmError
+from swarm.concurrency.pulse import Pulse
+from swarm.concurrency.task_groups import first_of
 from swarm.concurrency.timers import sleep_about
 from swarm.host.python import python
 
@@ -25,7 +27,7 @@ from agent.network.ipv6.listeners import MAX_MESSAGE, MODULE, SOCKET, PortListen
 log = logging.getLogger(__name__)
 
 SERVICES, CONTAINERS = "services", "containers"  # the publishers
-INTERVAL = 2.0  # seconds between two checks of the relay and of the host's addresses
+INTERVAL = 2.0  # seconds between two checks of a running relay, and between two retries
 TIMEOUT = 20.0  # seconds for the relay to start, and to reply
 
 
@@ -41,6 +43,7 @@ class RelayClient:
         self._pid = 0
         self._failure = ""
         self._lock = asyncio.Lock()
+        self._refreshed = Pulse()
         self.open: tuple[PortListener, ...] = ()
 
     async def publish(self, publisher: str, ports: Iterable[tuple[str, int, str]]) -> None:
@@ -49,11 +52,22 @@ class RelayClient:
             self._ports[publisher] = published
             await self.refresh()
 
-    async def run(self) -> None:
+    async def run(self, addresses_changed: Callable[[], Awaitable[None]]) -> None:
         """Follows the host's addresses, restarts the relay and retries ports, until it is cancelled."""
         while True:
             await self.refresh()
+            await first_of(addresses_changed(), self._until_outdated())
+
+    async def _until_outdated(self) -> None:
+        while True:
+            await self._refreshed.wait_until(lambda: self._sent is None or self.open)
             await sleep_about(INTERVAL)
+            if not self._is_current():
+                return
+
+    def _is_current(self) -> bool:
+        """Whether the relay has all ports that it was last sent."""
+        return self._sent is not None and (not self.open or self._is_serving())
 
     async def refresh(self) -> None:
         async with self._lock:
@@ -65,11 +79,13 @@ class RelayClient:
                 if self._failure != (failure := str(error) or "it does not reply"):
                     log.warning("published ports do not work on IPv6: %s; see %s", failure, self._log_path)
                     self._failure = failure
+            finally:
+                self._refreshed.beat()
 
     async def _update(self) -> None:
         on_all = self._on_all and any(self._ports.values()) and bool(stable_addresses())
         wanted = {publisher: listeners(ports, on_all=on_all) for publisher, ports in self._ports.items()}
-        if wanted == self._sent and (not self.open or self._is_serving()):
+        if wanted == self._sent and self._is_current():
             return
         self._sent = None
         try:

@@ -12,11 +12,14 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from swarm.basics import names
+from swarm.concurrency.task_groups import first_of
 from swarm.network.mesh import HOSTS, TUNNELS, address_in
 
+from agent.host.processes import readable
 from agent.network.container import interfaces
 from agent.network.container.interfaces import Tools
 from agent.network.host.devices import bridge_works, remove_links, set_where_present
+from agent.network.host.notifications import has_unread, subscribe_to_interfaces
 from agent.network.kernel import iproute, namespaces, rtnetlink
 from agent.network.kernel.netlink import NetlinkSocket
 from agent.network.kernel.rtnetlink import Link
@@ -111,6 +114,40 @@ def links(tools: Tools, path: Path) -> dict[str, Link]:
 def link_works(node_number: int) -> bool:
     """Whether the host's end of the link is up and has its address."""
     return bridge_works(MESH_LINK, f"{address_in(HOSTS, node_number)}/{HOSTS.partition('/')[2]}")
+
+
+class LinkChanges:
+    """Tells whether an interface of the host or of the mesh may have changed since `renew`. Call `close` when done."""
+
+    def __init__(self, tools: Tools, path: Path) -> None:
+        self._tools, self._path = tools, path
+        self._sources: list[socket.socket] = []
+        self._inode: int | None = None  # of the namespace in which it has subscribed
+
+    def are_possible(self) -> bool:
+        """This is quick, so the event loop can ask."""
+        try:
+            return self._path.stat().st_ino != self._inode or has_unread(*self._sources)
+        except FileNotFoundError:
+            return True
+
+    async def wait(self) -> None:
+        """Returns when a change is possible."""
+        if not self.are_possible():
+            await first_of(*(readable(each.fileno()) for each in self._sources))
+
+    def renew(self) -> None:
+        self.close()
+        if namespaces.is_namespace(self._path):
+            self._sources.append(subscribe_to_interfaces())
+            with self._tools.threads.inside(self._path):
+                self._sources.append(subscribe_to_interfaces())
+            self._inode = self._path.stat().st_ino
+
+    def close(self) -> None:
+        self._inode = None
+        while self._sources:
+            self._sources.pop().close()
 
 
 def remove(tools: Tools, path: Path) -> None:

@@ -9,10 +9,12 @@ import socket
 from collections.abc import Collection
 
 from swarm.basics.names import WIREGUARD_PORTS
+from swarm.concurrency.timers import sleep_about
 
 from agent.network.layout import DEFAULT_MTU
 from agent.network.mesh.plan import Members, reachable_address
 
+INTERVAL = 1.0  # seconds between two looks
 TARGETS = 3  # the ids are random, so some node's targets lie in each other network
 # From linux/in.h and in6.h: the level, the option that reads the path MTU, and the bytes of the IP and UDP headers
 _OPTIONS = {socket.AF_INET: (socket.IPPROTO_IP, 14, 28), socket.AF_INET6: (socket.IPPROTO_IPV6, 24, 48)}
@@ -56,6 +58,11 @@ class PathMtu:
             self._size = size
             self._send()
         return self._size if self._sockets else 0
+
+    async def until_other_than(self, size: int) -> None:
+        """Returns when `smallest` differs. The kernel announces no MTU that it learns from other sockets' packets."""
+        while self.smallest() == size:
+            await sleep_about(INTERVAL)
 
     def _known(self) -> int:
         sizes = [self._size]

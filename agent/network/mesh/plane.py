@@ -16,7 +16,9 @@ from swarm.basics.clock import Clock
 from swarm.basics.errors import SwarmError
 from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.concurrency.pulse import Pulse
-from swarm.network.mesh import held_generations, sending_generation, slot_of
+from swarm.concurrency.task_groups import first_of
+from swarm.concurrency.timers import about
+from swarm.network.mesh import MeshPhase, held_generations, phase_of, sending_generation, slot_of
 from swarm.v1.types_pb2 import MeshPeer, MeshStatus
 
 from agent.network.container.interfaces import Tools
@@ -29,7 +31,7 @@ from agent.network.view import NetworkView
 
 log = logging.getLogger(__name__)
 
-INTERVAL = 1.0  # seconds between two looks
+INTERVAL = 1.0  # seconds between two looks, at least
 PEERS_PER_SECOND = 200  # this limits how often the watch goes through all peers
 KEY_DELAY = 1.0  # seconds in which the other nodes learn a new key
 RETRY_INTERVAL = 10.0  # seconds after a device could not be created
@@ -60,7 +62,8 @@ class MeshPlane:
         self._threads = tools.threads
         self._keys = KeyFiles(run_dir / "wireguard")
         self._lock = asyncio.Lock()
-        self._changed = Pulse()  # the view or a direct path
+        self._changed = Pulse()  # the step or a direct path; the watch looks at once
+        self._applied = Pulse()  # any view
         self._report: Callable[[], None] = lambda: None
         self._forget()
         self.status = self._keys.last_status()  # shared: never modify it
@@ -94,6 +97,7 @@ class MeshPlane:
             if before is None or before[0].step != layout.step:
                 self._progress = MeshStepProgress(layout.step or 0, self._clock.monotonic())
                 self._changed.beat()
+            self._applied.beat()
             status = await self._program(layout, members, view.address)
             yield
             await self._publish(status)
@@ -105,6 +109,7 @@ class MeshPlane:
                 await self._threads.run(self._keys.remove)
                 await self._threads.run(namespace.remove, self._tools, self.path)
                 self._forget()
+                self._changed.beat()  # the watch keeps the namespace alive
                 self._report()
 
     async def differences(self) -> list[str]:
@@ -222,11 +227,12 @@ class MeshPlane:
         """Returns when the mesh is removed or needs a repair, after which the namespace may be another one."""
         with contextlib.ExitStack() as opened:
             sizes = opened.enter_context(contextlib.closing(path_mtu.PathMtu()))
+            links = opened.enter_context(contextlib.closing(namespace.LinkChanges(self._tools, self.path)))
             measured, aim_at, pings, paths = None, 0.0, None, self._paths
             while True:
-                woken = self._changed.upcoming
+                woken, applied = self._changed.upcoming, self._applied.upcoming
                 async with self._lock:
-                    if self._wanted is None or self._paths is not paths or await self._repair(*self._wanted):
+                    if self._wanted is None or self._paths is not paths or await self._repair(links, *self._wanted):
                         return
                     layout, members, address = self._wanted
                     if members.behind_nat and paths is not None:
@@ -235,19 +241,29 @@ class MeshPlane:
                             opened.enter_context(direct.answering(pings, paths, self._changed.beat, self._clock))
                         for due in paths.due(_probed(members, layout), self._clock.monotonic()):
                             direct.ping(pings, due)
-                    await self._look(layout, members, sizes.smallest())
+                    await self._look(layout, members, size := sizes.smallest())
                     await self._publish(await self._program(layout, members, address))
-                if self._clock.monotonic() >= aim_at:
+                if is_aimed := self._clock.monotonic() >= aim_at:
                     aim, aim_at = (path_mtu.targets(members), layout.generations[:1]), self._next_walk(members)
                     if aim != measured:
                         measured = aim
                         sizes.begin(aim[0])
-                with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(woken.wait(), INTERVAL)
+                is_settled = is_aimed and self._is_settled(members)
+                await self._changed.wait_until(woken.is_set, about(INTERVAL))
+                if is_settled:
+                    await first_of(woken.wait(), applied.wait(), links.wait(), sizes.until_other_than(size))
 
-    async def _repair(self, layout: Layout, members: plan.Members, address: str) -> bool:
+    def _is_settled(self, members: plan.Members) -> bool:
+        """Whether this node follows neither handshakes nor direct paths, and has nothing to retry."""
+        follows_peers = members.behind_nat or members.relay_id == members.node_id
+        return not (follows_peers or self._error or phase_of(self._progress.step) is MeshPhase.LEARN)
+
+    async def _repair(self, links: namespace.LinkChanges, layout: Layout, members: plan.Members, address: str) -> bool:
         """Sets the mesh up again if it differs or has failed, and returns whether it did."""
-        found = await self._threads.run(self._find_differences)
+        found = []
+        if links.are_possible():
+            await self._threads.run(links.renew)
+            found = await self._threads.run(self._find_differences)
         if found:
             log.warning("%s; setting it up again", "; ".join(found))
         elif self._laid_out is not None and not (self._error and self._clock.monotonic() >= self._retry_at):

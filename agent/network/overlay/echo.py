@@ -1,7 +1,7 @@
 """Checks from one side whether tunnel packets pass to another host and back.
 
 The agent sends a frame through the ingress network to the other host's bridge, and that host's agent sends one back. The
-frames have an EtherType of their own, so the socket sees no other traffic. It is read only once a second, so a container
+frames have an EtherType of their own, so the socket sees no other traffic. It is read at most once a second, so a container
 that sends such frames cannot keep the agent busy.
 """
 
@@ -11,6 +11,8 @@ from collections.abc import Callable
 
 from swarm.concurrency.pulse import Pulse
 from swarm.concurrency.timers import sleep_about
+
+from agent.host.processes import readable
 
 ETHER_TYPE = 0x88B5  # reserved for local use by IEEE 802
 INTERVAL = 1.0  # seconds
@@ -35,10 +37,11 @@ class TunnelEcho:
         kind = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
         with socket.socket(socket.AF_PACKET, kind, socket.htons(ETHER_TYPE)) as self._socket:
             while True:
-                await sleep_about(INTERVAL)
+                await readable(self._socket.fileno())
                 with contextlib.suppress(OSError):  # all is read, or the bridge is gone
                     self._read(self._socket)
                 self._received.beat()
+                await sleep_about(INTERVAL)
 
     def _read(self, frames: socket.socket) -> None:
         bridge = self._bridge()

@@ -23,11 +23,20 @@ async def watched(seconds: float, changes: Callable[[], HostChange], *keepers: d
         if clock.now > seconds:
             raise Over
 
-    async def take() -> HostChange:
-        return changes()
+    class Changes(drift.HostChanges):
+        def __init__(self) -> None:
+            self.unread = HostChange.NONE
+
+        async def wait(self, timeout: float) -> None:
+            self.unread = changes()
+            await sleep(0 if self.unread else timeout)
+
+        def take(self) -> HostChange:
+            found, self.unread = self.unread, HostChange.NONE
+            return found
 
     with pytest.raises(Over):
-        await drift.watch(take, lambda _: keepers, reports.append, clock, sleep)
+        await drift.watch(Changes(), lambda _: keepers, reports.append, clock, sleep)
     return reports
 
 
