@@ -144,12 +144,15 @@ class Daemon:
         self._proxy = Proxy(options.run / PROXY_DIRECTORY, data_plane.published_tcp_ports)
         self._meter = Meter(self._proxy, clock)
         self._access_log = AccessLog(
-            options.state / "logs" / "access", options.run / PROXY_DIRECTORY / CHROOT, lambda: self._proxy.snapshot
+            options.state / "logs" / "access",
+            options.run / PROXY_DIRECTORY / CHROOT,
+            lambda: self._proxy.snapshot,
+            self._proxy.changed,
         )
         self._metrics = AgentMetrics(peers.sources if peers else {}, self._meter)
         self._usage = UsageRecorder(
             self._running_tasks,
-            runtime.stats,
+            runtime.consumption,
             self._meter,
             lambda: host_usage(options.state),
             clock,

@@ -7,7 +7,6 @@ import asyncio
 import logging
 import os
 from collections.abc import Mapping
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from swarm.basics.errors import SwarmError
@@ -19,8 +18,8 @@ from swarm.monitoring.exposition import Page, load
 from swarm.v1.inside_pb2 import HostUsage
 
 from agent.node.host_usage import host_usage
+from agent.node.memory.kills import host_kills
 from agent.proxy.traffic.meter import Meter
-from agent.runtime.cgroups import counters
 from agent.runtime.interface import Runtime
 from agent.tasks.host import TaskCounters
 
@@ -87,7 +86,7 @@ def _add_host(page: Page, host: HostUsage) -> None:
     page.add(table.HOST_CPUS, host.cpus)
     page.add(table.HOST_MEMORY, host.memory_bytes)
     page.add(table.HOST_MEMORY_SIZE, host.memory_limit)
-    page.add(table.HOST_OOM_KILLS, counters(Path("/proc/vmstat")).get("oom_kill", 0))
+    page.add(table.HOST_OOM_KILLS, host_kills() or 0)
     page.add(table.HOST_DISK, host.disk_bytes)
     page.add(table.HOST_DISK_SIZE, host.disk_limit)
 

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -57,14 +58,15 @@ def tables(proc: Path = PROC, containers: Mapping[str, int] | None = None) -> It
             "connections", f"tracked connections{where}", CONNECTIONS, counts[where], _read(proc, CONNECTIONS)
         )
     with suppress(OSError):
-        used = int((proc / "loadavg").read_text().split()[3].partition("/")[2])
+        used = int((proc / "loadavg").read_bytes().split()[3].partition(b"/")[2])
         limit, sysctl = min((_read(proc, name), name) for name in ("kernel.pid_max", "kernel.threads-max"))
         yield KernelTable("threads", "processes and threads", sysctl, used, limit)
 
 
+@cache
 def _path(proc: Path, sysctl: str) -> Path:
     return proc.joinpath("sys", *sysctl.split("."))
 
 
 def _read(proc: Path, sysctl: str) -> int:
-    return int(_path(proc, sysctl).read_text())
+    return int(_path(proc, sysctl).read_bytes())

@@ -18,6 +18,7 @@ from swarm.basics.names import UNNAMED_IMAGE
 from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.concurrency.pulse import Pulse
 from swarm.concurrency.retry import Backoff
+from swarm.concurrency.timers import about
 from swarm.v1 import types_pb2 as types
 
 from agent.images.failover import FailoverFetcher
@@ -113,14 +114,17 @@ class ImageKeeper:
                 try:
                     stamp = self._images.stamp()
                     await self._check(duties)
-                    while not await _is_set(upcoming, CHECK_INTERVAL if duties or self.failover.is_needed() else None):
+                    while not await _is_set(upcoming, self._timeout(duties)):
                         if self._images.stamp() != stamp:
                             break
                 except SwarmError as error:
                     raise_if_cancelled()
                     self._handled = None
                     log.warning("cannot check the images that this node keeps for the swarm: %s", error)
-                    await _is_set(upcoming, CHECK_INTERVAL if duties or self.failover.is_needed() else None)
+                    await _is_set(upcoming, self._timeout(duties))
+
+    def _timeout(self, duties: Sequence[_Duty]) -> float | None:
+        return about(CHECK_INTERVAL) if duties or self.failover.is_needed() else None
 
     def _duties(self) -> Iterator[_Duty]:
         for image in self._assigned():

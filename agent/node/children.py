@@ -47,7 +47,7 @@ class OrphanReaper:
 
     def sweep(self, now: float) -> list[int]:
         """Reaps the zombies that are due at `now` (monotonic seconds). Returns their process ids."""
-        zombies = {pid for pid in _children() if _is_zombie(pid)}
+        zombies = {pid for pid in _children() if _has_zombie(os.P_PID, pid)} if _has_zombie(os.P_ALL) else set()
         self._seen = {pid: self._seen.get(pid, now) for pid in zombies}
         due = [pid for pid, since in self._seen.items() if now - since >= REAP_DELAY]
         for pid in due:
@@ -62,13 +62,12 @@ def _children() -> set[int]:
     return {int(word) for word in Path(f"/proc/self/task/{os.getpid()}/children").read_text().split()}
 
 
-def _is_zombie(pid: int) -> bool:
+def _has_zombie(id_type: int, pid: int = 0) -> bool:
     """Checks without reaping, so that the code that started the child still gets its exit code."""
     try:
-        found = os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        return os.waitid(id_type, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
     except ChildProcessError:
         return False
-    return found is not None and found.si_pid == pid
 
 
 def running_daemon(state: Path) -> processes.Handle | None:

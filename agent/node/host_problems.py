@@ -9,6 +9,7 @@ import os
 import re
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
 from swarm.basics.clock import MAX_SKEW, timestamp
@@ -17,7 +18,7 @@ from swarm.identity.peers import Peer
 from swarm.rules.reports import FREE_SPACE
 from swarm.v1.types_pb2 import HostProblem
 
-from agent.host.disk import file_reserve, reserve, used_percent
+from agent.host.disk import file_reserve, reserve, text_or_empty, used_percent
 from agent.host.kernel_limits import KernelTable
 from agent.network.firewall.problems import FIREWALL
 from agent.node.manager_process import ManagerProcess
@@ -51,10 +52,15 @@ def disk_problems(state: Path, known: Collection[str] = ()) -> Iterator[HostProb
 def disks(state: Path) -> Collection[Path]:
     """One directory on each disk that holds a part of `state`."""
     found: dict[int, Path] = {}
-    for place in (state / name for name in _MOUNTED):
+    for place in _mount_points(state):
         with suppress(FileNotFoundError):  # a demotion may remove the manager's directory at any moment
             found.setdefault(place.stat().st_dev, place)
     return found.values()
+
+
+@cache
+def _mount_points(state: Path) -> tuple[Path, ...]:
+    return tuple(state / name for name in _MOUNTED)
 
 
 def _of_disk(place: Path, disk: os.statvfs_result, known: Collection[str]) -> Iterator[HostProblem]:
@@ -80,10 +86,7 @@ def memory_problems(
     """Reports a host that stalls for lack of memory.
 
     `pressure`: the kernel's pressure stall information. Some kernels have none."""
-    try:
-        found = re.search(r"^full .*\bavg60=([\d.]+)", pressure.read_text(), re.MULTILINE)
-    except OSError:
-        return
+    found = re.search(r"^full .*\bavg60=([\d.]+)", text_or_empty(pressure), re.MULTILINE)
     waited = float(found[1]) if found else 0.0
     if waited >= WAITING_SHARE / (HYSTERESIS if MEMORY_SHORT in known else 1.0):
         yield HostProblem(

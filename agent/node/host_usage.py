@@ -33,8 +33,8 @@ def host_usage(state: Path, proc: Path = Path("/proc")) -> HostUsage:
 
 
 def memory_sizes(proc: Path = Path("/proc")) -> dict[str, int]:
-    """The bytes of `MemTotal`, `MemAvailable` and the other entries of /proc/meminfo."""
-    found = re.findall(r"^(\w+):\s+(\d+) kB", (proc / "meminfo").read_text(), re.MULTILINE)
+    """The bytes of `MemTotal` and `MemAvailable` in /proc/meminfo."""
+    found = re.findall(r"(MemTotal|MemAvailable):\s+(\d+) kB", (proc / "meminfo").read_bytes().decode())
     return {name: int(size) * 1024 for name, size in found}
 
 

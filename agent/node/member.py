@@ -9,7 +9,7 @@ import contextlib
 import ipaddress
 import logging
 import os
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from swarm.basics.clock import timestamp
@@ -37,7 +37,6 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
 from agent.containers.listeners import read_listeners
-from agent.host import kernel_limits
 from agent.images.failover import FailoverFetcher
 from agent.images.keeping import ImageKeeper
 from agent.logs.last_line import last_line
@@ -47,23 +46,12 @@ from agent.node.addresses.watch import AddressWatch
 from agent.node.agent_port import AgentPort
 from agent.node.description import describe
 from agent.node.fitness.watch import FitnessWatch
-from agent.node.host_problems import (
-    MEMORY_SHORT,
-    HostProblems,
-    certificate_problems,
-    clock_problems,
-    disk_problems,
-    kernel_table_problems,
-    manager_problems,
-    memory_problems,
-)
-from agent.node.memory.keeper import task_memory
+from agent.node.host_watch import HostWatch
 from agent.node.parts import NodeParts
 from agent.node.paths import PathWatch, Port, neighbour_ports
 from agent.node.port_conflicts import PortConflicts
 from agent.node.record import NodeFile, NodeRecord
 from agent.node.role import NodeRole
-from agent.node.routing import Routing
 from agent.node.silence import SilenceWatch
 from agent.plugins.keeper import PluginKeeper
 from agent.proxy.console import ConsoleProcess
@@ -88,9 +76,6 @@ from agent.volumes.store import SwarmHooks
 
 log = logging.getLogger(__name__)
 
-CLOCK_CHECK_INTERVAL = 300.0  # seconds
-HOST_CHECK_INTERVAL = 2.0  # seconds between two checks of the host's disks and memory
-CONNECTIONS_CHECK_INTERVAL = 10.0  # seconds between two visits to all containers
 CORES_PER_START = 2  # a start keeps one core busy (the OCI runtime), and the agent's own thread another
 
 
@@ -126,7 +111,6 @@ class JoinedNode:
             lambda: self.record.managers, lambda: bool(self.session.connected_to), self.tls, self.clock
         )
         self.data_plane = parts.data_plane
-        self._tracked_connections: dict[str, int] = {}  # of the containers
         self.firewall = parts.firewall
         self._addresses = PeerAddresses(lambda peer: peer.address)
         self._data_paths = PeerAddresses(lambda peer: peer.data_path_address)
@@ -142,7 +126,6 @@ class JoinedNode:
             acknowledge=self.session.networks_applied,
         )
         self.volumes = parts.volumes
-        self._cdi_devices: list[types.GenericResource] = []
         self.plugins = PluginKeeper(parts.engine.backends)
         self._leases: Leases = Leases(
             self._options.run,
@@ -200,7 +183,7 @@ class JoinedNode:
             failover=FailoverFetcher(
                 parts.images,
                 lambda: self.assigned.mirror.every(dispatcher.FailoverImages),
-                lambda: any(problem.kind == DISK_FULL for problem in self._host_problems.all()),
+                lambda: any(problem.kind == DISK_FULL for problem in self.host.problems.all()),
                 self.session.describe,
                 rng,
             ),
@@ -211,11 +194,12 @@ class JoinedNode:
         self.is_shutting_down = False
         self.is_shutdown_confirmed = False  # the managers have stored `is_shutting_down`, and replace the tasks
         self._port_conflicts = PortConflicts(parts, self.session.reopen)
-        self._host_problems = HostProblems()
         self._restart: asyncio.Event | None = None  # while one is announced; it is set when a manager confirms it
-        self._routing = Routing()
-        self._own_addresses = parts.addresses and AddressWatch(
-            self._options, parts.addresses, lambda: self.record, self.change_record
+        self._own_addresses = None
+        if parts.addresses is not None:
+            self._own_addresses = AddressWatch(self._options, parts.addresses, lambda: self.record, self.change_record)
+        self.host = HostWatch(
+            parts, self.session, self.tls, self.role, self.tasks, self._own_addresses, lambda: self.record.address
         )
         self._port = AgentPort(parts, self.tls, lambda: self.record, self._register_services)
         self._announced = record.address  # in the last session
@@ -243,7 +227,7 @@ class JoinedNode:
         self._parts.images.logins.expect()
         if self._own_addresses:
             await self._retry_step(self._own_addresses.check, OSError)
-        await self._retry_step(self._read_routes, SwarmError)
+        await self._retry_step(self.host.read_routes, SwarmError)
         await self.volumes.copies.recover()
         if self._parts.memory is not None:
             await asyncio.to_thread(self._parts.memory.begin)
@@ -295,7 +279,7 @@ class JoinedNode:
             "closed ports": self._closed_ports.run,
             "connections of teams": self._team_limits.watch_connections,
             "volumes of teams": self._team_limits.watch_volumes,
-            "host checks": self._watch_host,
+            "host checks": self.host.run,
             "failure reports": self._report_failed_loops,
         }
         if self._parts.probes is not None:
@@ -367,9 +351,6 @@ class JoinedNode:
         remedies = [f"run `{allow}` on a manager"] if self.firewall.is_enabled else []
         return "; ".join(filter(None, (moved, self.session.problem, *remedies)))
 
-    async def _read_routes(self) -> None:
-        self._routing = await self._parts.follow_routes(self.record.address)
-
     async def _recover(self) -> None:
         """Resumes what an earlier agent process left."""
         await self._parts.freezer.thaw_all()
@@ -410,7 +391,7 @@ class JoinedNode:
         description.failed_fetches.extend(self.kept_images.failover.failures)
         description.mesh.SetInParent()  # even an empty one tells the managers that this agent knows encryption
         description.mesh.MergeFrom(self.data_plane.mesh_status())
-        description.host_networks.extend(self._routing.networks)
+        description.host_networks.extend(self.host.routing.networks)
         description.closed_paths.extend(self._paths.closed.values())
         description.closed_tasks.extend(self._closed_ports.reports)
         description.proxy_addresses.extend(self.proxy.floating.held)
@@ -452,51 +433,12 @@ class JoinedNode:
 
     def description(self) -> types.NodeDescription:
         options, record = self._options, self.record
-        generic = (*options.generic_resources, *self._cdi_devices)
+        generic = (*options.generic_resources, *self.host.devices)
         description = describe(options.hostname, record.address, record.agent_port, options.labels, generic)
         description.data_path_address = record.data_path_address
         description.port_conflicts.extend(conflict_messages(self._port_conflicts.programs))
-        description.problems.extend([*self._host_problems.all(), *self._parts.supervisor.problems()])
+        description.problems.extend([*self.host.problems.all(), *self._parts.supervisor.problems()])
         return description
-
-    async def _watch_host(self) -> None:
-        """Opens a new session to report it if the host's problems have changed."""
-        seen: object = None
-        name, cdi, count_at = self._options.hostname, self._parts.engine.backends.cdi, 0.0
-        while True:
-            if self.clock.monotonic() >= count_at:
-                count_at = self.clock.monotonic() + CONNECTIONS_CHECK_INTERVAL
-                with contextlib.suppress(SwarmError):  # the other checks must go on
-                    self._tracked_connections = await self.data_plane.tracked_connections()
-            routing = self._routing
-            await self._read_routes()
-            if routing != self._routing:
-                self.session.describe()
-                self.firewall.changed()
-            offers, of_host = await asyncio.to_thread(lambda: (cdi.offers(), self.check_host_health()))
-            if (self._cdi_devices, name) != (current := (offers, self._options.hostname)):
-                self._cdi_devices, name = current
-                self.session.describe()
-            # Both also change by themselves, after a crash or when their ports are free.
-            if seen != (listening := (self.proxy.pid, self.data_plane.ipv6_ports())):
-                seen = listening
-                self.firewall.changed()
-            found = [*of_host, *self._compare_clocks(), *self.proxy.problems()]
-            found += self.proxy.floating.problems
-            if self._host_problems.replace(found, self.clock.wall()):
-                for problem in found:
-                    log.warning("this host %s", problem.problem)
-                self.session.reopen()
-            await self._check_memory()
-            await self._parts.sleep(HOST_CHECK_INTERVAL)
-
-    async def _check_memory(self) -> None:
-        for worker in self.tasks.running():
-            await worker.report_memory_kills()
-        if (memory := self._parts.memory) is not None:
-            tasks, is_stalled = task_memory(self.tasks.workers.values()), MEMORY_SHORT in self._host_problems.kinds
-            if await asyncio.to_thread(memory.check, tasks, self.clock.wall(), is_stalled=is_stalled):
-                self.session.describe()
 
     def _neighbours(self, tunnel_port: int) -> list[list[Port]]:
         """The ports of other nodes to probe.
@@ -513,28 +455,6 @@ class JoinedNode:
         managers = [peer for peer in self.assigned.mirror.peers.values() if peer.address in hosts]
         others = (peer for peer in managers if peer.node_id != self.record.node_id)
         return await self._parts.probes.closed_tunnel_ports(others) if self._parts.probes else ()
-
-    def _compare_clocks(self) -> Iterable[types.HostProblem]:
-        """Opens a new session now and then while the clocks differ, because only its start compares them."""
-        clocks = self.session.clocks
-        if clocks is None:
-            return ()
-        found = list(clock_problems(clocks.ahead_now(self.clock)))
-        if found and self.clock.monotonic() - clocks.monotonic > CLOCK_CHECK_INTERVAL:
-            self.session.reopen()
-        return found
-
-    def check_host_health(self) -> list[types.HostProblem]:
-        """The host's current problems. Reads files."""
-        known = self._host_problems.kinds
-        found = [*disk_problems(self._options.state, known), *memory_problems(known=known), *self._routing.problems]
-        found += [*manager_problems(self.role.manager), *self.firewall.problems, *self.versions.problems]
-        found += self._own_addresses.problems if self._own_addresses else ()
-        found += kernel_table_problems(kernel_limits.tables(containers=self._tracked_connections), known)
-        if self.role.renewal.failed is not None:
-            with contextlib.suppress(SwarmError):
-                found += certificate_problems(self.tls.read().peer, self.clock.wall())
-        return found
 
     async def settings(self, settings: dispatcher.SessionSettings) -> None:
         if not self.session.connected_to:  # a session begins
@@ -558,6 +478,7 @@ class JoinedNode:
     def _apply_tasks(self, mirror: Mirror) -> None:
         self.tasks.apply(mirror, is_confirmed=self.assigned.is_confirmed)
         self.primaries.assigned()
+        self._team_limits.assigned.beat()
         self.kept_images.assigned()
         self.firewall.changed()
 
@@ -602,7 +523,7 @@ class JoinedNode:
             mesh=bool(mirror.meshes),
             plain=not mirror.meshes or not all(network.encrypted for network in mirror.networks.values()),
             behind_nat=record.behind_nat,
-            local_address=self._routing.local_address,
+            local_address=self.host.routing.local_address,
             relayed=self.data_plane.ipv6_ports(),
         )
 
@@ -621,6 +542,7 @@ class JoinedNode:
 
     def session_over(self) -> None:
         self.role.session_over()
+        self.silence.session_over()
         self.assigned.session_over()
 
     # ------------------------------------------------------------------------------------------------------ status sink

@@ -12,6 +12,7 @@ import itertools
 import logging
 import os
 import socket
+import struct
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from typing import NamedTuple
 
@@ -48,10 +49,14 @@ class Port(NamedTuple):
 
 
 async def connection_error(host: str, port: int) -> str:
-    """Why no TCP connection to the IP address can be made; empty if it can."""
+    """Why no TCP connection to the IP address can be made; empty if it can.
+
+    A reset replaces the last packet of the handshake, as in HAProxy's checks. So the other host's daemon does not wake."""
     try:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as connection:
             connection.setblocking(False)
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             async with asyncio.timeout(CONNECT_TIMEOUT):
                 await asyncio.get_running_loop().sock_connect(connection, (host, port))
     except OSError as error:

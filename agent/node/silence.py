@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 
 from swarm.basics.clock import Clock
 from swarm.basics.errors import SwarmError
+from swarm.concurrency.pulse import Pulse
 from swarm.concurrency.timers import sleep_about
 from swarm.identity.peers import TlsFiles
 from swarm.rpc.silence import Examine
@@ -28,6 +29,10 @@ class SilenceWatch:
 
     def __post_init__(self) -> None:
         self._found: tuple[str, str] | None = None
+        self._ended = Pulse()
+
+    def session_over(self) -> None:
+        self._ended.beat()
 
     @property
     def cause(self) -> tuple[str, str] | None:
@@ -36,6 +41,7 @@ class SilenceWatch:
 
     async def run(self, examine: Examine) -> None:
         while True:
+            await self._ended.wait_until(lambda: self._found or not self.has_session())
             await sleep_about(INTERVAL)
             found = None if self.has_session() else await self._of_managers(examine) or self._of_certificate()
             if found and not self._found:

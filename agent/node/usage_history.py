@@ -22,7 +22,7 @@ from swarm.v1.inside_pb2 import HostUsage
 from swarm.v1.monitoring_pb2 import SavedUsage, UsageHistory, UsagePoint
 from swarm.v1.traffic_pb2 import Responses
 
-from agent.runtime.interface import ContainerStats
+from agent.runtime.interface import Consumption
 
 log = logging.getLogger(__name__)
 
@@ -43,7 +43,7 @@ class UsageRecorder:
     def __init__(
         self,
         running: Callable[[], Mapping[str, str]],
-        stats: Callable[[str], Awaitable[ContainerStats]],
+        stats: Callable[[str], Awaitable[Consumption]],
         meter: Meter,
         host: Callable[[], HostUsage],
         clock: Clock,

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from swarm.basics.errors import DeadlineExceeded, InternalError
 from swarm.concurrency.pulse import Pulse
+from swarm.concurrency.timers import about
 from swarm.host.process import kill_group, start_helper
 from swarm.host.python import python
 from swarm.specs.https.console import ConsoleSettings
@@ -75,7 +76,7 @@ class ConsoleProcess:
                         raise InternalError(f"the console exited with code {await process.wait()}")
             except TimeoutError:
                 raise DeadlineExceeded(f"the console did not answer for {self._timeout:g} s") from None
-            await self._changed.wait_until(lambda: self._domain != domain, INTERVAL)
+            await self._changed.wait_until(lambda: self._domain != domain, about(INTERVAL))
 
 
 async def _start(listener: socket.socket) -> Process:

@@ -18,7 +18,7 @@ from pathlib import Path
 from swarm.basics.errors import FailedPrecondition, InternalError, SwarmError, Unavailable
 from swarm.concurrency.cancellation import run_shielded
 from swarm.concurrency.pulse import Pulse
-from swarm.concurrency.timers import sleep_about
+from swarm.concurrency.timers import about, sleep_about
 from swarm.v1.types_pb2 import HostProblem
 
 from agent.host import processes
@@ -123,6 +123,7 @@ class Proxy:
         self._error: SwarmError | None = None
         self._left_out: Sequence[str] = ()
         self.snapshot: ProxySnapshot | None = None
+        self.changed = Pulse()  # the snapshot or the files may have changed
         self.before_reload: list[Callable[[], Awaitable[None]]] = []  # also before servers are deleted
 
     @property
@@ -210,7 +211,7 @@ class Proxy:
             return handle
 
         async def due() -> None:
-            await self._has_work.wait_until(lambda: not self._is_tidy, (IDLE_INTERVALS - 1) * self._interval)
+            await self._has_work.wait_until(lambda: not self._is_tidy, about((IDLE_INTERVALS - 1) * self._interval))
             await sleep_about(self._interval)
 
         await processes.keep_alive(restore, find, retry=self._interval, due=due)
@@ -265,6 +266,7 @@ class Proxy:
             self._error = error
         else:
             self._error = None
+        self.changed.beat()
 
     def _expect_work(self) -> None:
         self._is_tidy = False
@@ -420,3 +422,5 @@ class Proxy:
             self._directory.remove()
         except OSError as error:
             raise InternalError(f"the proxy cannot be removed: {error}") from error
+        finally:
+            self.changed.beat()

@@ -18,6 +18,7 @@ from swarm.specs.containers.devices import check_device, is_cdi_kind
 from swarm.text.decoding import decoded
 from swarm.v1.types_pb2 import Device, GenericResource
 
+from agent.host.disk import entries_or_empty
 from agent.runtime.devices import DeviceNode, find_devices
 
 log = logging.getLogger(__name__)
@@ -119,10 +120,11 @@ class CdiFiles:
 
     def _files(self) -> Iterator[tuple[Path, tuple[int, int]]]:
         for directory in self._directories:
-            for path in sorted((*directory.glob("*.json"), *directory.glob("*.yaml"))):
-                with suppress(OSError):  # it was just removed
-                    status = path.stat()
-                    yield path, (status.st_ctime_ns, status.st_size)
+            for path in entries_or_empty(directory):
+                if path.suffix in (".json", ".yaml"):
+                    with suppress(OSError):  # it was just removed
+                        status = path.stat()
+                        yield path, (status.st_ctime_ns, status.st_size)
 
 
 def device_nodes(edits: Iterable[Edits], uid: int = 0, gid: int = 0) -> tuple[DeviceNode, ...]:

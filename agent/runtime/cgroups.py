@@ -104,7 +104,7 @@ def _parents(host: Hierarchies, parent: str) -> list[Path]:
 def counters(path: Path) -> dict[str, int]:
     """Parses a file of `key value` lines. Returns an empty dict if the file cannot be read."""
     try:
-        lines = path.read_text().splitlines()
+        lines = path.read_bytes().decode().splitlines()
     except OSError:
         return {}
     pairs = (line.split() for line in lines)

@@ -177,11 +177,15 @@ def own_program(module: str, *arguments: str) -> Program:
 
 
 @dataclass(frozen=True)
-class ContainerStats:
-    """Resource usage. `memory_bytes` and `pids` are current values; the others count from the container's start."""
-
+class Consumption:
     cpu_seconds: float
     memory_bytes: int
+
+
+@dataclass(frozen=True)
+class ContainerStats(Consumption):
+    """Resource usage. `memory_bytes` and `pids` are current values; the others count from the container's start."""
+
     pids: int
     memory_limit: int = 0
     received_bytes: int = 0
@@ -278,6 +282,10 @@ class Runtime(Protocol):
     def streams(self, container_id: str) -> AttachmentFiles:
         """Returns the paths of the container's standard streams. They exist from `create` until it exits. A client
         that connects before `start` misses nothing."""
+        ...
+
+    async def consumption(self, container_id: str) -> Consumption:
+        """The part of `stats` that is quick to read."""
         ...
 
     async def stats(self, container_id: str) -> ContainerStats: ...

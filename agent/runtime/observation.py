@@ -27,6 +27,7 @@ from agent.host.disk import text_or_empty
 from agent.host.layout import ContainerOwner, Directories
 from agent.runtime import cgroups, usage
 from agent.runtime.interface import (
+    Consumption,
     ContainerPhase,
     ContainerProcess,
     ContainerState,
@@ -151,6 +152,11 @@ class Observation:
             if count and count > _number_in(seen := self._files(container_id).run / _SEEN_KILLS):
                 seen.write_text(str(count))
         return count
+
+    async def consumption(self, container_id: str) -> Consumption:
+        if (used := usage.consumption(cgroups.hierarchies(), self._parent(container_id), container_id)) is None:
+            raise no_container(container_id)
+        return used
 
     async def stats(self, container_id: str) -> ContainerStats:
         pid = processes.read_pid(self._files(container_id).container_pid)

@@ -7,7 +7,7 @@ from pathlib import Path
 from agent.host.disk import text_or_empty
 from agent.runtime import cgroups
 from agent.runtime.cgroups import Hierarchies
-from agent.runtime.interface import ContainerProcess, ContainerStats
+from agent.runtime.interface import Consumption, ContainerProcess, ContainerStats
 from agent.runtime.masks import Masks
 
 _TICKS = os.sysconf("SC_CLK_TCK")
@@ -15,31 +15,39 @@ _PAGE = os.sysconf("SC_PAGE_SIZE")
 MAX_COMMAND = 4096  # characters of a command line
 
 
+def consumption(host: Hierarchies, parent: str, name: str) -> Consumption | None:
+    """Returns the container's CPU time and memory, or None if there is no such container."""
+    cpu, memory = (cgroups.group_of(host, controller, parent, name) for controller in ("cpuacct", "memory"))
+    if not (_is_dir(cpu) or _is_dir(memory) or _is_dir(cgroups.group_of(host, "pids", parent, name))):
+        return None
+    if host.version_2_only:
+        cpu_seconds = _counters(cpu, "cpu.stat").get("usage_usec", 0) / 1e6
+        used = _number(memory, "memory.current") - _counters(memory, "memory.stat").get("inactive_file", 0)
+    else:
+        cpu_seconds = _number(cpu, "cpuacct.usage") / 1e9
+        used = _number(memory, "memory.usage_in_bytes") - _counters(memory, "memory.stat").get("total_inactive_file", 0)
+    return Consumption(cpu_seconds, max(0, used))  # without the inactive page cache, which the kernel reclaims first
+
+
 def stats(host: Hierarchies, parent: str, name: str, pid: int) -> ContainerStats | None:
     """Returns the container's resource usage, or None if there is no such container.
 
     `pid` is the container's first process, or 0 if it has exited.
     """
-    cpu, memory, pids, disk = (
-        cgroups.group_of(host, controller, parent, name) for controller in ("cpuacct", "memory", "pids", "blkio")
-    )
-    if not any(group is not None and group.is_dir() for group in (cpu, memory, pids)):
+    if (used := consumption(host, parent, name)) is None:
         return None
+    memory, pids, disk = (cgroups.group_of(host, each, parent, name) for each in ("memory", "pids", "blkio"))
     if host.version_2_only:
-        cpu_seconds = _counters(cpu, "cpu.stat").get("usage_usec", 0) / 1e6
-        used = _number(memory, "memory.current") - _counters(memory, "memory.stat").get("inactive_file", 0)
         limit_file, disk_file = "memory.max", "io.stat"
     else:
-        cpu_seconds = _number(cpu, "cpuacct.usage") / 1e9
-        used = _number(memory, "memory.usage_in_bytes") - _counters(memory, "memory.stat").get("total_inactive_file", 0)
         limit_file, disk_file = "memory.limit_in_bytes", "blkio.throttle.io_service_bytes"
     periods = _counters(cgroups.group_of(host, "cpu", parent, name), "cpu.stat")
     host_memory = os.sysconf("SC_PHYS_PAGES") * _PAGE
     received, sent = traffic(text_or_empty(Path(f"/proc/{pid}/net/dev"))) if pid else (0, 0)
     read, written = disk_traffic(text_or_empty(disk / disk_file)) if disk else (0, 0)
     return ContainerStats(
-        cpu_seconds,
-        max(0, used),  # without the inactive page cache, which the kernel reclaims first
+        used.cpu_seconds,
+        used.memory_bytes,
         _number(pids, "pids.current"),
         memory_limit=min(_number(memory, limit_file, default=host_memory), host_memory),
         received_bytes=received,
@@ -49,6 +57,10 @@ def stats(host: Hierarchies, parent: str, name: str, pid: int) -> ContainerStats
         cpu_periods=periods.get("nr_periods", 0),
         throttled_periods=periods.get("nr_throttled", 0),
     )
+
+
+def _is_dir(group: Path | None) -> bool:
+    return group is not None and group.is_dir()
 
 
 def _number(group: Path | None, file: str, default: int = 0) -> int:

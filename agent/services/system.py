@@ -64,7 +64,7 @@ class SystemService(NodeSystemServicer):
         findings = await check_host(() if request.without_managers else member.record.managers)
         await member.versions.check()
         dropping = await member.firewall.dropping(request.unreachable_port) if request.unreachable_port else []
-        for problem in (*dropping, *await asyncio.to_thread(member.check_host_health)):
+        for problem in (*dropping, *await asyncio.to_thread(member.host.find_problems)):
             findings.append(finding(problem.kind.partition("-")[0], problem.problem, problem.advice))
         if member.problem:
             findings.append(finding("swarmd", member.problem, "its log says more"))

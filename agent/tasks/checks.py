@@ -105,6 +105,9 @@ class TaskChecks:
         worker = self._worker
 
         async def read() -> list[types.Listener] | None:
+            known = worker.container.view.pid if worker.container.is_running else 0
+            if known and (found := await self._host.listeners(known)) is not None:
+                return found  # asking the runtime would take longer than the look itself
             state = await self._backends.runtime.state(worker.container.id)
             return await self._host.listeners(state.pid) if state is not None and state.pid else None
 

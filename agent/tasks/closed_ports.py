@@ -78,6 +78,8 @@ class ClosedPorts:
     read: Callable[[int], list[types.Listener] | None] = read_listeners
     reports: list[types.ClosedTask] = field(default_factory=list)
     _since: dict[str, float] = field(default_factory=dict)  # wall-clock time, by task id
+    _version: object = None  # of the mirror, when `_expected` was read from it
+    _expected: Sequence[tuple[str, ExpectedPorts]] = ()
 
     async def run(self) -> None:
         while True:
@@ -87,7 +89,7 @@ class ClosedPorts:
     async def check(self) -> int:
         """Checks the ports once, and updates `reports`. Returns how many tasks it has looked at."""
         pids, now = self.pids(), self.clock.wall()
-        expected = {task_id: ports for task_id, ports in expected_ports(self.mirror()) if task_id in pids}
+        expected = {task_id: ports for task_id, ports in self._expected_ports() if task_id in pids}
         closed = await asyncio.to_thread(self._closed, expected, pids) if expected else {}
         self._since = {task_id: self._since.get(task_id, now) for task_id in closed}
         reports = [
@@ -99,6 +101,12 @@ class ClosedPorts:
             self.reports = reports
             self.changed()
         return len(expected)
+
+    def _expected_ports(self) -> Sequence[tuple[str, ExpectedPorts]]:
+        mirror = self.mirror()
+        if self._version != (version := (mirror, mirror.epoch, mirror.index, mirror.revision)):
+            self._version, self._expected = version, list(expected_ports(mirror))
+        return self._expected
 
     def _closed(
         self, expected: Mapping[str, ExpectedPorts], pids: Mapping[str, int]

@@ -6,8 +6,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from swarm.basics.errors import DeadlineExceeded
+from swarm.concurrency.pulse import Pulse
 from swarm.concurrency.timers import sleep_about
-from swarm.v1.types_pb2 import LimitReport
+from swarm.v1.types_pb2 import LimitReport, Task
 
 from agent.host.disk import tree_sizes
 from agent.network.interface import DataPlane
@@ -28,12 +29,13 @@ MAX_REPORTS = 32  # of each kind in a description, whose size is limited
 class TeamLimits:
     """Keeps the size limits of teams on their volumes, and reports which limits their services have met.
 
-    `changed` is called when `reports` has changed."""
+    `changed` is called when `reports` has changed. Beat `assigned` after each change of the mirror."""
 
     mirror: Callable[[], Mirror]
     volumes: VolumeStore
     data_plane: DataPlane
     changed: Callable[[], None]
+    assigned: Pulse = field(default_factory=Pulse)
     _refused: list[LimitReport] = field(default_factory=list)
     _large: list[LimitReport] = field(default_factory=list)
     _counts: dict[str, tuple[int, float]] = field(default_factory=dict)  # by volume: bytes, and until when they hold
@@ -49,7 +51,7 @@ class TeamLimits:
             if reports != self._refused:
                 self._refused = reports
                 self.changed()
-            await sleep_about(INTERVAL)
+            await self._until_due()
 
     async def watch_volumes(self) -> None:
         while True:
@@ -57,7 +59,14 @@ class TeamLimits:
             if reports != self._large:
                 self._large = reports
                 self.changed()
-            await sleep_about(INTERVAL)
+            await self._until_due()
+
+    async def _until_due(self) -> None:
+        await self.assigned.wait_until(lambda: self.reports or self._limited_tasks())
+        await sleep_about(INTERVAL)
+
+    def _limited_tasks(self) -> dict[str, Task]:
+        return {id_: task for id_, task in self.mirror().tasks.items() if task.team_id or task.HasField("team_limits")}
 
     async def _counted(self, name: str) -> int:
         now = asyncio.get_running_loop().time
@@ -71,7 +80,7 @@ class TeamLimits:
         return self._counts[name][0]
 
     async def _large_volumes(self) -> AsyncIterator[LimitReport]:
-        tasks = {id_: task for id_, task in self.mirror().tasks.items() if task.team_id or task.HasField("team_limits")}
+        tasks = self._limited_tasks()
         users = await asyncio.to_thread(self.volumes.all_users) if tasks else {}
         for name, ids in sorted(users.items()):
             task = next((tasks[id_] for id_ in ids if id_ in tasks), None)

@@ -72,6 +72,7 @@ class Leases:
         self._until: dict[str, float] = {}  # by the id of a volume or task
         self._leased_tasks: set[str] = set()  # the tasks in `_until`
         self._granted = Pulse()
+        self._listed = Pulse()  # the guard's list has changed
         self._admit_timeout = admit_timeout
         self._writing = asyncio.Lock()
         self._guard_failed = asyncio.Event()
@@ -160,6 +161,7 @@ class Leases:
             group.create_task(self._stand_in_for_guard())
             while True:
                 await self.tidy()
+                await self._listed.wait_until(lambda: guard.read(self._run))
                 await sleep_about(CLEANUP_INTERVAL)
 
     async def _stand_in_for_guard(self) -> None:
@@ -181,6 +183,7 @@ class Leases:
             )
             if entries != before:
                 guard.write(self._run, entries)
+                self._listed.beat()
             if entries and not guard.is_running(self._run):
                 words = python("-m", guard.MODULE, str(self._run.absolute()))
                 try:

@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from swarm.concurrency import timers
 from swarm.concurrency.pulse import Pulse
 from swarm.rpc import reads
 from swarm.v1.dispatcher_pb2 import VolumeReport
@@ -52,7 +53,7 @@ class VolumeReporter:
                 changed = self._changed.upcoming
                 report = await self._list()
                 self.report(VolumeReport() if changed.is_set() else report)
-                await self._changed.wait_until(changed.is_set, SCAN_INTERVAL)
+                await self._changed.wait_until(changed.is_set, timers.about(SCAN_INTERVAL))
                 await asyncio.sleep(PAUSE)
         finally:
             self.report(VolumeReport())

@@ -42,8 +42,9 @@ class TaskMemory(NamedTuple):
 
 def task_memory(workers: Iterable[TaskWorker]) -> list[TaskMemory]:
     def reserved(worker: TaskWorker) -> int:
-        holds = worker.status.state == TASK_STATE_RUNNING and not worker.task.team_limits.copies_host_paths
-        return worker.spec.task.reservations.memory_bytes if holds and worker.spec else 0
+        size = worker.spec.task.reservations.memory_bytes if worker.spec else 0
+        holds = size and worker.status.state == TASK_STATE_RUNNING and not worker.task.team_limits.copies_host_paths
+        return size if holds else 0
 
     return [TaskMemory(worker.task_id, worker.name, reserved(worker)) for worker in workers]
 

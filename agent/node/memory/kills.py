@@ -1,17 +1,19 @@
 """Reads from the kernel's log which processes it has killed because the host had too little memory.
 
 The counters of cgroups cannot tell that. They do not say whose limit was reached, a build step's cgroup is gone when it
-fails, and the host's own programs have none of ours.
+fails, and the host's own programs have none of ours. They do count each task's kills, and `TaskKills` says when to read them.
 """
 
 import logging
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
+from agent.host.disk import text_or_empty
 from agent.runtime import cgroups, helpers
+from agent.tasks.worker import TaskWorker
 
 log = logging.getLogger(__name__)
 
@@ -40,6 +42,27 @@ def kills_in(records: str, cgroup_parent: str) -> Iterator[Kill]:
         if found["full"] is None or PurePosixPath(found["full"]) == parent:
             is_container = group.is_relative_to(parent) and group.name not in (cgroups.MONITORS, helpers.GROUP)
             yield Kill(found["program"], group.name if is_container else "")
+
+
+def host_kills(proc: Path = Path("/proc")) -> int | None:
+    """How many processes the kernel has killed for lack of memory, in any cgroup. None if it does not say."""
+    found = re.search(r"\noom_kill (\d+)", text_or_empty(proc / "vmstat"))
+    return int(found[1]) if found else None
+
+
+class TaskKills:
+    """Spares a host from reading each task's count of kills, while its own count stands still."""
+
+    def __init__(self, proc: Path = Path("/proc")) -> None:
+        self._proc = proc
+        self._count: int | None = None
+        self._known: set[TaskWorker] = set()
+
+    def suspects(self, running: Iterable[TaskWorker]) -> set[TaskWorker]:
+        """The tasks that may have lost a process since the last call. New ones may have lost it before."""
+        known, self._known = self._known, set(running)
+        before, self._count = self._count, host_kills(self._proc) if self._known else None
+        return self._known - known if self._count is not None and self._count == before else self._known
 
 
 class KernelLog:

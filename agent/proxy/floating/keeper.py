@@ -27,6 +27,7 @@ from swarm.v1.types_pb2 import HostProblem
 from agent.host import processes
 from agent.host.disk import text_or_empty
 from agent.network.host import devices
+from agent.network.host.notifications import discard_unread, has_unread, subscribe_to_interfaces
 from agent.network.ipv6 import addresses as ipv6
 from agent.network.kernel import iproute, rtnetlink
 from agent.network.kernel.netlink import NetlinkSocket
@@ -46,6 +47,7 @@ log = logging.getLogger(__name__)
 
 FLOATING = "floating-address"  # the kind of its host problems
 INTERVAL = 1.0  # seconds between two looks at the host's addresses
+IDLE_INTERVALS = 20  # between two looks while the election is settled, and no interface changes
 START_PERIOD = 0.5  # seconds; keepalived exits sooner if it refuses its configuration
 STOP_TIMEOUT = 5.0  # seconds
 LEAVING_PERIOD = 10.0  # seconds in which a former candidate is still heard, so that it can finish its requests
@@ -76,6 +78,7 @@ class FloatingAddresses:
         self._wanted: Election | None = None  # None: no manager has said it yet
         self._leaving: dict[str, float] = {}  # former candidates, and until when they are heard
         self._is_withdrawn = False
+        self._is_silent = False
         self._pid = 0  # of a process that may not have written its pid file yet
         self._attempted = Pulse()
         self.hears_nobody = False
@@ -90,7 +93,6 @@ class FloatingAddresses:
             wanted.own_address = own_address
         if wanted != self._wanted:
             now = asyncio.get_running_loop().time()
-            self._leaving = {each: until for each, until in self._leaving.items() if until > now}
             for each in set(self._wanted.candidates if self._wanted else ()).difference(wanted.candidates):
                 self._leaving[each] = now + LEAVING_PERIOD
             self._wanted = wanted
@@ -122,9 +124,21 @@ class FloatingAddresses:
         async def due() -> None:
             """Waits until the next check is due. Most swarms have no floating address, and nothing to look at."""
             await self._attempted.wait_until(lambda: self._has_work or reported != self.held)
-            await sleep_about(INTERVAL)
+            for _ in range(IDLE_INTERVALS):
+                await sleep_about(INTERVAL)
+                if has_unread(changes) or reported != self.held or not self._is_settled:
+                    break
+            discard_unread(changes)
 
-        await processes.keep_alive(restore, self._find, retry=INTERVAL, due=due)
+        with subscribe_to_interfaces() as changes:
+            await processes.keep_alive(restore, self._find, retry=INTERVAL, due=due)
+
+    @property
+    def _is_settled(self) -> bool:
+        """Whether only a change of an interface or the exit of keepalived needs another look."""
+        if self._wanted is None or self.problems or (self.held and self._wanted.command):
+            return False
+        return not self._leaving and self._is_silent == (self.hears_nobody and bool(self.held))
 
     @property
     def _has_work(self) -> bool:
@@ -143,6 +157,8 @@ class FloatingAddresses:
                 self._attempted.beat()
 
     async def _reconcile(self) -> None:
+        now = asyncio.get_running_loop().time()
+        self._leaving = {each: until for each, until in self._leaving.items() if until > now}
         stored = self._stored()
         wanted = stored if self._wanted is None else self._wanted
         if self._is_withdrawn or not wanted.addresses:
@@ -160,10 +176,10 @@ class FloatingAddresses:
             for address in set(wanted.addresses).difference(stored.addresses):
                 if name := interfaces.having(address):  # keepalived would remove it, and might cut the host off
                     raise FailedPrecondition(f"{address} is already on its interface {name}; remove it there")
-            is_silent = self.hears_nobody and bool(self.held)  # any other node would become active without its peers
+            # Any other node would become active without its peers.
+            self._is_silent = self.hears_nobody and bool(self.held)
             files = {_ELECTION: wanted.SerializeToString()}
-            leaving = [each for each, until in self._leaving.items() if until > asyncio.get_running_loop().time()]
-            files |= files_of(wanted, interfaces, self._path, leaving=leaving, is_silent=is_silent)
+            files |= files_of(wanted, interfaces, self._path, leaving=list(self._leaving), is_silent=self._is_silent)
             if process is None or text_or_empty(self._path / _APPLIED) != _digest(files):
                 await self._load(files, process)
         if self.held and wanted.command:

@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from swarm.concurrency.pulse import Pulse
 from swarm.concurrency.timers import sleep_about
 from swarm.rules.log_lines import Line, LineSource
 from swarm.specs.https.proxies import HEALTH_CHECKER, HEALTH_PATH
@@ -33,8 +34,7 @@ log = logging.getLogger(__name__)
 
 LIMIT, FILES = 40 << 20, 4  # bytes on disk, and the files that share them
 SOCKET = "access.sock"  # in HAProxy's root directory
-CHECK_INTERVAL = 1.0  # seconds between two looks at the setting
-IDLE_INTERVAL = 5.0  # the same on a node without a proxy
+RETRY_DELAY = 1.0  # seconds
 BLOCK = 1 << 16  # bytes
 BATCH_DELAY = 0.05  # seconds for which lines gather in the socket
 
@@ -63,27 +63,36 @@ RULES = (
 class AccessLog:
     """Receives HAProxy's access log, and writes it to a file.
 
-    `root` is HAProxy's root directory. `settings` returns None while the node has no proxy, or does not know yet."""
+    `root` is HAProxy's root directory. `settings` returns None while the node has no proxy, or does not know yet.
+    `changed` beats when the settings or the proxy's files may have changed."""
 
     def __init__(
-        self, directory: Path, root: Path, settings: Callable[[], ProxySnapshot | None], *, limit: int = LIMIT
+        self,
+        directory: Path,
+        root: Path,
+        settings: Callable[[], ProxySnapshot | None],
+        changed: Pulse,
+        *,
+        limit: int = LIMIT,
     ) -> None:
         self.path = directory / "access.log"
-        self._socket, self._settings = root / SOCKET, settings
+        self._socket, self._settings, self._changed = root / SOCKET, settings, changed
         self._rotation = Rotation(self.path, limit, FILES)
         self._writing = asyncio.Lock()  # after a reload, two processes send lines
 
     async def run(self) -> None:
         """Receives lines while the log is on. Deletes the files when it is turned off."""
         while True:
+            changed = self._changed.upcoming
             try:
                 if self._is_on() and self._socket.parent.is_dir():
                     await self._serve()
                 elif self._is_on() is False and self.path.parent.exists():
                     await asyncio.to_thread(shutil.rmtree, self.path.parent)
+                await changed.wait()
             except* OSError as errors:
                 log.debug("cannot keep the access log now: %s", errors.exceptions[0])
-            await sleep_about(CHECK_INTERVAL if self._settings() else IDLE_INTERVAL)
+                await sleep_about(RETRY_DELAY)
 
     def _is_on(self) -> bool | None:
         snapshot = self._settings()
@@ -95,8 +104,7 @@ class AccessLog:
         with listening_at(self._socket) as listener:
             async with asyncio.TaskGroup() as group:
                 accepting = group.create_task(self._accept(listener))
-                while self._is_on() and self._socket.exists():  # nothing announces either change
-                    await sleep_about(CHECK_INTERVAL)
+                await self._changed.wait_until(lambda: not (self._is_on() and self._socket.exists()))
                 accepting.cancel()
 
     async def _accept(self, listener: socket.socket) -> None:

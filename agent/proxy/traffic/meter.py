@@ -10,6 +10,7 @@ from typing import NamedTuple, Protocol
 
 from swarm.basics.clock import Clock
 from swarm.basics.errors import SwarmError
+from swarm.concurrency.pulse import Pulse
 from swarm.concurrency.timers import sleep_about
 from swarm.monitoring import table
 from swarm.monitoring.exposition import Histogram, Page
@@ -47,6 +48,7 @@ class Proxy(Protocol):
     """What the meter needs of `agent.proxy.proxy.Proxy`, whose configuration imports this directory."""
 
     snapshot: ProxySnapshot | None
+    changed: Pulse
     before_reload: list[Callable[[], Awaitable[None]]]
 
     @property
@@ -76,6 +78,7 @@ class Meter:
     async def run(self) -> None:
         while True:
             await self.read(MAX_AGE)
+            await self._proxy.changed.wait_until(lambda: self._proxy.snapshot)
             await sleep_about(FINE_STEP if self._releasing or self._clock.monotonic() < self._watched_until else STEP)
 
     async def read(self, max_age: float = 0.0) -> None:

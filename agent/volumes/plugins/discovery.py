@@ -6,7 +6,7 @@ from pathlib import Path
 from swarm.host.paths import is_dir, is_file
 from swarm.specs.storage.volumes import DRIVER, is_driver_name
 
-from agent.host.disk import text_or_empty
+from agent.host.disk import entries_or_empty, text_or_empty
 from agent.volumes.plugins.protocol import Endpoint, parse_object
 
 MAX_FOUND = 16  # a node's description has a limited size
@@ -16,7 +16,7 @@ def discover(directories: Iterable[Path]) -> dict[str, Endpoint]:
     """The plugins by name, of all kinds. Earlier directories win."""
     found: dict[str, Endpoint] = {}
     for directory in directories:
-        for path in sorted(directory.glob("*")):
+        for path in entries_or_empty(directory):
             files = [path / f"{path.name}.{kind}" for kind in ("sock", "spec", "json")] if is_dir(path) else [path]
             for endpoint in filter(None, map(_endpoint, files)):
                 if is_driver_name(endpoint.name) and endpoint.name != DRIVER and len(found) < MAX_FOUND:

@@ -73,8 +73,12 @@ async def probe(endpoint: Endpoint) -> str:
     return "" if isinstance(kinds, list) and "VolumeDriver" in kinds else f"provides no volumes, but {kinds!a:.80}"
 
 
-async def check_each(names: Callable[[], Iterable[str]], check: Callable[[str], Awaitable[object]]) -> None:
-    """Checks all names regularly. A check that hangs or meets a dead plugin does not affect the others."""
+async def check_each(
+    names: Callable[[], Iterable[str]], check: Callable[[str], Awaitable[object]], added: Pulse | None = None
+) -> None:
+    """Checks all names regularly. A check that hangs or meets a dead plugin does not affect the others.
+
+    If `added` beats for each new name, it rests while there are none."""
     busy: set[str] = set()
 
     async def once(name: str) -> None:
@@ -87,4 +91,6 @@ async def check_each(names: Callable[[], Iterable[str]], check: Callable[[str], 
             for name in set(names()) - busy:
                 busy.add(name)
                 group.create_task(once(name))
+            if added is not None:
+                await added.wait_until(names)
             await sleep_about(CHECK_PERIOD)

@@ -26,6 +26,7 @@ from weakref import WeakValueDictionary
 
 from swarm.basics.errors import FailedPrecondition, NotFound, SwarmError
 from swarm.concurrency.cancellation import run_shielded
+from swarm.concurrency.pulse import Pulse
 from swarm.host import durable
 from swarm.host.paths import exists
 from swarm.specs.storage.volumes import plugin_of
@@ -63,6 +64,7 @@ class PluginVolumes:
         self._directory, self._records, self._users, self._kill = directory, directory / ".mounts", users, kill
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._lost: dict[str, set[str]] = {}  # container → the volumes whose mounts died under it
+        self._added = Pulse()
 
     async def create(self, spec: VolumeSpec) -> None:
         """Creates the volume in its plugin, unless the plugin has it."""
@@ -128,7 +130,7 @@ class PluginVolumes:
 
     async def run(self) -> None:
         """Unmounts the volumes that are dead or unused."""
-        await check_each(lambda: self._mounts, self._check)
+        await check_each(lambda: self._mounts, self._check, self._added)
 
     async def _check(self, name: str) -> None:
         known = self._mounts.get(name)
@@ -145,6 +147,7 @@ class PluginVolumes:
 
     async def _mount(self, plugin: Endpoint, name: str) -> None:
         new = self._mounts[name] = _Mount(plugin.name, secrets.token_hex(32))
+        self._added.beat()
         await self._save(name)
         response = await plugin.call("VolumeDriver.Mount", CALL_TIMEOUT, Name=name, ID=new.id)
         new.source = str(plugin.on_host(response.get("mountpoint", "")))

@@ -18,6 +18,7 @@ import grpc
 from swarm.basics.clock import Clock, duration
 from swarm.basics.errors import Conflict, FailedPrecondition, PermissionDenied, SwarmError
 from swarm.basics.names import AGENT_PORT
+from swarm.concurrency import timers
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.concurrency.pulse import Pulse
 from swarm.host.paths import exists
@@ -181,9 +182,16 @@ class PrimaryVolumes:
                     self.used, self.missing, self._reported_contents = used, missing, versions
                     self.report()
                 interval = MOVE_CHECK_INTERVAL if any(each.home.next_node_id for each in mine) else CHECK_INTERVAL
-                if not await self._changed.wait_until(changed.is_set, interval):
+                if not await self._changed.wait_until(changed.is_set, timers.about(interval)):
+                    if not (held or used or missing or versions or self.mirror().every(types.Volume)):
+                        await self._until_any_volume(changed)
                     await asyncio.to_thread(self.store.history.read_again)
                 await pace.pause(max(len(used), len(held)))
+
+    async def _until_any_volume(self, changed: asyncio.Event) -> None:
+        """A node without volumes only looks for one that the operator has put in place."""
+        while not changed.is_set() and not await asyncio.to_thread(self.store.used):
+            await self._changed.wait_until(changed.is_set, timers.about(CHECK_INTERVAL))
 
     def describe(self, description: types.NodeDescription) -> None:
         """Adds the volumes and copies to a description that is about to be sent. Reads files.

@@ -172,6 +172,8 @@ class FakeRuntime:
     async def stats(self, container_id: str) -> ContainerStats:
         return ContainerStats(0.0, 0, 0)
 
+    consumption = stats
+
     async def memory_kills(self, container_id: str) -> int:
         return self.kills
 

@@ -77,6 +77,7 @@ async def test_orphans_are_reaped_after_a_moment_without_descriptors(
         raise failures.pop()
 
     monkeypatch.setattr(children, "_children", processes)
+    monkeypatch.setattr(children, "_has_zombie", lambda *_: True)
     reaping = asyncio.create_task(daemon_of(tmp_path)._reap((), interval=0.01))
     await asyncio.wait({reaping, asyncio.create_task(looked.wait())}, timeout=20, return_when=asyncio.FIRST_COMPLETED)
     assert looked.is_set() and not reaping.done()

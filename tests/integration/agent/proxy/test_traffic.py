@@ -196,7 +196,7 @@ def test_a_counter_may_wrap_or_expire_and_only_errors_that_clients_saw_count() -
 
 @contextmanager
 def receiving(node: Node, directory: Path, **options: int) -> Iterator[AccessLog]:
-    log = AccessLog(directory, node.directory / "root", lambda: node.proxy.snapshot, **options)
+    log = AccessLog(directory, node.directory / "root", lambda: node.proxy.snapshot, node.proxy.changed, **options)
 
     async def start() -> asyncio.Task[None]:
         return asyncio.create_task(log.run())

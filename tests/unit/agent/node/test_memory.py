@@ -8,10 +8,11 @@ from swarm.rules.memory_reserve import reserve_of
 from swarm.v1.types_pb2 import NodeDescription
 
 from agent.node.memory.keeper import MENTIONED_FOR, MemoryKeeper, TaskMemory
-from agent.node.memory.kills import KernelLog
+from agent.node.memory.kills import KernelLog, TaskKills
 from agent.node.memory.rules import MIB, shortage
 from agent.runtime.cgroups import Hierarchies
 from agent.runtime.host import order_switch
+from tests.support.waiting import until
 from tests.unit.agent.nodes import Node
 
 LIMIT = 1600 * MIB  # of a host with 2 GiB
@@ -148,3 +149,31 @@ def test_kills_for_the_hosts_lack_of_memory_are_named_for_an_hour(host: Host) ->
         "the last at 1970-01-01 00:01 UTC"
     )
     assert host.check(MENTIONED_FOR).problems and not host.check(MENTIONED_FOR + 61).problems
+
+
+def test_tasks_are_asked_for_kills_when_they_are_new_and_when_the_host_counts_one(tmp_path: Path) -> None:
+    kills = TaskKills(tmp_path)
+
+    def suspects(count: int | None, running: str) -> str:
+        (tmp_path / "vmstat").write_text("pgfault 7\n" + ("" if count is None else f"oom_kill {count}\n"))
+        return "".join(sorted(kills.suspects(running)))
+
+    assert [suspects(0, "ab"), suspects(0, "ab"), suspects(0, "abc"), suspects(1, "bc")] == ["ab", "", "c", "bc"]
+    assert [suspects(1, "bc"), suspects(None, "bc"), suspects(None, "bc")] == ["", "bc", "bc"]
+
+
+async def test_a_member_reports_the_kills_in_a_task_that_keeps_running(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    count = 0
+
+    async def of_container(_: str) -> int:
+        return count
+
+    node = Node(tmp_path)
+    monkeypatch.setattr("agent.node.memory.kills.host_kills", lambda _: count)
+    monkeypatch.setattr(node.host.runtime, "memory_kills", of_container)
+    member, _ = await node.running("t1")
+    for count in (1, 2):
+        await until(lambda expected=count: member.tasks.workers["t1"].status.memory_kills.count == expected)
+    await node.close()

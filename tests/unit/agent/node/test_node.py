@@ -259,12 +259,11 @@ def test_a_state_directory_has_one_daemon(tmp_path: Path) -> None:
 def test_only_zombies_without_a_waiter_are_reaped() -> None:
     with subprocess.Popen(["true"]) as child:
         reaper = children.OrphanReaper()
-        while not children._is_zombie(child.pid):
-            pass
+        os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
         assert child.pid not in reaper.sweep(0.0)
         assert child.pid not in reaper.sweep(children.REAP_DELAY - 1)
         assert child.pid in reaper.sweep(children.REAP_DELAY + 1)
-        assert not children._is_zombie(child.pid)
+        assert not Path(f"/proc/{child.pid}").exists()
         child.returncode = 0
 
 

@@ -6,6 +6,7 @@ from collections import Counter
 from swarm.v1.dispatcher_pb2 import NodePeer
 
 from agent.node.paths import FAILURES, NEIGHBOURS, REFUSED, PathWatch, Port, connection_error, neighbour_ports
+from tests.support.waiting import until
 
 PEERS = [NodePeer(node_id=f"n{number:03}", address=f"10.0.0.{number}", number=number) for number in range(1, 101)]
 
@@ -56,3 +57,18 @@ async def test_a_connection_says_why_it_failed() -> None:
         assert await connection_error(*server.getsockname()) == REFUSED
         server.listen()
         assert await connection_error(*server.getsockname()) == ""
+
+
+async def test_a_probe_leaves_the_other_daemon_nothing_to_accept() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.setblocking(False)
+
+        async def is_unnoticed() -> bool:
+            assert await connection_error(*server.getsockname()) == ""
+            try:
+                server.accept()[0].close()
+            except BlockingIOError:
+                return True
+            return False
+
+        await until(is_unnoticed)  # on a busy machine, the kernel may complete a handshake before the reset

@@ -2,12 +2,13 @@
 
 import asyncio
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from swarm.concurrency.cancellation import cancel_and_wait
 
 from agent.tasks import team_limits
+from tests.support.waiting import until
 from tests.unit.agent.fakes import make_revision, make_task, mirror_of
 
 
@@ -36,4 +37,20 @@ async def test_a_slow_count_is_rare_and_delays_no_new_limit(monkeypatch: pytest.
     mirror.tasks["t1"].team_limits.volume_bytes = 0
     await asyncio.sleep(team_limits.INTERVAL + 1)
     assert applied[-1] == 0 and not limits.reports
+    await cancel_and_wait(running)
+
+
+@pytest.mark.virtual_time
+async def test_refused_connections_are_read_only_while_a_team_has_tasks_here() -> None:
+    mirror, refused = mirror_of(make_revision(), make_task("t1")), AsyncMock(return_value=set())
+    limits = team_limits.TeamLimits(lambda: mirror, Mock(), Mock(refused_destinations=refused), lambda: None)
+    running = asyncio.create_task(limits.watch_connections())
+    await asyncio.sleep(100)
+    assert refused.await_count == 1
+    mirror.tasks["t1"].team_id, refused.return_value = "shop", {("web", "192.0.2.1")}
+    limits.assigned.beat()
+    await until(lambda: limits.reports)
+    mirror.tasks.clear()
+    refused.return_value = set()
+    await until(lambda: not limits.reports)
     await cancel_and_wait(running)

@@ -71,9 +71,11 @@ class Node:
             problem="",
             versions=SimpleNamespace(check=lambda: asyncio.sleep(0)),
             silence=SimpleNamespace(cause=None),
-            check_host_health=lambda: [
-                types.HostProblem(kind="disk-full", problem="has a full disk", advice="free some")
-            ],
+            host=SimpleNamespace(
+                find_problems=lambda: [
+                    types.HostProblem(kind="disk-full", problem="has a full disk", advice="free some")
+                ]
+            ),
         )
         serving = services.SystemService(self.engine, lambda: member, Options(state=self.directories.state))
         self._server = RpcServer()
