@@ -36,7 +36,7 @@ from orchestrator.api.volumes.on_nodes import NodeVolumes
 from orchestrator.core.consensus import Consensus
 from orchestrator.core.services.gate import check_transaction
 from orchestrator.core.store import Change, Snapshot, Store, StoreObject, Transactions
-from orchestrator.core.store.threads import in_thread
+from orchestrator.core.store.threads import in_thread, look_up
 from orchestrator.core.teams.sight import seen_by
 from orchestrator.features.delivery.releases.carrying import Carrier
 
@@ -103,22 +103,25 @@ class Calls(ControlServicer):
         await self.consensus.read_barrier(timeout=READ_TIMEOUT)
         return self.store.snapshot()
 
-    async def _shown[ShownT: Shown](self, request: _Read, show: Callable[[Snapshot], ShownT]) -> ShownT:
+    async def _shown[ShownT: Shown](
+        self, request: _Read, show: Callable[[Snapshot], ShownT], *, of_one: bool = False
+    ) -> ShownT:
         """Serves a read: calls `show` with the newest snapshot. Raises Unavailable.
 
         If the request accepts a stale response, `show` gets the snapshot of this manager's replica. It has only
-        the objects that the caller sees."""
+        the objects that the caller sees. `of_one`: it looks at one object and its tasks."""
         caller = current_peer()
+        run = look_up if of_one and not is_team_member(caller) else in_thread
 
         def scan(snapshot: Snapshot) -> ShownT:
             return show(seen_by(snapshot, caller))
 
         if not request.stale:
-            return await in_thread(await self._read(), scan)
+            return await run(await self._read(), scan)
         snapshot = self.store.snapshot()
         if snapshot.cluster is None:
             raise Unavailable("this manager has not received the cluster's state yet; ask another one")
-        response = await in_thread(snapshot, scan)
+        response = await run(snapshot, scan)
         leader_id = self.consensus.leadership().leader_id
         response.replica.CopyFrom(control_pb2.Replica(node_id=self.node_id, index=snapshot.index, leader_id=leader_id))
         return response

@@ -78,7 +78,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
                 related.attach(response, related.of_nodes(snapshot, views.members(self.consensus.status())))
             return response
 
-        found = await self._shown(request, show)
+        found = await self._shown(request, show, of_one=True)
         hide_private([found.node], current_peer())
         return found
 
@@ -135,7 +135,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
                 related.attach(response, related.of_tasks(snapshot, [task]))
             return response
 
-        return await self._shown(request, show)
+        return await self._shown(request, show, of_one=True)
 
     # ----------------------------------------------------------------------------------------------------------- networks
 
@@ -165,7 +165,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
                 response.leave_timeout.CopyFrom(duration(seconds))
             return response
 
-        return await self._shown(request, show)
+        return await self._shown(request, show, of_one=True)
 
     async def RemoveNetwork(self, request: control_pb2.RemoveRequest, context: Context) -> control_pb2.RemoveResponse:
         response = control_pb2.RemoveResponse(id=request.reference)
@@ -202,7 +202,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
         def show(snapshot: Snapshot) -> control_pb2.ObjectResponse:
             return control_pb2.ObjectResponse(object=packed(without_hidden(find(snapshot, kind, request.reference))))
 
-        return await self._shown(request, show)
+        return await self._shown(request, show, of_one=True)
 
     async def UpdateObject(
         self, request: control_pb2.UpdateObjectRequest, context: Context

@@ -7,6 +7,7 @@ listener first: it waits for one until the failover timeout.
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Sequence
 from contextvars import ContextVar
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -49,6 +50,9 @@ class AsyncCaller:
         self._find, self._policy, self._effects = find, policy, effects
         self._preferred: Endpoint | None = None
         self._channels: dict[tuple[Endpoint, Account | None], grpc.aio.Channel] = {}
+        self._calls = 0  # in progress
+        # Returns the stub of a class on a channel. A new one costs more than a call.
+        self.stub = lru_cache(maxsize=16)(lambda make_stub, channel: make_stub(channel))
 
     def endpoints(self) -> list[Endpoint]:
         """The endpoints to try, the preferred one first. Raises SwarmError if there is none."""
@@ -68,8 +72,16 @@ class AsyncCaller:
         return self._channels[endpoint, account]
 
     async def close(self) -> None:
-        for channel in self._channels.values():
+        """Closes the channels, which cancels their calls. A later call opens new ones."""
+        channels, self._channels = self._channels, {}
+        self.stub.cache_clear()
+        for channel in channels.values():
             await channel.close()
+
+    async def close_if_unused(self) -> None:
+        """Closes the channels unless a call is in progress. gRPC's threads only end when a process has no channel."""
+        if not self._calls:
+            await self.close()
 
     async def call(self, method: Method, request: Any, timeout: float | None = None) -> Any:
         """Makes a call with one response. `request` is a message or a stream of messages. Raises SwarmError."""
@@ -77,6 +89,7 @@ class AsyncCaller:
         failover = Failover(self._policy, self.endpoints, self._effects, timeout=timeout, is_write=is_write)
         while True:
             attempt = await self._next_attempt(failover)
+            self._calls += 1
             try:
                 response = await start_call(
                     method(self.channel(attempt.endpoint)), request, timeout=attempt.timeout, **browser_options()
@@ -86,6 +99,8 @@ class AsyncCaller:
             else:
                 self._preferred = attempt.endpoint
                 return response
+            finally:
+                self._calls -= 1
 
     async def stream(self, method: Method, request: Any, timeout: float | None = None) -> AsyncGenerator[Any]:
         """Yields the responses of a stream. After the first response, a lost connection is an error; see `resumed`."""
@@ -94,6 +109,7 @@ class AsyncCaller:
             attempt = await self._next_attempt(failover)
             call = start_call(method(self.channel(attempt.endpoint)), request, timeout=timeout, **browser_options())
             can_repeat = isinstance(request, Message)  # a stream of requests can be read only once
+            self._calls += 1
             try:
                 async for response in call:
                     can_repeat, self._preferred = False, attempt.endpoint
@@ -102,6 +118,7 @@ class AsyncCaller:
             except grpc.aio.AioRpcError as error:
                 await self._failed(failover, attempt, error, can_repeat=can_repeat)
             finally:
+                self._calls -= 1
                 call.cancel()
 
     async def _failed(

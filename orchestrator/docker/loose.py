@@ -29,7 +29,7 @@ class Loose(dict[str, Any]):
         return self[found]
 
     def get(self, name: str, default: Any = None) -> Any:
-        return super().get(self.key(name), default)
+        return self[name] if name in self else super().get(self.key(name), default)
 
     def pop(self, name: str, default: Any = None, /) -> Any:
         """Removes a key and returns its value. Unlike `dict.pop`, it never raises KeyError."""

@@ -27,9 +27,11 @@ from swarm.host import footprint, logs
 from swarm.host.readiness import announce_ready
 lazy from swarm.http.server import HttpServer
 
+lazy from orchestrator.client.aio import AsyncCaller
+
 OPTIONS = dict(zip(sys.argv[1::2], sys.argv[2::2], strict=False))
 TIDY_DELAY = 1.0  # seconds from the first client until memory is freed
-IDLE = 10.0  # seconds without clients until the process sleeps
+IDLE = 30.0  # seconds without clients until the process sleeps
 LAST_ACCEPTED = 0.1  # seconds in which a connection that was accepted at the last moment shows up
 
 
@@ -55,7 +57,7 @@ async def serve() -> None:
         await over_tls.start(_socket("--tls-fd"))
     announce_ready(ready)
     logging.getLogger(__package__).info("Docker's API runs as process %d", os.getpid())
-    waiting = asyncio.create_task(_keep_small_while_used(server))
+    waiting = asyncio.create_task(_rest_between_clients(server, node.caller, managers.caller))
     signal.signal(signal.SIGTERM, lambda *_: waiting.get_loop().call_soon_threadsafe(waiting.cancel))
     gc.freeze()
     await asyncio.wait([waiting])
@@ -66,8 +68,8 @@ async def serve() -> None:
     await server.unused(LAST_ACCEPTED)
 
 
-async def _keep_small_while_used(server: HttpServer) -> None:
-    """Frees memory while there are clients, and for a moment after the last one. Never returns."""
+async def _rest_between_clients(server: HttpServer, *callers: AsyncCaller) -> None:
+    """Frees memory regularly while there are clients. Without any, the process has no timer and no channel. Never returns."""
     while True:
         await asyncio.sleep(TIDY_DELAY)
         tidying = asyncio.create_task(footprint.keep_small())
@@ -75,6 +77,10 @@ async def _keep_small_while_used(server: HttpServer) -> None:
             await server.unused(IDLE)
         finally:
             await cancel_and_wait(tidying)
+        for caller in callers:
+            await caller.close_if_unused()
+        gc.collect()  # finished calls still refer to their channels
+        footprint.release_free_memory()
         if not server.connections:
             await server.used()
 

@@ -8,7 +8,7 @@ stub is imported, before the first call.
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from contextvars import ContextVar
-from functools import cached_property, lru_cache, partial
+from functools import cached_property, partial
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -54,7 +54,7 @@ class Service:
         service = f"swarm.v1.{make_stub.__name__.removesuffix('Stub')}"
         self._caller, self._prefix = caller, f"/{service}/"
         self._methods = descriptor_pool.Default().FindServiceByName(service).methods_by_name
-        self._make_stub = lru_cache(maxsize=1)(make_stub)  # a new stub costs more than a call
+        self._make_stub = make_stub
         self._check = check
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
@@ -66,7 +66,7 @@ class Service:
         authorize(acting.get(), self._prefix + name, ActionTarget(kind) if kind else None)
 
     def _method(self, name: str, channel: grpc.aio.Channel) -> Any:
-        return getattr(self._make_stub(channel), name)
+        return getattr(self._caller.stub(self._make_stub, channel), name)
 
     async def _admit(self, name: str, request: Any) -> None:
         self._authorize(name, request)

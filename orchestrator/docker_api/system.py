@@ -1,5 +1,6 @@
 """The system endpoints: ping, version, info and registry login."""
 
+import asyncio
 import os
 import time
 
@@ -52,14 +53,16 @@ async def version(call: Call) -> Json:
 async def info(call: Call) -> Json:
     if call.host is None:
         return await _from_managers(call)
-    state = await state_of(call.node)
-    facts = {**host_info.described(time.time()), **await _counts(call)}
-    of_manager: Json | SwarmError | None
+    state, counts, of_manager = await asyncio.gather(state_of(call.node), _counts(call), _of_own_manager(call))
+    return of_host(state.hostname, state, {**host_info.described(time.time()), **counts}, of_manager)
+
+
+async def _of_own_manager(call: Call) -> Json | SwarmError | None:
+    """The part of this host's manager, or its error. None if the host is no manager."""
     try:
-        of_manager = await _from_managers(call) if state.control_socket else None
+        return await _from_managers(call) if (await call.node.summary()).control_socket else None
     except SwarmError as error:
-        of_manager = error
-    return of_host(state.hostname, state, facts, of_manager)
+        return error
 
 
 async def _counts(call: Call) -> Json:
@@ -67,20 +70,24 @@ async def _counts(call: Call) -> Json:
 
     If images or containers cannot be listed, `docker info` still shows the rest."""
     try:
-        images = (await call.node.images.List(ListImagesRequest(nameless=True))).images
-        containers = await brief_containers(call)
+        listed, containers = await asyncio.gather(
+            call.node.images.List(ListImagesRequest(nameless=True)), brief_containers(call)
+        )
     except SwarmError as error:
         return {**counted(()), "Images": 0, "Warnings": [str(error)]}
-    return {**counted(containers), "Images": len(images), "Warnings": dropped_warnings.of_endpoints(containers)}
+    return {**counted(containers), "Images": len(listed.images), "Warnings": dropped_warnings.of_endpoints(containers)}
 
 
 async def _from_managers(call: Call) -> Json:
     managers = call.managers.control
-    found = await managers.GetInfo(control.GetInfoRequest())
-    cluster = await lookup.cluster(call.managers)
-    pages = lookup.pages(managers.ListNodes, {"role": ["manager"]})
-    known: list[types.Node] = [node async for page in pages for node in page.nodes]
-    return swarm_objects.described(found, cluster, known)
+
+    async def manager_nodes() -> list[types.Node]:
+        return [node async for page in lookup.pages(managers.ListNodes, {"role": ["manager"]}) for node in page.nodes]
+
+    found = await asyncio.gather(
+        managers.GetInfo(control.GetInfoRequest()), lookup.cluster(call.managers), manager_nodes()
+    )
+    return swarm_objects.described(*found)
 
 
 @routes.add("POST", "/auth")

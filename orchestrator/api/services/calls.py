@@ -150,7 +150,7 @@ class ServiceCalls(TrustCalls):
                 related.attach(response, related.of_service(snapshot, service))
             return response
 
-        return await self._shown(request, show)
+        return await self._shown(request, show, of_one=True)
 
     async def UpdateService(
         self, request: control_pb2.UpdateServiceRequest, context: Context

@@ -23,6 +23,11 @@ async def in_thread[T](snapshot: Snapshot, scan: Callable[[Snapshot], T], *, abo
     return await off_loop(partial(scan, snapshot), _READERS)
 
 
+async def look_up[T](snapshot: Snapshot, show: Callable[[Snapshot], T]) -> T:
+    """Like `in_thread`, for a read of one object. Only many tasks or nodes make that take longer than a change of threads."""
+    return show(snapshot) if len(snapshot.tasks) + len(snapshot.nodes) < LARGE else await in_thread(snapshot, show)
+
+
 def _is_large(snapshot: Snapshot) -> bool:
     return (
         snapshot.size() >= LARGE or _are_large(snapshot.services) or _have_templates(snapshot.table(kinds.RELEASE_FILE))

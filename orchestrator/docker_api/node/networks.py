@@ -119,8 +119,7 @@ async def remove(call: Call) -> None:
             containers.LocalNetworkRequest(reference=call.name), timeout=CHANGE_TIMEOUT
         )
     except NotFound:
-        await _from_managers(call)
-        await networks.remove(call)
+        await networks.remove_by_id(call, (await _from_managers(call))["Id"])
 
 
 @routes.add("POST", "/networks/{name}/connect")

@@ -1,5 +1,6 @@
 """The endpoints of the swarm itself: inspect and update, and init, join, leave and unlock on this host."""
 
+import asyncio
 import random
 from copy import deepcopy
 
@@ -25,9 +26,9 @@ MEMBERSHIP_TIMEOUT = 900.0  # seconds for a slow host to initialize or join a sw
 
 @routes.add("GET", "/swarm")
 async def swarm(call: Call) -> Json:
-    managers = call.managers.control
-    cluster = await lookup.cluster(call.managers)
-    tokens = await managers.GetJoinTokens(control.GetJoinTokensRequest())
+    tokens, cluster = await asyncio.gather(
+        call.managers.control.GetJoinTokens(control.GetJoinTokensRequest()), lookup.cluster(call.managers)
+    )
     return {**swarm_objects.swarm(cluster), "JoinTokens": {"Worker": tokens.worker, "Manager": tokens.manager}}
 
 

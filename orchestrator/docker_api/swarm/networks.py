@@ -60,13 +60,16 @@ async def repeated_warnings(call: Call, references: Iterable[str], known: Iterab
 
 @routes.add("DELETE", "/networks/{name}", status=204)
 async def remove(call: Call) -> None:
-    found = await lookup.network(call.managers, call.name)
+    await remove_by_id(call, (await lookup.network(call.managers, call.name)).id)
+
+
+async def remove_by_id(call: Call, network_id: str) -> None:
     detached_by = time.monotonic() + DETACH_TIMEOUT
 
     async def is_being_removed() -> bool:
-        if time.monotonic() >= detached_by and await lookup.has_containers(call.managers, found.id):
+        if time.monotonic() >= detached_by and await lookup.has_containers(call.managers, network_id):
             return False
-        return not await lookup.has_services(call.managers, found.id)
+        return not await lookup.has_services(call.managers, network_id)
 
-    request = control.RemoveRequest(reference=found.id, force=True)  # Docker's command line asks before ingress goes
+    request = control.RemoveRequest(reference=network_id, force=True)  # Docker's command line asks before ingress goes
     await retry_while_removing(lambda: call.managers.control.RemoveNetwork(request), is_being_removed)

@@ -56,6 +56,7 @@ _OPENINGS = {"copy": "cp", "forward": "port-forward"}  # the others have the nam
 
 
 @cache
+@cache
 def type_of(method: str) -> str:
     """The type of the record that a successful call leaves. Empty if it leaves none."""
     method = RELAYED.get(method, method)

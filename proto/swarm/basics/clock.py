@@ -59,4 +59,4 @@ def rfc3339(seconds: int, nanos: int) -> str:
 
 def rfc3339_fixed(seconds: int, nanos: int) -> str:
     """Writes a time as `2026-01-31T12:00:00.500000000Z`, so that log lines are equally long and sort by time."""
-    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{nanos:09d}Z"
+    return f"{datetime.fromtimestamp(seconds, UTC).isoformat().removesuffix('+00:00')}.{nanos:09d}Z"

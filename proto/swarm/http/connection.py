@@ -13,6 +13,7 @@ import struct
 import termios
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, suppress
+from functools import cached_property
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import parse_qsl, unquote
@@ -103,14 +104,23 @@ class Connection:
     async def _request(self, head: h11.Request) -> Request:
         path, _, query = head.target.decode("ascii").partition("?")
         headers = MultiMap((name.decode("ascii"), value.decode("latin-1")) for name, value in head.headers)
-        body = self._body()
-        if "transfer-encoding" not in headers and int(headers.get("content-length", "0")) <= MAX_BUFFERED_BODY:
-            async with asyncio.timeout(self._limits.client_timeout):
-                body = sent(b"".join([part async for part in body]))
+        body = await self._body_of(None if "transfer-encoding" in headers else int(headers.get("content-length", "0")))
         return Request(
-            head.method.decode("ascii"), unquote(path), MultiMap(parse_qsl(query)), headers, body, uid=self._uid()
+            head.method.decode("ascii"), unquote(path), MultiMap(parse_qsl(query)), headers, body, uid=self._uid
         )
 
+    async def _body_of(self, length: int | None) -> AsyncIterator[bytes]:
+        """The request's body. A short one has arrived when this returns."""
+        if length == 0:
+            self._wire.next_event()  # the end of the message
+            self._received.set()
+            return sent()
+        if length is None or length > MAX_BUFFERED_BODY:
+            return self._body()
+        async with asyncio.timeout(self._limits.client_timeout):
+            return sent(b"".join([part async for part in self._body()]))
+
+    @cached_property
     def _uid(self) -> int | None:
         connection = self._writer.get_extra_info("socket")
         if not hasattr(socket, "SO_PEERCRED") or connection is None or connection.family != socket.AF_UNIX:
@@ -172,8 +182,9 @@ class Connection:
         if isinstance(body, bytes):
             content = self._wire.send(h11.Data(data=body)) or b"" if method != "HEAD" and body else b""
             self._writer.write(start + content + (self._wire.send(h11.EndOfMessage()) or b""))
-            async with asyncio.timeout(self._limits.client_timeout):
-                await self._writer.drain()
+            if self._writer.transport.get_write_buffer_size() or self._writer.is_closing():
+                async with asyncio.timeout(self._limits.client_timeout):
+                    await self._writer.drain()
             return
         self._writer.write(start)
         if method == "HEAD":

@@ -87,9 +87,7 @@ class HttpServer:
         """Waits until there has been no connection for so long."""
         while True:
             await self._used.wait_until(lambda: not self.connections)
-            ended = self._used.upcoming
-            await asyncio.sleep(seconds)
-            if not (self.connections or ended.is_set()):
+            if not await self._used.wait_until(self._used.upcoming.is_set, seconds):
                 return
 
     async def serve(

@@ -27,6 +27,7 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote
@@ -151,15 +152,17 @@ def caller_address(context: grpc.aio.ServicerContext[Any, Any]) -> str:
 
 def is_patient(context: grpc.aio.ServicerContext[Any, Any]) -> bool:
     """Whether the caller has opened a connection that should outlast gaps (`keepalive`)."""
-    return PATIENT_AGENT in _header(context, "user-agent").split()
+    return PATIENT_AGENT in _headers(context).get("user-agent", "").split()
 
 
-def _header(context: grpc.aio.ServicerContext[Any, Any], name: str) -> str:
-    return next((str(value) for key, value in context.invocation_metadata() or () if key == name), "")
+def _headers(context: grpc.aio.ServicerContext[Any, Any]) -> dict[str, str]:
+    """The call's metadata. If a key is repeated, the first value counts."""
+    return {key: str(value) for key, value in reversed(tuple(context.invocation_metadata() or ()))}
 
 
-def _account(context: grpc.aio.ServicerContext[Any, Any]) -> Account:
-    return account_in(_header(context, "user-agent"))
+@lru_cache(maxsize=64)
+def _local_peer(name: str) -> Peer:
+    return replace(LOCAL_PEER, name=name)
 
 
 class RpcServer:
@@ -295,38 +298,41 @@ class _Interceptor(grpc.aio.ServerInterceptor):
             "response_serializer": handler.response_serializer,
         }
         # Register every method as one with a stream of requests. Otherwise gRPC reads the request before it calls us.
+        if not handler.response_streaming:
+            return grpc.stream_unary_rpc_method_handler(self._unary(method, handler), **codec)
         if inspect.iscoroutinefunction(handler.stream_stream):
             return grpc.stream_stream_rpc_method_handler(self._writing(method, handler), **codec)
-        if handler.response_streaming:
-            return grpc.stream_stream_rpc_method_handler(self._streaming(method, handler), **codec)
-        return grpc.stream_unary_rpc_method_handler(self._unary(method, handler), **codec)
+        return grpc.stream_stream_rpc_method_handler(self._streaming(method, handler), **codec)
 
     def _callers(self, method: str, context: grpc.aio.ServicerContext[Any, Any]) -> tuple[Peer, ...]:
         """Identifies the caller of `method`, or raises. Returns the peers that must stay members during the call. First
         comes the direct caller, then the original caller if a manager forwarded the call."""
-        caller = self._with_current_role(self._identify(context))
-        forwarded = self._forwarded_peer(caller, context)
-        self._note_caller(forwarded or caller, method, context, forwarded=forwarded is not None)
+        headers = _headers(context)
+        account = account_in(headers.get("user-agent", ""))
+        caller = self._with_current_role(self._identify(context, account))
+        forwarded = self._forwarded_peer(caller, headers)
+        if acts_as_user(forwarded or caller, method):
+            origin = self._origin(caller, headers, context, forwarded=forwarded is not None)
+            current_call().actor = actor_of(forwarded or caller, origin or account.origin)
         peers = (self.with_rights(caller),) if forwarded is None else (caller, self.with_rights(forwarded))
         self._check_members(peers)
         _peer.set(peers[-1])
         _forwarded.set(forwarded is not None)
         return peers
 
-    def _note_caller(
-        self, peer: Peer, method: str, context: grpc.aio.ServicerContext[Any, Any], *, forwarded: bool
-    ) -> None:
-        if not acts_as_user(peer, method):
-            return
+    def _origin(
+        self, caller: Peer, headers: dict[str, str], context: grpc.aio.ServicerContext[Any, Any], *, forwarded: bool
+    ) -> str:
+        """The address of a user, for the audit log. Empty on the local socket."""
         if forwarded:
-            origin = unquote(_header(context, FORWARDED_ORIGIN_KEY))
-        else:
-            origin = origin_of(caller_address(context), _header(context, BROWSER_KEY), self.is_proxy_node)
-        current_call().actor = actor_of(peer, origin or _account(context).origin)
+            return unquote(headers.get(FORWARDED_ORIGIN_KEY, ""))
+        if caller.role is Role.LOCAL:
+            return ""
+        return origin_of(caller_address(context), headers.get(BROWSER_KEY, ""), self.is_proxy_node)
 
-    def _identify(self, context: grpc.aio.ServicerContext[Any, Any]) -> Peer:
+    def _identify(self, context: grpc.aio.ServicerContext[Any, Any], account: Account) -> Peer:
         if str(context.peer()).startswith("unix:"):
-            return replace(LOCAL_PEER, name=_account(context).name)
+            return _local_peer(account.name)
         if self.anonymous:
             return ANONYMOUS_PEER
         return peer_from_auth_context(context.auth_context())
@@ -348,12 +354,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
         return replace(peer, role=Role.WORKER) if peer.role is Role.MANAGER and self.is_demoted(peer) else peer
 
     @staticmethod
-    def _forwarded_peer(caller: Peer, context: grpc.aio.ServicerContext[Any, Any]) -> Peer | None:
-        metadata = {
-            key: value.decode() if isinstance(value, bytes) else value
-            for key, value in context.invocation_metadata() or ()
-            if key in (FORWARDED_PEER_KEY, FORWARDED_SERIAL_KEY, FORWARDED_TIMES_KEY, FORWARDED_SESSION_KEY)
-        }
+    def _forwarded_peer(caller: Peer, metadata: dict[str, str]) -> Peer | None:
         if FORWARDED_PEER_KEY not in metadata:
             return None
         if not allowed(caller, Action.ACT_AS_MANAGER):
@@ -390,8 +391,9 @@ class _Interceptor(grpc.aio.ServerInterceptor):
                     wait_for_caller(address, int(str(context.peer()).rpartition(":")[2]))
                 yield peers
 
-    async def _request(self, method: str, peers: tuple[Peer, ...], requests: AsyncIterator[Any]) -> Any:
-        request = current_call().request = await first_request(requests, self.request_timeout)
+    async def _request(self, method: str, peers: tuple[Peer, ...], context: grpc.aio.ServicerContext[Any, Any]) -> Any:
+        """The only request of a call. The iterator of requests would need a task of its own to be closed."""
+        request = current_call().request = await _arrived(context.read(), self.request_timeout)
         await check_request(peers[-1], method, request)
         return request
 
@@ -410,7 +412,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
                     if handler.request_streaming:
                         response = await handler.stream_unary(self._requests(method, peers, requests), context)
                     else:
-                        response = await handler.unary_unary(await self._request(method, peers, requests), context)
+                        response = await handler.unary_unary(await self._request(method, peers, context), context)
                     return redacted(peers[-1], method, response)
 
         return serve
@@ -423,7 +425,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
                 if handler.request_streaming:
                     responses = handler.stream_stream(self._requests(method, peers, requests), context)
                 else:
-                    responses = handler.unary_stream(await self._request(method, peers, requests), context)
+                    responses = handler.unary_stream(await self._request(method, peers, context), context)
                 async with contextlib.aclosing(self._while_allowed(method, peers, responses)) as checked:
                     async for response in checked:
                         current_call().succeeded()
@@ -486,13 +488,18 @@ class _Interceptor(grpc.aio.ServerInterceptor):
 
 async def first_request(requests: AsyncIterator[Any], timeout: float = REQUEST_TIMEOUT) -> Any:
     """The only request of a call, or the first of a stream. Raises DeadlineExceeded or InvalidArgument."""
+    return await _arrived(anext(aiter(requests), grpc.aio.EOF), timeout)
+
+
+async def _arrived(reading: Awaitable[Any], timeout: float) -> Any:
     try:
         async with asyncio.timeout(timeout):
-            return await anext(aiter(requests))
+            request = await reading
     except TimeoutError as error:
         raise DeadlineExceeded(f"the request did not arrive within {timeout:g} s") from error
-    except StopAsyncIteration as error:
-        raise InvalidArgument("the call ended without a request") from error
+    if request is grpc.aio.EOF:
+        raise InvalidArgument("the call ended without a request")
+    return request
 
 
 @dataclass

@@ -294,14 +294,14 @@ class Call:
             while (request := await self._requests.get()) is not EOF:
                 yield _coded(handler.request_deserializer, request)
 
-        context = Context(self, handler.response_serializer)
+        context = Context(self, handler.response_serializer, requests())
         try:
             if not handler.response_streaming:
-                await context.write(await handler.stream_unary(requests(), context))
+                await context.write(await handler.stream_unary(context.requests, context))
             elif inspect.iscoroutinefunction(handler.stream_stream):
-                await handler.stream_stream(requests(), context)
+                await handler.stream_stream(context.requests, context)
             else:
-                async for response in handler.stream_stream(requests(), context):
+                async for response in handler.stream_stream(context.requests, context):
                     await context.write(response)
         except grpc.aio.AbortError as error:
             self.finish(*error.args)
@@ -315,6 +315,10 @@ class Context:
 
     call: Call
     serializer: object
+    requests: object
+
+    async def read(self):
+        return await anext(self.requests, EOF)
 
     def peer(self):
         channel = self.call.channel

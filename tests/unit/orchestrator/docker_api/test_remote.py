@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
+from contextlib import aclosing
 from pathlib import Path
 
 import pytest
@@ -64,3 +65,20 @@ async def test_a_request_that_no_daemon_would_take_is_the_clients_mistake(tmp_pa
     with pytest.raises(InvalidArgument, match="at most 4194304 are allowed"):
         await node.containers.Create(CreateContainerRequest(name="x" * (5 << 20)))
     await node.caller.close()
+
+
+async def test_unused_channels_are_closed_and_those_of_a_stream_stay(served: ServedApi) -> None:
+    endpoint = Endpoint("m1", served.host.removeprefix("unix://"))
+    managers = RemoteManagers(lambda: [endpoint])
+    await managers.control.CreateService(control.CreateServiceRequest(spec=web()))
+    channel = managers.caller.channel(endpoint)
+
+    async with aclosing(managers.control.WatchService(control.WatchServiceRequest(reference="web"))) as progress:
+        await anext(progress)
+        await managers.caller.close_if_unused()
+        assert managers.caller.channel(endpoint) is channel
+    await managers.caller.close_if_unused()
+
+    assert managers.caller.channel(endpoint) is not channel
+    assert (await managers.control.GetService(control.GetRequest(reference="web"))).summary.service.spec.name == "web"
+    await managers.caller.close()
