@@ -50,7 +50,11 @@ class NodeVolumesService(NodeVolumesServicer):
     users: Callable[[Sequence[str]], Awaitable[dispatcher.VolumeUsers]]
 
     async def List(self, request: node.ListNodeVolumesRequest, context: Any) -> node.ListNodeVolumesResponse:
-        response = await list_volumes(self.volumes, sizes=request.sizes)
+        if request.without_copies:
+            found = await self.volumes.listed(sizes=request.sizes, only=request.name)
+            response = node.ListNodeVolumesResponse(volumes=found)
+        else:
+            response = await list_volumes(self.volumes, sizes=request.sizes)
         if request.services:
             await self._add_services(response)
         return response

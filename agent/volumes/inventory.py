@@ -106,10 +106,10 @@ class VolumeInventory(VolumeUses):
         earlier = (each for each in self._names() if each.rpartition(".")[0] == name)
         return [each for each in earlier if DIFFERING_LABEL in self._spec(each).labels]
 
-    async def listed(self, *, sizes: bool) -> Sequence[control.VolumeOnNode]:
-        """Every volume of the node. `tasks` holds ids."""
-        names = await asyncio.to_thread(self._names)
-        users = await asyncio.to_thread(self.all_users)
+    async def listed(self, *, sizes: bool, only: str = "") -> Sequence[control.VolumeOnNode]:
+        """Every volume of the node, or `only` the one with that name. `tasks` holds ids."""
+        names, users = await asyncio.to_thread(lambda: (self._names(), self.all_users()))
+        names = [name for name in names if only in ("", name)]
         found, counted = [], await self._sizes(names) if sizes else {}
         for name in names:
             volume = control.VolumeOnNode(spec=self._spec(name), mountpoint=str(self.path(name)))

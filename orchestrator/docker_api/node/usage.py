@@ -103,7 +103,7 @@ async def _container_usage(call: Call) -> Json:
 
 
 async def _volume_usage(call: Call) -> Json:
-    stored = (await call.node.volumes.List(node.ListNodeVolumesRequest(sizes=True))).volumes
+    stored = (await call.node.volumes.List(node.ListNodeVolumesRequest(sizes=True, without_copies=True))).volumes
     return {"Volumes": [volumes.shown_volume(each) for each in stored]}
 
 

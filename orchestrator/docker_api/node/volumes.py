@@ -21,11 +21,12 @@ CHANGE_TIMEOUT = 300.0  # seconds
 
 
 async def _list(call: Call, *, services: bool = False) -> node.ListNodeVolumesResponse:
-    """The node's volumes, sorted by name.
+    """The node's volumes, sorted by name. If the request names one, the others may be missing.
 
     With `services`, the node asks the managers which services use the volumes. If no manager responds, the volumes that
     tasks have used are `unconfirmed`: they may still be in use."""
-    found = await call.node.volumes.List(node.ListNodeVolumesRequest(services=services))
+    request = node.ListNodeVolumesRequest(services=services, without_copies=True, name=call.name)
+    found = await call.node.volumes.List(request)
     found.volumes.sort(key=lambda each: each.spec.name)
     return found
 

@@ -16,6 +16,7 @@ import pytest
 from google.protobuf.message_factory import GetMessageClass
 from swarm.basics.errors import NotFound
 from swarm.basics.packing import packed
+from swarm.host.summary import NodeSummary
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
@@ -63,6 +64,9 @@ class Daemons:
         self.api = api_of_node(self, self)  # type: ignore[arg-type]
         self.effects: list[Any] = []
         self._specs: dict[type, Any] = {}
+
+    async def summary(self) -> NodeSummary:
+        return NodeSummary("inactive", "", "/control.sock", "")
 
     async def call(self, response: Any, request: Any, timeout: float = 0) -> Any:
         request, fields = deepcopy(request), self._fields(response, request)

@@ -109,6 +109,18 @@ async def test_a_ping_costs_no_call_and_a_simple_request_one(host: Host, tmp_pat
         assert {request: await host.calls_of(request) for request in REQUESTS} == REQUESTS
 
 
+async def test_the_shorter_lists_of_the_agent_have_what_the_responses_need(host: Host) -> None:
+    for name in ("data", "database"):
+        await ask(host.api, "POST", "/volumes/create", {"Name": name})
+    await ask(host.api, "POST", "/containers/create?name=web", WEB)
+    await ask(host.api, "POST", "/containers/web/start")
+
+    assert (await ask(host.api, "GET", "/info")).json["ContainersRunning"] == 1
+    assert [each["Name"] for each in (await ask(host.api, "GET", "/volumes")).json["Volumes"]] == ["data", "database"]
+    assert (await ask(host.api, "GET", "/volumes/data")).json["Name"] == "data"
+    assert (await ask(host.api, "GET", "/volumes/dat")).status == 404
+
+
 async def test_a_ping_fails_without_the_agent_and_asks_the_next_one(host: Host) -> None:
     await host.calls_of("HEAD /_ping")
     await host.stop_agent()
