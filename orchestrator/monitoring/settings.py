@@ -10,11 +10,11 @@ from urllib.parse import urlsplit
 import yaml
 from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import MONITORING_SERVER_NAME
-from swarm.monitoring.scrapes import MAX_PAGE_MIB, MAX_SAMPLES, TASK_TARGETS, TASKS_JOB
+from swarm.monitoring.scrapes import MAX_PAGE_MIB, MAX_SAMPLES, SCRAPE_INTERVAL, TASK_TARGETS, TASKS_JOB
 
 RULES = Path(__file__).with_name("rules.yaml")
 DASHBOARDS = sorted(Path(__file__).with_name("dashboards").glob("*.json"))
-INTERVAL = "15s"  # the rules take rates over a minute
+INTERVAL = f"{SCRAPE_INTERVAL}s"  # the rules take rates over a minute
 # The names of the swarm's series, of its recorded ones, and of those that Prometheus makes.
 _RESERVED = (
     "(.*:)?swarm_.*|ALERTS(_FOR_STATE)?|up"

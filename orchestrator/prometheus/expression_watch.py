@@ -16,11 +16,12 @@ from swarm.basics.clock import Clock, seconds_of
 from swarm.basics.errors import InvalidArgument, SwarmError
 from swarm.concurrency.keyed_tasks import KeyedTasks
 from swarm.concurrency.timers import sleep_about
+from swarm.monitoring.scrapes import SCRAPE_INTERVAL
 from swarm.specs.promql import Scope
 from swarm.v1.types_pb2 import Alert, Service
 
 from orchestrator.api.dashboards.prometheus import Ask, QueryRefused
-from orchestrator.core.controllers.firing import STEP, firing_since
+from orchestrator.core.controllers.firing import firing_since
 from orchestrator.core.controllers.scaling import Total
 from orchestrator.core.queries.expressions import active_alerts, has_monitoring, scope_of
 from orchestrator.core.queries.scraping import labelled_services, scraped_tasks
@@ -29,7 +30,7 @@ from orchestrator.features.findings.finding import Reading, ReadingKey, Trouble
 from orchestrator.features.findings.workloads.alerts import AUTOSCALING, SLOW, keys_of, kind_of, last_reading
 from orchestrator.prometheus.expressions import Evaluator, missing_metrics
 
-MAX_AGE = 2.0 * STEP  # seconds for which a total counts
+MAX_AGE = 2.0 * SCRAPE_INTERVAL  # seconds for which a total counts
 _SWARM = Scope("job", "")  # the key of the swarm's own alert
 
 
@@ -51,7 +52,7 @@ class ExpressionWatch:
         async with asyncio.TaskGroup() as group:
             looks = KeyedTasks(group)
             while True:
-                await sleep_about(STEP)
+                await sleep_about(SCRAPE_INTERVAL)
                 snapshot = self.store.snapshot()
                 services = list(snapshot.services) if has_monitoring(snapshot) else []
                 self._forget_all_but({key for each in services for key in keys_of(snapshot, each)})

@@ -8,16 +8,17 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping
 from typing import Any
 
+from swarm.monitoring.scrapes import SCRAPE_INTERVAL
 from swarm.specs.promql import Query, Scope, quoted, scoped_query
 
 from orchestrator.api.dashboards.prometheus import Ask
-from orchestrator.core.controllers.firing import LOOK_BACK, STEP, History
+from orchestrator.core.controllers.firing import LOOK_BACK, History
 from orchestrator.prometheus.discovery import MANAGER_JOB
 
 TIMEOUT = 5  # seconds that Prometheus may spend on one query
 CONCURRENT_STACKS = 8
 # 0 while Prometheus reaches a manager, through which it also scrapes the tasks. Otherwise no result.
-_SCRAPING = f'(max(max_over_time(up{{job="{MANAGER_JOB}"}}[{2 * STEP}s])) > 0) * 0'
+_SCRAPING = f'(max(max_over_time(up{{job="{MANAGER_JOB}"}}[{2 * SCRAPE_INTERVAL}s])) > 0) * 0'
 _SLOW = 'max by (service, alertstate) (ALERTS{alertname="SlowResponses"})'
 
 type Series = tuple[Mapping[str, str], dict[float, float]]  # the labels, and the values by time
@@ -82,9 +83,9 @@ class Evaluator:
         return (await self._ask("query", {"query": query, "time": int(at), "timeout": TIMEOUT}))["result"]
 
     async def _read_range(self, query: str, seconds: float, until: float) -> list[Series]:
-        """The times are multiples of STEP, so all looks and all managers see the same history."""
-        end = int(until // STEP * STEP)
-        times = {"start": end - int(seconds // STEP * STEP), "end": end, "step": STEP}
+        """The times are multiples of SCRAPE_INTERVAL, so all looks and all managers see the same history."""
+        end = int(until // SCRAPE_INTERVAL * SCRAPE_INTERVAL)
+        times = {"start": end - int(seconds // SCRAPE_INTERVAL * SCRAPE_INTERVAL), "end": end, "step": SCRAPE_INTERVAL}
         data = await self._ask("query_range", {"query": query, **times, "timeout": TIMEOUT})
         return [(each["metric"], {at: float(value) for at, value in each["values"]}) for each in data["result"]]
 

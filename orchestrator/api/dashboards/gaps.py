@@ -10,10 +10,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from statistics import median_low
 from typing import Any
 
+from swarm.monitoring.scrapes import SCRAPE_INTERVAL
+
 from orchestrator.monitoring.panels import model
 
 ENOUGH = 0.9  # the share of a window's scrapes that must have succeeded
-UNSEEN = 2 * model.SCRAPE  # seconds of counts that a start or a stop may cost
+UNSEEN = 2 * SCRAPE_INTERVAL  # seconds of counts that a start or a stop may cost
 _UP = 'up{job="swarm-agent", service=""}[$__rate_interval]'
 _STARTED = 'process_start_time_seconds{job="swarm-agent", service=""}'
 _SCRAPES = f"max(count_over_time({_UP}))"
@@ -48,7 +50,9 @@ def partial_times(chart: model.Chart, label: str, value: str, results: Results) 
 
 def _of_losses(chart: model.Chart, label: str) -> Iterator[str]:
     lost = f'label_replace({_LOST}, "{chart.host_label}", "$1", "instance", "(.*)")'
-    before = f"last_over_time({chart.source}[{model.SCRAPE}s] offset $__rate_interval)"  # an exact count begins there
+    before = (
+        f"last_over_time({chart.source}[{SCRAPE_INTERVAL}s] offset $__rate_interval)"  # an exact count begins there
+    )
     series = f"(last_over_time({chart.source}[$__rate_interval]) or {before}) and on ({chart.host_label}) {lost}"
     yield f"group by ({model.grouping(label)}) ({series})"
     if tasks := chart.tasks:

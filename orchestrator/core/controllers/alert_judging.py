@@ -15,9 +15,10 @@ from math import inf
 from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
+from swarm.monitoring.scrapes import SCRAPE_INTERVAL
 from swarm.v1.types_pb2 import Service, Task
 
-from orchestrator.core.controllers.firing import STEP, History, firing_since, holds_now
+from orchestrator.core.controllers.firing import History, firing_since, holds_now
 from orchestrator.core.controllers.recovery import recovered_at
 from orchestrator.core.queries.roles import may_take_blame
 from orchestrator.core.queries.scraping import is_labelled, scraped_tasks
@@ -99,7 +100,9 @@ def _scrape_times(snapshot: Snapshot, service: Service, scraped: Mapping[str, fl
     tasks = sampled_tasks(snapshot, service)
     if is_labelled(service):
         return [scraped.get(task.id, inf) for task in tasks] or [inf]
-    return [seconds_of(task.status.recorded_at) + 2 * STEP for task in tasks] or [inf]  # others export the figures
+    return [seconds_of(task.status.recorded_at) + 2 * SCRAPE_INTERVAL for task in tasks] or [
+        inf
+    ]  # others export the figures
 
 
 def _earlier_attempts(snapshot: Snapshot, service: Service) -> list[Task]:

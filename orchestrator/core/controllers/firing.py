@@ -6,7 +6,8 @@ has no entry for the times at which Prometheus scraped nothing, and these times 
 
 from collections.abc import Mapping
 
-STEP = 15  # seconds between two entries of a history; Prometheus scrapes as often
+from swarm.monitoring.scrapes import SCRAPE_INTERVAL
+
 QUIET = 90  # seconds without a result that end an alert; the series of a replaced task are back sooner
 LOOK_BACK = 600  # seconds of history that a look reads, besides the alert's duration
 
@@ -22,9 +23,9 @@ def firing_since(history: History, duration: float, known_since: float | None = 
         held, quiet = (held + 1, 0) if holds else (0, quiet + 1)
         if held == 1:
             began = at
-        if holds and since is None and (held - 1) * STEP >= duration:
+        if holds and since is None and (held - 1) * SCRAPE_INTERVAL >= duration:
             since = began
-        elif quiet * STEP > QUIET:
+        elif quiet * SCRAPE_INTERVAL > QUIET:
             since = None
     return since
 

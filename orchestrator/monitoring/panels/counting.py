@@ -10,7 +10,7 @@ Only if a counter was reset, or a scrape at either end has failed, does the esti
 
 from typing import NamedTuple
 
-from orchestrator.monitoring.panels.model import SCRAPE
+from swarm.monitoring.scrapes import SCRAPE_INTERVAL
 
 _DAEMON_LABELS, _TASK_LABELS = "job, instance", "instance, task_id, port"  # these identify a target
 _TARGET, _TASK = f"on ({_DAEMON_LABELS})", f"on ({_TASK_LABELS})"
@@ -54,7 +54,7 @@ def lifetime(series: str, by: str, *, is_up: bool = False) -> str:
     of_slots = f"sum by ({kept}) (max without (port) ({scrapes}({series}[{STEP}])))"
     since_last = f"time() - max by ({by}) (timestamp({series}))"
     earlier = f"max by ({by}) ({scrapes}({series}[{_LONGEST_ABSENCE}] offset {STEP})) > 0"
-    return f"(max by ({by}) ({of_slots}) - 0.5) * {SCRAPE} + ({since_last}) unless {earlier}"
+    return f"(max by ({by}) ({of_slots}) - 0.5) * {SCRAPE_INTERVAL} + ({since_last}) unless {earlier}"
 
 
 class Counter(NamedTuple):

@@ -12,11 +12,11 @@ from dataclasses import dataclass
 from string import Template
 from typing import NamedTuple
 
+from swarm.monitoring.scrapes import SCRAPE_INTERVAL
 from swarm.specs import promql
 
 WARNING, CRITICAL = "warning", "critical"
 ANY = ".+"
-SCRAPE = 15  # seconds between two scrapes
 SETTLING = 10  # seconds that a scrape may take. Its samples have the time at which it began
 LEAST_WINDOW = 60  # seconds; four scrapes
 WINDOW_OVERLAP = 30  # seconds; two scrapes, so that no change falls between two windows
@@ -151,7 +151,7 @@ def grouping(*labels: str) -> str:
 
 def window_of(step: int) -> int:
     """The seconds over which a chart takes rates. Each such window holds the same number of scrapes."""
-    return SCRAPE * math.ceil(max(LEAST_WINDOW, step + WINDOW_OVERLAP) / SCRAPE)
+    return SCRAPE_INTERVAL * math.ceil(max(LEAST_WINDOW, step + WINDOW_OVERLAP) / SCRAPE_INTERVAL)
 
 
 def filled(query: str, *, service: str, node: str, seconds: int, step: int) -> str:

@@ -2,6 +2,7 @@
 
 TASK_TARGETS, TASK_METRICS = "/sd/relayed-tasks", "/metrics/task"  # paths of the monitoring port
 TASKS_JOB = "tasks"  # in Prometheus's settings
+SCRAPE_INTERVAL = 15  # seconds between two scrapes, and between two entries of a history
 MAX_SAMPLES = 50_000  # of one port of one task
 MAX_PAGE_MIB = 16
 MAX_COMPRESSED_MIB = 3  # fits into one message of gRPC

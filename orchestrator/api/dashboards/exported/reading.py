@@ -7,6 +7,7 @@ slow is left out, with its reason.
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 
+from swarm.monitoring.scrapes import SCRAPE_INTERVAL
 from swarm.v1.dashboards_pb2 import Dashboard, DashboardRequest
 
 from orchestrator.api.dashboards import results
@@ -102,7 +103,7 @@ def _left_out(metrics: Sequence[Metric], counts: Mapping[str, int], seconds: int
     """The metrics that are too costly to draw, each with the reason, by name.
 
     The first metrics have the first claim, so a search for a name gives that one the whole budget."""
-    budget = left = min(MAX_SERIES, MAX_SAMPLES * model.SCRAPE // seconds)
+    budget = left = min(MAX_SERIES, MAX_SAMPLES * SCRAPE_INTERVAL // seconds)
     reasons = {}
     for metric in metrics:
         count = counts.get(metric.series, 0)

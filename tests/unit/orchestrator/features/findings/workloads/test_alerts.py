@@ -6,11 +6,11 @@ from unittest.mock import Mock
 
 import pytest
 from swarm.basics.names import PROMETHEUS_SERVICE, STACK_LABEL
+from swarm.monitoring.scrapes import SCRAPE_INTERVAL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import GetStatusResponse
 
 from orchestrator.cli.commands.swarm import upgrade
-from orchestrator.core.controllers.firing import STEP
 from orchestrator.core.store import Create
 from orchestrator.features.findings.finding import Reading, finding
 from orchestrator.features.findings.workloads.alerts import alert_findings
@@ -38,7 +38,7 @@ async def world_of(*services: types.Service) -> World:
 async def watch_for(world: World, ask: Any, rounds: int) -> None:
     watch = ExpressionWatch(world.store, lambda _: ask, world.clock, {})
     with pytest.raises(TimeoutError):
-        await asyncio.wait_for(watch.run(), rounds * STEP)
+        await asyncio.wait_for(watch.run(), rounds * SCRAPE_INTERVAL)
 
 
 async def test_without_monitoring_a_note_says_that_alerts_have_no_effect() -> None:
