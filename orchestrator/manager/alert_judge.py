@@ -60,7 +60,7 @@ class AlertJudge:
                     log.info("a verdict was not stored: %s", error)
 
     async def _judge(self, service: Service) -> Service | None:
-        """The service with its verdict, if it gets one now. That cannot be stored if the service has changed meanwhile."""
+        """The service with its verdict, if it gets one now. It gets none if it changes while Prometheus answers."""
         snapshot, now = self.store.snapshot(), self.clock.wall()
         if not (conditions := awaited_conditions(snapshot, service)):
             return None
@@ -76,7 +76,8 @@ class AlertJudge:
             )
             return with_verdict(service, unjudged=[NO_ANSWER]) if now - since >= FIGURES_TIMEOUT else None
         self._silent_since.pop(service.id, None)
-        if awaited_conditions(current := self.store.snapshot(), service) != conditions:
+        current = self.store.snapshot()
+        if current.services.get(service.id) != service or awaited_conditions(current, service) != conditions:
             return None
         return judge_by_alerts(current, service, evidence, scraped, now)
 

@@ -203,3 +203,23 @@ def test_a_canary_is_watched(name: str, outcome: int) -> None:
     assert not progress.outcome and "watching JobsFail" in progress.message
     world.run(90)
     assert measure_canary(world.snapshot, world.service("worker"), world.now).outcome == outcome
+
+
+def test_a_service_may_be_removed_while_prometheus_answers() -> None:
+    world, answers = Watched(), asyncio.Event()
+
+    async def ask_slowly(path: str, asked: dict[str, Any]) -> Any:
+        await answers.wait()
+        return await world._ask(path, asked)
+
+    world.leader.find_prometheus = lambda snapshot: ask_slowly
+    world.new_leader()
+    worker_id = world.service("worker").id
+    world.update_service(worker_id, lambda spec: spec.task.container.env.append("NEW=1"))
+    world.run(20)
+    world.remove_service(worker_id)
+    world.run(60)
+    assert not list(world.snapshot.revisions.of_service(worker_id))
+    answers.set()
+    world.run(20)  # fails if the judge has crashed
+    assert worker_id not in world.snapshot.services
