@@ -44,7 +44,7 @@ class BackupReader:
         """Reads back the backups that are due, until cancelled.
 
         Each node reads one volume's repository at a time: the one that has waited longest."""
-        await run_jobs(partial(self._due_jobs, self.clock.monotonic()), self.period)
+        await run_jobs(self.store, partial(self._due_jobs, self.clock.monotonic()), self.period)
 
     def _due_jobs(self, began: float) -> Iterator[BackupJob]:
         snapshot = self.store.snapshot()

@@ -66,7 +66,7 @@ class ScheduledBackups:
         """Makes the backups that are due, until cancelled.
 
         Each node takes part in one set at a time, because each needs room for a copy."""
-        await run_jobs(self._due_jobs, self.period)
+        await run_jobs(self.store, self._due_jobs, self.period)
 
     def _due_jobs(self) -> Iterator[BackupJob]:
         snapshot, now = self.store.snapshot(), self.clock.wall()

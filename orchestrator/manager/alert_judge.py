@@ -19,8 +19,16 @@ from swarm.v1.types_pb2 import Service
 from orchestrator.api.dashboards.prometheus import Ask, QueryRefused
 from orchestrator.core.controllers.alert_judging import Evidence, began_at, judge_by_alerts, sampled_tasks, with_verdict
 from orchestrator.core.queries.expressions import scope_of
-from orchestrator.core.services.alert_watch import FIGURES_TIMEOUT, NO_ANSWER, Condition, awaited_conditions, watch_of
-from orchestrator.core.store import Snapshot, Store, Transactions, Update
+from orchestrator.core.services.alert_watch import (
+    FIGURES_TIMEOUT,
+    NO_ANSWER,
+    Condition,
+    awaited_conditions,
+    is_on_trial,
+    watch_of,
+)
+from orchestrator.core.store import Snapshot, Store, Transactions, Update, kinds
+from orchestrator.core.store.rounds import Rounds
 from orchestrator.prometheus.expressions import Evaluator, missing_metrics
 
 log = logging.getLogger(__name__)
@@ -37,17 +45,21 @@ class AlertJudge:
     _silent_since: dict[str, float] = field(default_factory=dict)  # when Prometheus stopped answering, by service id
 
     async def run(self) -> None:
+        rounds = Rounds(self.store, [kinds.SERVICE], is_on_trial, INTERVAL)
         async with asyncio.TaskGroup() as group:
             looks = KeyedTasks(group)
             while True:
-                await asyncio.sleep(INTERVAL)
-                snapshot, by_scope = self.store.snapshot(), defaultdict(list)
-                watched = {each.id: each for each in snapshot.services if awaited_conditions(snapshot, each)}
-                self._silent_since = {id_: at for id_, at in self._silent_since.items() if id_ in watched}
-                for service in watched.values():
-                    by_scope[scope_of(snapshot, service)].append(service.id)
-                for scope, ids in by_scope.items():
-                    looks.start_if_idle(scope, partial(self._look_at_stack, ids))
+                await rounds.wait()
+                self._start_looks(looks)
+
+    def _start_looks(self, looks: KeyedTasks) -> None:
+        snapshot, by_scope = self.store.snapshot(), defaultdict(list)
+        watched = {each.id: each for each in snapshot.services if awaited_conditions(snapshot, each)}
+        self._silent_since = {id_: at for id_, at in self._silent_since.items() if id_ in watched}
+        for service in watched.values():
+            by_scope[scope_of(snapshot, service)].append(service.id)
+        for scope, ids in by_scope.items():
+            looks.start_if_idle(scope, partial(self._look_at_stack, ids))
 
     async def _look_at_stack(self, service_ids: Sequence[str]) -> None:
         for id_ in service_ids:

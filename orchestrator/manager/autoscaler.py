@@ -10,6 +10,7 @@ from swarm.basics.clock import Clock
 from swarm.basics.errors import SwarmError
 from swarm.rpc import reads
 from swarm.rules import traffic
+from swarm.specs.scheduling.modes import is_autoscaled
 from swarm.v1.inside_pb2 import LookRequest, TaskUsage
 from swarm.v1.traffic_pb2 import Traffic
 from swarm.v1.types_pb2 import Service
@@ -19,7 +20,8 @@ from orchestrator.api.nodes.reads import AgentReader
 from orchestrator.api.traffic import read_traffic
 from orchestrator.core.controllers import scaling
 from orchestrator.core.controllers.scaling import INTERVAL, REQUEST_WINDOW, Load, Total, Wish
-from orchestrator.core.store import Change, Snapshot, Store, Transactions
+from orchestrator.core.store import Change, Snapshot, Store, Transactions, kinds
+from orchestrator.core.store.rounds import Rounds
 
 log = logging.getLogger(__name__)
 
@@ -39,8 +41,9 @@ class Autoscaler:
         counters: dict[str, TaskUsage] = {}  # by task id
         wishes: dict[str, list[Wish]] = {}  # by service id
         held: set[str] = set()
+        rounds = Rounds(self.store, [kinds.SERVICE], lambda service: is_autoscaled(service.spec), INTERVAL)
         while True:
-            await asyncio.sleep(INTERVAL)
+            await rounds.wait()
             held = await self._make_room(held)
             snapshot, before = self.store.snapshot(), counters
             services = [each for each in snapshot.services if scaling.may_scale(snapshot, each) and each.id not in held]
@@ -56,6 +59,7 @@ class Autoscaler:
                 wish = scaling.wish_of(snapshot, service, load, self.clock.wall(), self.clock.monotonic())
                 wishes[service.id] = scaling.remembered(service, wishes[service.id], wish)
                 await self._commit(service, scaling.rescale(service, wishes[service.id]))
+            del snapshot  # the next round may be far off
 
     async def _make_room(self, before: Collection[str]) -> set[str]:
         """Returns the ids of the services that have made room. They must not grow again before their release ends."""

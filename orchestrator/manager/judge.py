@@ -46,6 +46,7 @@ from orchestrator.core.queries.stacks import services_beside
 from orchestrator.core.queries.update_status import is_rollback
 from orchestrator.core.services.site_watch import watch_ends_at, watch_of
 from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, kinds
+from orchestrator.core.store.rounds import until_any
 
 log = logging.getLogger(__name__)
 
@@ -82,7 +83,7 @@ class Judge:
     async def run(self) -> None:
         """Judges new tasks and updates when that is due, until cancelled."""
         while True:
-            await self._until_needed()
+            await until_any(self.store, [kinds.SERVICE], _may_need_judge)
             snapshot, now = self.store.snapshot(), self.clock.wall()
             services = list(filter(_may_need_judge, snapshot.services))
             self._looks = {each.id: self._looks.get(each.id, Look()) for each in services}
@@ -94,15 +95,6 @@ class Judge:
             )
             judged = filter(is_judged, services)
             await asyncio.sleep(TICK + TICK_PER_TASK * sum(snapshot.tasks.count_of_service(each.id) for each in judged))
-
-    async def _until_needed(self) -> None:
-        snapshot, watch = self.store.watch(kinds.SERVICE)
-        with watch:
-            is_needed = any(map(_may_need_judge, snapshot.services))
-            while not is_needed:
-                events = await watch.next()
-                changed = (change.new for change in events.changes or () if isinstance(change.new, Service))
-                is_needed = any(map(_may_need_judge, events.snapshot.services if events.changes is None else changed))
 
     def _is_due(self, trial: Trial) -> bool:
         last, interval = self._looks[trial.service_id], REPEAT if trial.finished else INTERVAL

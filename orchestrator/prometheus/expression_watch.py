@@ -15,7 +15,6 @@ from functools import partial
 from swarm.basics.clock import Clock, seconds_of
 from swarm.basics.errors import InvalidArgument, SwarmError
 from swarm.concurrency.keyed_tasks import KeyedTasks
-from swarm.concurrency.timers import sleep_about
 from swarm.monitoring.scrapes import SCRAPE_INTERVAL
 from swarm.specs.promql import Scope
 from swarm.v1.types_pb2 import Alert, Service
@@ -25,7 +24,8 @@ from orchestrator.core.controllers.firing import firing_since
 from orchestrator.core.controllers.scaling import Total
 from orchestrator.core.queries.expressions import active_alerts, has_monitoring, scope_of
 from orchestrator.core.queries.scraping import labelled_services, scraped_tasks
-from orchestrator.core.store import Snapshot, Store
+from orchestrator.core.store import Snapshot, Store, kinds
+from orchestrator.core.store.rounds import Rounds
 from orchestrator.features.findings.finding import Reading, ReadingKey, Trouble
 from orchestrator.features.findings.workloads.alerts import AUTOSCALING, SLOW, keys_of, kind_of, last_reading
 from orchestrator.prometheus.expressions import Evaluator, missing_metrics
@@ -49,21 +49,25 @@ class ExpressionWatch:
         return total if is_current and self.clock.monotonic() - at <= MAX_AGE else None
 
     async def run(self) -> None:
+        rounds = Rounds(self.store, [kinds.SERVICE], _is_watched, SCRAPE_INTERVAL)
         async with asyncio.TaskGroup() as group:
             looks = KeyedTasks(group)
             while True:
-                await sleep_about(SCRAPE_INTERVAL)
-                snapshot = self.store.snapshot()
-                services = list(snapshot.services) if has_monitoring(snapshot) else []
-                self._forget_all_but({key for each in services for key in keys_of(snapshot, each)})
-                by_scope = defaultdict(list)
-                for service in services:
-                    if service.spec.alerts or service.spec.autoscale.expr:
-                        by_scope[scope_of(snapshot, service)].append(service)
-                for scope, own in by_scope.items():
-                    looks.start_if_idle(scope, partial(self.look_at_stack, scope, own))
-                if routed := [each for each in services if each.spec.routes]:
-                    looks.start_if_idle(_SWARM, partial(self.look_at_latency, routed))
+                await rounds.wait()
+                self._start_looks(looks)
+
+    def _start_looks(self, looks: KeyedTasks) -> None:
+        snapshot = self.store.snapshot()
+        services = list(snapshot.services) if has_monitoring(snapshot) else []
+        self._forget_all_but({key for each in services for key in keys_of(snapshot, each)})
+        by_scope = defaultdict(list)
+        for service in services:
+            if _has_expressions(service):
+                by_scope[scope_of(snapshot, service)].append(service)
+        for scope, own in by_scope.items():
+            looks.start_if_idle(scope, partial(self.look_at_stack, scope, own))
+        if routed := [each for each in services if each.spec.routes]:
+            looks.start_if_idle(_SWARM, partial(self.look_at_latency, routed))
 
     def _forget_all_but(self, keys: Collection[ReadingKey]) -> None:
         for key in self.readings.keys() - keys:
@@ -125,6 +129,14 @@ class ExpressionWatch:
         last, now = self.readings.get((service.id, kind), Reading()), self.clock.wall()
         since = last.troubled_since if last.trouble and found.trouble else now
         self.readings[service.id, kind] = replace(found, troubled_since=since, seen_at=now)
+
+
+def _has_expressions(service: Service) -> bool:
+    return bool(service.spec.alerts or service.spec.autoscale.expr)
+
+
+def _is_watched(service: Service) -> bool:
+    return _has_expressions(service) or bool(service.spec.routes)
 
 
 def _trouble_of(error: SwarmError) -> Trouble:

@@ -9,13 +9,13 @@ from contextlib import suppress
 
 from swarm.basics.clock import Clock
 from swarm.basics.errors import SwarmError
-from swarm.concurrency.timers import sleep_about
 from swarm.monitoring.scrapes import MAX_SAMPLES, TASKS_JOB
 
 from orchestrator.api.dashboards.prometheus import Ask, Prometheus
 from orchestrator.api.nodes.agents import AgentChannel
-from orchestrator.core.queries.scraping import labelled_services, scraped_tasks
-from orchestrator.core.store import Snapshot, Store
+from orchestrator.core.queries.scraping import is_labelled, labelled_services, scraped_tasks
+from orchestrator.core.store import Snapshot, Store, kinds
+from orchestrator.core.store.rounds import Rounds
 from orchestrator.features.findings.finding import FailedScrape, Unscraped
 from orchestrator.features.findings.observer import Observer
 from orchestrator.features.findings.workloads.scrapes import MAX_AGE
@@ -32,8 +32,9 @@ type Errors = Mapping[tuple[str, str], str]  # by task id and port
 async def watch_scrapes(store: Store, to_agent: AgentChannel, observer: Observer, clock: Clock) -> None:
     """Runs on every manager, so that a new leader has the same findings as the old one. It asks nothing without labels."""
     prometheus = Prometheus(to_agent)
+    rounds = Rounds(store, [kinds.SERVICE], is_labelled, INTERVAL)
     while True:
-        await sleep_about(INTERVAL)
+        await rounds.wait()
         if not any(labelled_services(store.snapshot())):
             observer.unscraped = {}
             continue

@@ -117,7 +117,7 @@ class Observer:
                 before, now = self._failing, self._clock.wall()
                 decide = partial(failing_services, traffic=traffic, recent=recent, before=before, now=now)
                 self._failing = await in_thread(self._store.snapshot(), decide)
-            await asyncio.sleep(TRAFFIC_INTERVAL)
+            await sleep_about(TRAFFIC_INTERVAL)
 
     async def watch_start(self, knows_nodes: Callable[[], bool]) -> None:
         """Notes when the store has caught up with what happened while no manager ran.

@@ -11,6 +11,7 @@ from ipaddress import ip_address
 
 from swarm.basics.clock import Clock
 from swarm.basics.errors import SwarmError
+from swarm.concurrency.timers import sleep_about
 from swarm.network.addresses import join_address
 from swarm.specs.https.proxies import HEALTH_CHECKER, HEALTH_PATH, PROXY_PORTS, is_proxy_node, public_addresses
 from swarm.v1.acme_pb2 import AcmeJob, ProxyRecords
@@ -18,7 +19,8 @@ from swarm.v1.site_certificates_pb2 import SiteProblem
 
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.queries.standby import is_on_standby
-from orchestrator.core.store import Snapshot, Store
+from orchestrator.core.store import Snapshot, Store, kinds
+from orchestrator.core.store.rounds import Rounds
 from orchestrator.features.https.keeper import Client, run_client
 from orchestrator.features.https.upkeep import acme_spec, dns_secret
 
@@ -70,7 +72,7 @@ class RecordKeeper:
     _: KW_ONLY
     client: Client = run_client
     check: Callable[[str], Awaitable[bool]] = is_healthy
-    pause: Callable[[float], Awaitable[None]] = asyncio.sleep
+    pause: Callable[[float], Awaitable[None]] = sleep_about
 
     async def run(self) -> None:
         """Checks the proxies and updates the records regularly, until cancelled."""
@@ -78,12 +80,13 @@ class RecordKeeper:
         known: set[str] = set()  # also of removed nodes, until their records are gone
         sent, due_at = AcmeJob(), 0.0
         self.problems.clear()
+        rounds = Rounds(self.store, [kinds.CLUSTER], lambda cluster: cluster.spec.proxy.dns_names, INTERVAL, self.pause)
         while True:
-            await self.pause(INTERVAL)
+            await rounds.wait()
             results = await self._checked(results)
-            snapshot = self.store.snapshot()
-            if not (names := dns_names(snapshot)):
+            if not (names := dns_names(self.store.snapshot())):
                 continue
+            snapshot = self.store.snapshot()
             current = {address for node in snapshot.nodes for address in public_addresses(node)}
             known |= current
             job = _job(snapshot, records_of(names, results, known))

@@ -16,6 +16,7 @@ from swarm.basics.clock import Clock, timestamp
 from swarm.basics.errors import FailedPrecondition, SwarmError, Unavailable
 from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.concurrency.retry import Backoff
+from swarm.concurrency.timers import sleep_about
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.teams_pb2 import Team
@@ -70,7 +71,7 @@ class Notifier:
     clock: Clock
     rng: random.Random
     post: Post = webhook.post
-    pause: Callable[[float], Awaitable[None]] = asyncio.sleep
+    pause: Callable[[float], Awaitable[None]] = sleep_about
 
     # -------------------------------------------------------------------------------------------------- settings
 
